@@ -91,6 +91,11 @@ impl Notices {
         self.0.insert(notice.color, Notice { refusal, text: notice.why, received: Instant::now() });
     }
 
+    /// Whether a node has reported a delay by a rate limit since `since`.
+    pub(crate) fn has_delay_since(&self, since: Instant) -> bool {
+        self.0.values().any(|notice| notice.refusal == Some(AccessRefusal::OverLimit) && notice.received >= since)
+    }
+
     /// The failure of an append to `color` and its cause, by what was said of that color.
     pub(crate) fn explain(&self, color: Color, why: AppendFailure) -> (AppendFailure, Option<String>) {
         let Some(Notice { refusal, text, .. }) =

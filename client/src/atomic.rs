@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use flexlog_protocol::api::{AppendRefusal, Failure, Request};
+use flexlog_protocol::quota::second_attempt;
 use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 
 use crate::core::coordinator::{Step, Together, TogetherFailure};
@@ -167,13 +169,14 @@ impl Client {
 
 async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcome>) {
     let deadline = handle.append_deadline();
+    let started = Instant::now();
     let mut reply = Some(reply);
     let mut before: Option<Token> = None;
     loop {
         if follow(&handle, &mut parts).await {
             before = None;
         }
-        let decision = match handle.decision(parts[0].shard(), deadline).await {
+        let mut decision = match handle.decision(parts[0].shard(), deadline).await {
             Some(Ok(decision)) => decision,
             Some(Err(why)) => {
                 let why = TogetherFailure::Part(0, why);
@@ -185,8 +188,12 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
             None => return,
         };
         // A session that has expired is found out by an append only. That one was aborted; this is in the next.
-        if before.is_some_and(|before| (before.shard, before.session) == (decision.shard, decision.session)) {
-            return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
+        if let Some(before) = before.filter(|it| (it.shard, it.session) == (decision.shard, decision.session)) {
+            if before == second_attempt(before) || !handle.was_delayed_since(started) {
+                return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
+            }
+            // A reader gave up while a part waited for a rate limit. The second attempt does not wait again.
+            decision = second_attempt(before);
         }
         let Some(outcomes) = append(&handle, &parts, decision, deadline).await else { return };
         let mut together = Together::new(outcomes);

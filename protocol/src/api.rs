@@ -553,10 +553,11 @@ pub enum AppendRefusal {
     /// There is no such color.
     #[error("the color does not exist")]
     NoSuchColor,
-    /// The shard keeps the last numbers of [`crate::limits::MAX_TAG_TAILS`] tags, and the append has another tag.
+    /// The append has a new tag, and the shard's [`crate::limits::MAX_TAG_TAILS`] tag slots, or the principal's share
+    /// of them, are used up.
     #[error(
-        "the shard knows {} tags, its limit: have those forgotten whose records are trimmed (`flexlog forget COLOR`), or put \
-         colors on other shards",
+        "the shard's limit of {} tags, or this principal's share of it, is reached: trim colors and forget their tags \
+         (`flexlog forget COLOR`), or put colors on other shards",
         crate::limits::MAX_TAG_TAILS
     )]
     TagsFull,

@@ -14,6 +14,7 @@
 //! | `MAX - 6` | [`AuxRequest::Locate`] | |
 //! | `MAX - 7` | [`AuxRequest::Operation`] | color 0 |
 //! | `MAX - 64`, `MAX - 65` | [`AuxRequest::Access`] | color 0 |
+//! | `MAX - 66` | [`AuxRequest::Quota`] | |
 //! | others from `MAX - 255` on | [`AuxRequest::Unknown`] | |
 //!
 //! Code outside this crate matches on [`DecodedRequest`] and never on these numbers. These types grow with the
@@ -29,6 +30,7 @@ use crate::api::{
     AppendRequest, DeleteColor, PayloadFilter, Placement, Request, RequestId, RetentionChange, SpentTags, StagedQuery,
     StatsQuery,
 };
+use crate::quota::QuotaRequest;
 use crate::transfer::{Locate, Operation, ShardRequest};
 use crate::{Color, Note, SeqNum, SessionId, ShardId, Tag};
 
@@ -114,6 +116,8 @@ pub enum AuxRequest {
     Operation(Bytes),
     /// Authenticates the connection, or administers rights.
     Access(AccessRequest),
+    /// Asks about the color's tag slots or rate limits.
+    Quota(QuotaRequest),
     /// A reserved number without a meaning in this release. It is answered like a [`AuxRequest::Value`]: newer
     /// clients recognise an older server by that.
     Unknown { number: SeqNum, set: Option<Bytes> },
@@ -161,6 +165,10 @@ impl AuxRequest {
             DeleteColor::NUMBER => (AuxKind::DeleteColor, DeleteColor::of(wire).map(|_| Self::DeleteColor)),
             ShardRequest::NUMBER => (AuxKind::Shard, ShardRequest::of(wire).map(Box::new).map(Self::Shard)),
             Operation::NUMBER => (AuxKind::Operation, set.filter(|_| color == Color(0)).map(Self::Operation)),
+            QuotaRequest::NUMBER => {
+                let request = set.as_deref().and_then(QuotaRequest::decode);
+                return request.map_or(Self::Unknown { number, set }, Self::Quota);
+            }
             _ => return AccessRequest::of(wire).map_or(Self::Unknown { number, set }, |(_, it)| Self::Access(it)),
         };
         decoded.unwrap_or(Self::Malformed(kind))
@@ -178,6 +186,7 @@ impl AuxRequest {
             Self::Locate => Locate { color }.to_request(id),
             Self::Operation(json) => Operation(json).to_request(id),
             Self::Access(request) => request.into_request(id),
+            Self::Quota(request) => request.to_request(id, color),
             // Each of these kinds needs a value, so this is malformed again.
             Self::Malformed(kind) => Request::Aux { id, color, number: kind.number(), set: None },
         }

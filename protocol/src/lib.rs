@@ -37,6 +37,8 @@ pub mod media;
 #[cfg(feature = "net")]
 pub mod net;
 pub mod peer;
+#[doc(hidden)]
+pub mod quota;
 pub mod record;
 pub mod tag_map;
 pub mod transfer;

@@ -241,6 +241,18 @@ impl<V: Default> TagMap<V> {
         (0..).zip(self.slots.iter()).filter(|(_, slot)| slot.place != FREE).map(|(id, slot)| (id, &slot.value))
     }
 
+    /// The range that contains the ids of all tags, for scanning the map in steps.
+    #[must_use]
+    pub fn ids(&self) -> std::ops::Range<TagId> {
+        0..self.slots_len() as TagId
+    }
+
+    /// Whether the tag with this id starts with `prefix`.
+    #[must_use]
+    pub fn starts_with(&self, id: TagId, prefix: &str) -> bool {
+        self.bytes_of(id).starts_with(prefix.as_bytes())
+    }
+
     /// Bytes of memory that it takes, about.
     #[must_use]
     pub fn memory(&self) -> usize {

@@ -8,6 +8,7 @@ mod commit;
 mod following;
 mod learning;
 mod role;
+mod tag_slots;
 
 use std::sync::Arc;
 
@@ -278,6 +279,7 @@ impl Replica {
             AuxRequest::Value { .. }
             | AuxRequest::Unknown { .. }
             | AuxRequest::SpentTags
+            | AuxRequest::Quota(_)
             | AuxRequest::DeleteColor
             | AuxRequest::Locate
             | AuxRequest::Operation(_)

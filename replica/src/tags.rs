@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flexlog_protocol::tag_map::TagMap;
+use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
+use flexlog_protocol::tag_map::{TagId, TagMap};
 use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
 
@@ -77,6 +78,8 @@ struct Before {
 pub(crate) struct Tags {
     lasts: FxHashMap<Color, TagMap<SeqNum>>,
     count: usize,
+    /// The colors that have had an idempotency key since they last had no tags.
+    keyed: FxHashSet<Color>,
     /// What entries that may be truncated changed, in the order of the log.
     before: VecDeque<Before>,
     /// The appends of such entries that have a condition.
@@ -120,14 +123,38 @@ impl Tags {
     /// Some tags of `color` that have no number above `point`.
     pub(crate) fn spent(&self, color: Color, point: SeqNum) -> Vec<Tag> {
         let Some(lasts) = self.lasts.get(&color) else { return Vec::new() };
-        let spent = lasts.iter().filter(|(_, last)| **last <= point);
+        let spent = lasts.iter().filter(|(id, _)| is_spent(lasts, *id, point));
         spent.take(TAGS_AT_ONCE).filter_map(|(id, _)| lasts.tag(id)).collect()
+    }
+
+    /// The number of slots that `color` occupies.
+    pub(crate) fn taken_by(&self, color: Color) -> usize {
+        let lasts = self.lasts.get(&color).map_or(0, TagMap::len);
+        lasts.max(self.trims.get(&color).map_or(0, BTreeMap::len))
+    }
+
+    pub(crate) fn keyed_colors(&self) -> impl Iterator<Item = Color> {
+        self.keyed.iter().copied()
+    }
+
+    /// One item for each slot of `color` from `from` on: its tag, if that is a key with no record above `point`.
+    pub(crate) fn spent_keys(&self, color: Color, point: SeqNum, from: TagId) -> impl Iterator<Item = Option<Tag>> {
+        self.lasts.get(&color).into_iter().flat_map(move |lasts| {
+            (from..lasts.ids().end).map(move |id| {
+                if is_spent(lasts, id, point) && lasts.starts_with(id, KEY_PREFIX) { lasts.tag(id) } else { None }
+            })
+        })
+    }
+
+    /// Whether `tag` would occupy another slot.
+    pub(crate) fn is_new(&self, color: Color, tag: &Tag) -> bool {
+        takes_slot(color, tag) && self.last(color, tag).is_none()
     }
 
     /// Whether there is room for the tags of an append that are new to `color`.
     pub(crate) fn have_room(&self, color: Color, marks: &Marks) -> bool {
         self.taken() + marks.tags.len() <= limits::MAX_TAG_TAILS
-            || marks.tags.iter().all(|(_, tag)| self.last(color, tag).is_some())
+            || marks.tags.iter().all(|(_, tag)| !self.is_new(color, tag))
     }
 
     /// Returns the tag's last number before.
@@ -138,6 +165,9 @@ impl Tags {
             (Some(last), Some(id)) => of_color.get_mut(id).map(|there| std::mem::replace(there, last)),
             (Some(last), None) => {
                 of_color.insert(tag, last);
+                if tag.as_bytes().starts_with(KEY_PREFIX.as_bytes()) {
+                    self.keyed.insert(color);
+                }
                 None
             }
             (None, id) => id.and_then(|id| of_color.remove(id)),
@@ -145,6 +175,7 @@ impl Tags {
         self.count = self.count + of_color.len() - before;
         if of_color.is_empty() {
             self.lasts.remove(&color);
+            self.keyed.remove(&color);
         }
         was
     }
@@ -173,7 +204,7 @@ impl Tags {
         if let Outcome::Void(_) = outcome {
             return outcome;
         }
-        for (at, tag) in marks.tags.iter().filter(|_| !color.is_wide()) {
+        for (at, tag) in marks.tags.iter().filter(|(_, tag)| takes_slot(color, tag)) {
             let Some(number) = first.plus(*at) else { continue };
             let last = self.put(color, tag, Some(number));
             // An entry is truncated as a whole.
@@ -246,6 +277,7 @@ impl Tags {
     /// Forgets all tags of a color.
     pub(crate) fn drop_color(&mut self, color: Color) {
         self.count -= self.lasts.remove(&color).map_or(0, |lasts| lasts.len());
+        self.keyed.remove(&color);
         self.trimmed(color, SeqNum::MAX);
     }
 
@@ -361,6 +393,16 @@ impl Tags {
         list.sort_unstable();
         list
     }
+}
+
+/// Whether the shard keeps the last number of this tag.
+fn takes_slot(color: Color, tag: &Tag) -> bool {
+    !color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes())
+}
+
+/// Whether a tag concerns no record above `point`. An indexed digest also concerns the record after its own.
+fn is_spent(lasts: &TagMap<SeqNum>, id: TagId, point: SeqNum) -> bool {
+    lasts.get(id).is_some_and(|last| *last < point || *last == point && !lasts.starts_with(id, INDEXED_DIGEST_PREFIX))
 }
 
 /// The parts of a run: their first number, how many numbers, and what is special about them.

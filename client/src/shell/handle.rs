@@ -87,6 +87,11 @@ impl Handle {
         self.wait_for(None, |state| state.stopped.then_some(())).await;
     }
 
+    /// Whether a rate limit has delayed one of this client's appends since `since`.
+    pub(crate) fn was_delayed_since(&self, since: std::time::Instant) -> bool {
+        self.shared.state.lock().notices.has_delay_since(since)
+    }
+
     fn is_closed(&self, state: &State) -> bool {
         state.stopped || state.closing && !self.is_background
     }

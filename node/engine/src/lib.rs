@@ -31,6 +31,8 @@ use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId,
 use flexlog_replica::{ConnId, Fetch, Input};
 use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
 
+#[doc(hidden)]
+pub mod access;
 mod answers;
 mod appends;
 mod counts;

@@ -176,18 +176,21 @@ impl Append {
 
     async fn to(&self, log: Log, call: &Call) -> Result<Outcome, Problem> {
         match &self.key {
-            None => Ok(Outcome { first: self.submit(&log).await?, is_replay: false }),
-            Some(key) => call.caller.keys.append(self, key, &log).await,
+            None => {
+                crate::rate::announce(&call.caller, &log, &self.records).await?;
+                Ok(Outcome { first: self.submit(&log, &self.records).await?, is_replay: false })
+            }
+            Some(key) => idempotency::append(&call.caller, self, key, &log).await,
         }
     }
 
     /// Where an append fails, a client fails those behind it too, to keep its user's order. Requests have no order, and the first may
     /// have failed for its size or its deadline: so one that is turned away at once gets a second try.
-    pub(crate) async fn submit(&self, log: &Log) -> Result<SeqNum, AppendError> {
+    pub(crate) async fn submit(&self, log: &Log, records: &[Record]) -> Result<SeqNum, AppendError> {
         let mut second_try = Some(());
         loop {
             let begun = Instant::now();
-            match log.append_batch_if(self.records.clone(), &self.conditions).await {
+            match log.append_batch_if(records.to_vec(), &self.conditions).await {
                 Err(error)
                     if (error.is_retryable() || matches!(error, AppendError::Full { .. }))
                         && begun.elapsed() < AT_ONCE

@@ -59,6 +59,7 @@ impl Callers {
                 token: token.map(str::to_owned),
                 is_used: AtomicBool::new(true),
                 keys: Keys::default(),
+                announcing: tokio::sync::Mutex::default(),
                 requests: self.requests.share(),
                 followers: self.followers.share(),
                 bodies: self.bodies.share(),
@@ -105,10 +106,12 @@ pub(crate) struct Caller {
     pub(crate) reader: Logs,
     /// A client of its own, so that answers to appends do not queue behind records that are read.
     writer: OnceCell<Logs>,
-    node: Arc<dyn Node>,
-    token: Option<String>,
+    pub(crate) node: Arc<dyn Node>,
+    pub(crate) token: Option<String>,
     is_used: AtomicBool,
     pub(crate) keys: Keys,
+    /// Held while the parts of an atomic append are announced.
+    pub(crate) announcing: tokio::sync::Mutex<()>,
     /// Those that the log works on. A connection cannot be taken from one, so a caller must not have them all.
     pub(crate) requests: Share,
     pub(crate) followers: Share,

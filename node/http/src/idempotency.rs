@@ -1,130 +1,243 @@
-//! Idempotency keys. A key becomes a tag of its records, and the append counts on condition that no record had that tag.
+//! Idempotency keys. A key becomes a tag of its records, and the append is conditional on that tag being unused.
 //!
-//! So the log itself decides which of two requests with one key is the first, whatever nodes they came to and whatever was restarted
-//! in between. The other one reads the records under the tag, and is a retry if they are its own.
+//! The log therefore decides which of two requests with one key is the first, across nodes and restarts. The second is
+//! acknowledged only if all its records are proven equal to the stored ones. A trim may remove the start of a batch
+//! while its key still holds, so a batch also stores a digest of all its records, as a tag:
+//!
+//! | append | digest |
+//! |---|---|
+//! | one record, or stored by an older release | none: the records are compared |
+//! | a batch with space for another tag | *inline*: added to the last record |
+//! | any other batch | *indexed*: replaces the key on the second to last record, and outlives it in a tag slot |
+//!
+//! With an indexed digest, the key is the first tag of the last record. That distinguishes it from a single record.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use flexlog_client::{AppendError, Color, Log, SeqNum, SpentTags, Tag};
-use flexlog_protocol::limits::MAX_TOKEN_BYTES;
+use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcome, Record, SeqNum, SpentTags, Tag};
+use flexlog_protocol::limits::{MAX_TAG_BYTES, MAX_TAGS, MAX_TOKEN_BYTES};
+pub(crate) use flexlog_protocol::quota::KEY_PREFIX as PREFIX;
+use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX};
+use flexlog_tree_config::access::composed;
 use quick_cache::sync::Cache;
 
 use crate::append::{Append, Outcome};
+use crate::caller::Caller;
 use crate::problem::{Code, Problem};
-use crate::read::{Direction, Scan};
+use crate::rate;
 
-/// What the tag of a key begins with; a hash of the key follows.
-pub(crate) const PREFIX: &str = "idempotency-key:";
 const MAX_KEY_BYTES: usize = 255;
-/// Keys that a caller is remembered to have used.
+/// The length of the tags of keys and digests.
+const TAG_BYTES: usize = PREFIX.len() + 32;
+/// The most keys remembered for one caller.
 const MAX_RECENT: usize = 4096;
-/// After so many keys the spent ones of a color are forgotten, up to 4096 at a time. It is a prime, so that colors which take turns
-/// all get theirs.
-const SWEEP_EVERY: usize = 1021;
 
 pub(crate) fn tag_of(key: &[u8]) -> Result<Tag, Problem> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(Problem::bad_request(format!("an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes")));
     }
-    Ok(Tag::new(format!("{PREFIX}{}", &blake3::hash(key).to_hex()[..32]))?)
+    hash_tag(PREFIX, blake3::hash(key))
 }
 
+fn hash_tag(prefix: &str, hash: blake3::Hash) -> Result<Tag, Problem> {
+    Ok(Tag::new(format!("{prefix}{}", &hash.to_hex()[..TAG_BYTES - prefix.len()]))?)
+}
+
+/// Whether a tag is a key or a digest.
 pub(crate) fn is_key(tag: &Tag) -> bool {
     tag.as_bytes().starts_with(PREFIX.as_bytes())
 }
 
-/// The keys of one caller. Nothing here is needed for a key to hold.
-pub(crate) struct Keys {
-    /// An append whose condition is false leaves holes. These keys are looked for first, so that most retries leave none; to look for
-    /// every key would search all of a color's files for each new one.
-    recent: Cache<(Color, Tag), ()>,
-    used: AtomicUsize,
-}
+/// The keys that one caller has used recently. They are looked up before appending, because a false condition leaves
+/// holes. Looking up every key would search all of a color's files for each new one.
+pub(crate) struct Keys(Cache<(Color, Tag), ()>);
 
 impl Default for Keys {
     fn default() -> Self {
-        Self { recent: Cache::new(MAX_RECENT), used: 0.into() }
+        Self(Cache::new(MAX_RECENT))
     }
 }
 
-impl Keys {
-    pub(crate) async fn append(&self, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
-        if log.color().is_wide() {
-            // Only to hear of a move to one shard.
-            let _ = log.tail().await;
-        }
-        if log.color().is_wide() {
-            let problem = Problem::new(Code::UNSUPPORTED, "an Idempotency-Key needs a color that is on one shard");
-            return Err(problem.next_step("Leave the key out, or create the color with width 1."));
-        }
-        let replay = |first| Ok(Outcome { first, is_replay: true });
-        let recent = (log.color(), key.clone());
-        if self.recent.contains_key(&recent) {
-            match earlier(append, key, log).await {
-                Ok(Some(first)) => return replay(first),
-                Err(problem) if problem.is(Code::KEY_REUSED) => return Err(problem),
-                // The condition will tell.
-                Ok(None) | Err(_) => {}
-            }
-        }
-        self.recent.insert(recent, ());
-        if self.used.fetch_add(1, Ordering::Relaxed) % SWEEP_EVERY == SWEEP_EVERY - 1 {
-            tokio::spawn(sweep(log.clone()));
-        }
-        let (last, failed) = match append.submit(log).await {
+/// Appends the records, unless their key has appended them before.
+pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
+    if log.color().is_wide() {
+        // The color may have been moved to one shard, which any request reveals.
+        let _ = log.tail().await;
+    }
+    if log.color().is_wide() {
+        let problem = Problem::new(Code::UNSUPPORTED, "an Idempotency-Key needs a color that is on one shard");
+        return Err(problem.next_step("Leave the key out, or create the color with width 1."));
+    }
+    let keyed = Keyed { key, records: &append.records };
+    let recent = (log.color(), key.clone());
+    // Nothing has shown yet that the caller may append, so this reads with the caller's own rights.
+    if caller.keys.0.contains_key(&recent)
+        && let Ok(PrevOutcome::Record { number, record }) = keyed.last_stored(log).await
+    {
+        return keyed.replay(&verifier(caller, log).await?, number, record).await;
+    }
+    rate::announce(caller, log, &append.records).await?;
+    caller.keys.0.insert(recent.clone(), ());
+    let has_digest = append.records.len() > 1 && caller.node.knows_digests().await;
+    let records = if has_digest { keyed.with_digest()? } else { append.records.clone() };
+    let mut is_first_attempt = true;
+    loop {
+        let (met, failed) = match append.submit(log, &records).await {
             Ok(first) => return Ok(Outcome { first, is_replay: false }),
             Err(failed @ AppendError::ConditionFailed { last, .. }) => (last, failed),
             Err(error) => {
                 let mut problem = Problem::from(error);
                 problem.is_retryable |= problem.is_outcome_unknown;
+                if !problem.is_outcome_unknown {
+                    caller.keys.0.remove(&recent);
+                }
                 return Err(problem);
             }
         };
-        // Where the records are trimmed, or may not be read, the condition has told where they end: if it is the only one.
-        let by_condition = last.filter(|_| append.conditions.len() == 1).and_then(|last| first_of(append, last));
-        match (earlier(append, key, log).await, by_condition) {
-            (Ok(Some(first)), _) | (Ok(None), Some(first)) => replay(first),
-            (Err(problem), Some(first)) if problem.is(Code::DENIED) => replay(first),
-            (Ok(None), None) => Err(failed.into()),
-            (Err(problem), _) => Err(problem),
+        let verifier = verifier(caller, log).await?;
+        match keyed.last_stored(&verifier).await? {
+            PrevOutcome::Record { number, record } => return keyed.replay(&verifier, number, record).await,
+            // The key may have expired with its records, and not be freed yet.
+            PrevOutcome::Trimmed { point } if is_first_attempt && met.is_some_and(|met| met <= point) => {
+                verifier.forget_tags([key.clone()], point).await?;
+            }
+            _ if append.conditions.len() > 1 => return Err(failed.into()),
+            _ => return Err(Problem::new(Code::KEY_REUSED, "this key was used before, and its records are gone")),
+        }
+        is_first_attempt = false;
+    }
+}
+
+/// The same color through a client that neither roles nor rate limits restrict.
+async fn verifier(caller: &Caller, log: &Log) -> Result<Log, Problem> {
+    match caller.node.key_verifier().await? {
+        Some(client) => Ok(client.existing_color(log.name()).await?),
+        None => Ok(log.clone()),
+    }
+}
+
+/// The records of a request, each with the key as its last tag.
+struct Keyed<'a> {
+    key: &'a Tag,
+    records: &'a [Record],
+}
+
+impl Keyed<'_> {
+    /// Part of the stored format: BLAKE3 of the key's tag and the hash of each record.
+    fn digest(&self, prefix: &str) -> Result<Tag, Problem> {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(self.key.as_bytes());
+        for record in self.records {
+            hasher.update(hash_of(record).as_bytes());
+        }
+        hash_tag(prefix, hasher.finalize())
+    }
+
+    /// The records to store. They stay within every limit that they met without the digest.
+    fn with_digest(&self) -> Result<Vec<Record>, Problem> {
+        let mut records = self.records.to_vec();
+        let bytes: usize = records.iter().map(Record::encoded_len).sum();
+        let [.., previous, last] = &mut records[..] else { return Ok(records) };
+        if last.tags().len() < MAX_TAGS && bytes + MAX_TAG_BYTES <= MAX_TOKEN_BYTES {
+            let digest = self.digest(INLINE_DIGEST_PREFIX)?;
+            change_tags(last, |tags| tags.push(digest))?;
+        } else {
+            let digest = self.digest(INDEXED_DIGEST_PREFIX)?;
+            change_tags(previous, |tags| {
+                tags.pop();
+                tags.push(digest);
+            })?;
+            change_tags(last, |tags| tags.rotate_right(1))?;
+        }
+        Ok(records)
+    }
+
+    async fn last_stored(&self, log: &Log) -> Result<PrevOutcome, Problem> {
+        Ok(log.tag(self.key.clone()).read_prev(SeqNum::MAX).await?)
+    }
+
+    /// The outcome of the stored append that ends with `record` at `last`, if it has the same records.
+    async fn replay(&self, log: &Log, last: SeqNum, record: Record) -> Result<Outcome, Problem> {
+        let reused = || Problem::new(Code::KEY_REUSED, format!("this key was used for other records, up to {last}"));
+        let counter = last.counter().checked_sub(self.records.len() as u32 - 1).ok_or_else(reused)?;
+        let first = SeqNum::new(last.epoch(), counter);
+        if self.is_stored(log, last, record).await? { Ok(Outcome { first, is_replay: true }) } else { Err(reused()) }
+    }
+
+    /// Compares backwards from the last stored record, until a digest or the start of the append decides.
+    async fn is_stored(&self, log: &Log, last: SeqNum, record: Record) -> Result<bool, Problem> {
+        let mut ours = self.records.iter().rev();
+        let is_indexed = record.tags().last() != Some(self.key);
+        let mut stored = record;
+        let mut number = last;
+        loop {
+            if ours.next().map(hash_of) != Some(hash_of(&stored)) {
+                return Ok(false);
+            }
+            if has_tag_with(&stored, INLINE_DIGEST_PREFIX) {
+                return Ok(stored.has_tag(&self.digest(INLINE_DIGEST_PREFIX)?));
+            }
+            // An append's numbers are consecutive, and within one epoch.
+            let Some(previous) = number.below().filter(|_| number.counter() > 0) else { return Ok(ours.len() == 0) };
+            match log.read(previous).await? {
+                ReadOutcome::Record(record) if record.has_tag(self.key) => stored = record,
+                ReadOutcome::Record(record) if has_tag_with(&record, INDEXED_DIGEST_PREFIX) => {
+                    return Ok(record.has_tag(&self.digest(INDEXED_DIGEST_PREFIX)?));
+                }
+                ReadOutcome::Trimmed { .. } if is_indexed || ours.len() > 0 => {
+                    return self.find_digest(log, last).await;
+                }
+                _ => return Ok(ours.len() == 0),
+            }
+            number = previous;
+        }
+    }
+
+    /// Succeeds if the shard has the request's indexed digest for the append that ends at `last`.
+    async fn find_digest(&self, log: &Log, last: SeqNum) -> Result<bool, Problem> {
+        // A condition that is never true reports the tag's last number.
+        let never = Condition::Tag { tag: self.digest(INDEXED_DIGEST_PREFIX)?, last: Some(last) };
+        match log.append_if(Record::new("")?, never).await {
+            Err(AppendError::ConditionFailed { last: met, .. }) if met == last.below() => Ok(true),
+            Err(AppendError::ConditionFailed { .. }) | Ok(_) => {
+                let detail = format!("this key was used for records up to {last} that differ, or are partly trimmed");
+                Err(Problem::new(Code::KEY_REUSED, detail))
+            }
+            Err(error) => Err(Problem::unavailable(error)),
         }
     }
 }
 
-/// The first number of this append, if it ends with `last`.
-fn first_of(append: &Append, last: SeqNum) -> Option<SeqNum> {
-    Some(SeqNum::new(last.epoch(), last.counter().checked_sub(append.records.len() as u32 - 1)?))
+fn change_tags(record: &mut Record, change: impl FnOnce(&mut Vec<Tag>)) -> Result<(), Problem> {
+    let mut tags = record.tags().to_vec();
+    change(&mut tags);
+    *record = Record::with_tags(record.payload().clone(), tags)?.with_attributes(record.attributes().clone());
+    Ok(())
 }
 
-/// The first number of the records that have the key, if there are any. They must be those of `append`, as far as they are not trimmed.
-async fn earlier(append: &Append, key: &Tag, log: &Log) -> Result<Option<SeqNum>, Problem> {
-    let (range, limit) = (SeqNum::MIN..log.tail().await?, append.records.len() + 1);
-    let scan =
-        Scan { tag: Some(key.clone()), range, direction: Direction::Backwards, limit, bytes: MAX_TOKEN_BYTES + 1 };
-    let found = scan.run(log).await?;
-    let Some((last, _)) = found.records.last() else { return Ok(None) };
-    let is_same = found
-        .records
-        .iter()
-        .rev()
-        .zip(append.records.iter().rev())
-        .all(|((_, theirs), ours)| theirs.payload() == ours.payload() && theirs.tags() == ours.tags());
-    let first = first_of(append, *last).filter(|first| match found.records.len().cmp(&append.records.len()) {
-        std::cmp::Ordering::Equal => is_same,
-        std::cmp::Ordering::Less => is_same && found.trimmed.is_some_and(|point| point >= *first),
-        std::cmp::Ordering::Greater => false,
-    });
-    let reused = || Problem::new(Code::KEY_REUSED, format!("this key came with other records before, up to {last}"));
-    first.map(Some).ok_or_else(reused)
+fn has_tag_with(record: &Record, prefix: &str) -> bool {
+    record.tags().iter().any(|tag| tag.as_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// Has the shard forget keys whose records are trimmed, so that their places are free for other tags.
+/// BLAKE3 of the payload and the caller's tags, each after its length. All Unicode forms of a tag are equal.
+fn hash_of(record: &Record) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    let mut add = |bytes: &[u8]| _ = hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
+    add(record.payload());
+    for tag in record.tags().iter().filter(|tag| !is_key(tag)) {
+        match std::str::from_utf8(tag.as_bytes()) {
+            Ok(text) if !text.is_ascii() => add(composed(text).as_bytes()),
+            _ => add(tag.as_bytes()),
+        }
+    }
+    hasher.finalize()
+}
+
+/// Frees keys whose records are trimmed, without waiting for the shard's own sweep.
 pub(crate) async fn sweep(log: Log) {
     let swept = async {
         let SpentTags { point, tags } = log.spent_tags().await?;
         Ok::<(), Problem>(log.forget_tags(tags.into_iter().filter(is_key).collect::<Vec<_>>(), point).await?)
     };
     if let Err(problem) = swept.await {
-        tracing::info!(color = log.name(), ?problem, "spent idempotency keys stay: `flexlog forget` removes them");
+        tracing::debug!(color = log.name(), ?problem, "spent idempotency keys are left to the shard's sweep");
     }
 }

@@ -15,6 +15,7 @@ mod idempotency;
 mod json;
 pub mod page;
 mod problem;
+mod rate;
 mod read;
 mod server;
 mod share;
@@ -47,6 +48,22 @@ pub trait Node: Send + Sync + 'static {
     /// Which limit it is.
     fn admits_append(&self, _token: Option<&str>, _color: &str) -> Result<(), Problem> {
         Ok(())
+    }
+
+    /// Whether a rate limit applies to these appends. The port then asks the color's shard before it sends one.
+    fn is_rate_limited(&self, _token: Option<&str>, _color: &str) -> bool {
+        false
+    }
+
+    /// A client that may read and trim all colors, for comparing a retry with the stored records of its idempotency
+    /// key. Callers never see what it reads. With `None`, a retry needs its caller's own right to read.
+    async fn key_verifier(&self) -> Result<Option<Client>, Problem> {
+        Ok(None)
+    }
+
+    /// Whether all HTTP ports of the cluster know the digests that are stored with idempotency keys.
+    async fn knows_digests(&self) -> bool {
+        true
     }
 }
 

@@ -137,7 +137,8 @@ impl IntoResponse for Problem {
         let media_type = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response = (self.code.status, media_type, format!("{}\n", self.to_json())).into_response();
         if self.is_retryable {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            let wait = flexlog_protocol::quota::retry_after_secs(&self.detail).filter(|_| self.is(Code::OVER_LIMIT));
+            response.headers_mut().insert(header::RETRY_AFTER, wait.unwrap_or(1).into());
         }
         if self.is(Code::UNAUTHENTICATED) {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

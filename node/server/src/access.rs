@@ -1,15 +1,11 @@
 //! Access control state shared by all threads of a process; `server/access.rs` enforces it.
 //!
 //! [`Access`] holds the newest policy that the process has seen, and keeps using it while the metadata is unreachable.
-//! The decisions for a request are made in `caller.rs` and `buckets.rs`, which have no clock and do no I/O.
+//! The decisions for a request are made in `flexlog_engine::access`, which has no clock and does no I/O.
 
 pub mod audit;
-pub(crate) mod buckets;
-pub(crate) mod caller;
 pub mod command;
 pub mod exposure;
-pub(crate) mod refusal;
-pub(crate) mod requirement;
 pub mod secret;
 
 use std::convert::Infallible;
@@ -18,14 +14,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use flexlog_client::ClientBuilder;
+pub(crate) use flexlog_engine::access::{buckets, caller, lanes, refusal, requirement, tag_shares};
+use flexlog_protocol::net::in_process::Connector;
 use flexlog_tree_config::access::{self, AccessMode, Change, Policy};
 use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{Event, Metadata, Value};
 use tokio::sync::watch;
 
 use self::audit::Audit;
-use self::buckets::{Buckets, Cost, RateDecision, over_limit};
-use self::caller::{Action, Caller, Credential};
+use self::buckets::Buckets;
+use self::caller::{Caller, Credential};
 use self::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
@@ -58,10 +57,12 @@ pub struct Access {
     option: exposure::ModeOption,
     /// Non-loopback addresses that only rights protect.
     exposed: Mutex<Vec<String>>,
+    /// Connects the HTTP port with a node's rights, to verify idempotency keys. Set when the server starts.
+    pub(crate) as_node: Mutex<Option<(ClientBuilder, Connector)>>,
 }
 
 /// Ignores poisoning: no code panics between two updates that belong together.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -101,6 +102,7 @@ impl Access {
             mode: setup.mode,
             option: setup.option.clone(),
             exposed: Mutex::default(),
+            as_node: Mutex::default(),
         };
         access.install(policy);
         Ok(Arc::new(access))
@@ -138,9 +140,13 @@ impl Access {
         });
     }
 
-    /// Charges a request to the rate limits of a principal, and of a color if one is given.
-    pub(crate) fn acquire(&self, principal: &str, color: Option<&str>, cost: Cost) -> RateDecision {
-        lock(&self.buckets).acquire(self.started.elapsed(), principal, color, cost)
+    /// The time that limits go by.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(crate) fn buckets(&self) -> MutexGuard<'_, Buckets> {
+        lock(&self.buckets)
     }
 
     /// Identifies the caller that presented this bearer token to the HTTP port.
@@ -150,21 +156,7 @@ impl Access {
             Some(token) if self.key.is(token) => Credential::Node,
             Some(token) => Credential::Token(secret::hash(token)),
         };
-        Caller::new(&self.policy(), &credential, unix_now())
-    }
-
-    /// The refusal for an append with this token to this color, if rate limits would delay it for too long. Charges
-    /// nothing.
-    pub(crate) fn append_delay(&self, token: Option<&[u8]>, color: &str) -> Option<refusal::Refusal> {
-        let caller = (self.is_on() && !self.policy().limits.is_empty()).then(|| self.bearer(token))?;
-        let color = access::composed(color);
-        let min_cost = Cost { records: 1, bytes: 1 };
-        match lock(&self.buckets).peek(self.started.elapsed(), &caller.principal, Some(&color), min_cost) {
-            RateDecision::Later(subject) if caller.may(Action::Append, &color) && !caller.is_node() => {
-                Some(over_limit(&subject))
-            }
-            _ => None,
-        }
+        Caller::new(&self.policy(), &credential, unix_now(), secret::fingerprint)
     }
 
     /// Watches the policy for the lifetime of the process. Other tasks log that the metadata is unreachable.

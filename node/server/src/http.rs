@@ -1,7 +1,9 @@
 //! The HTTP port of a process: its thread, and its connection to the log.
 //!
-//! It never acts with a node's rights. Each client that it connects presents its caller's token, or an empty one for an
-//! anonymous caller, and no certificate.
+//! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller, and no
+//! certificate. Only the client that verifies idempotency keys has a node's rights.
+
+mod verifier;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -10,13 +12,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Hello};
 use flexlog_http::{Config, Node, Problem};
-use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::in_process::Connector;
+use flexlog_tree_config::access::composed;
 use futures::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
+pub use self::verifier::Verifier;
 use crate::access::Access;
+use crate::access::buckets::{Cost, Demand, Kind};
 use crate::error::StartError;
 use crate::logging;
 use crate::threads::Threads;
@@ -30,6 +34,7 @@ pub struct Gateway {
     /// Set when the node is ready, by which time it has checked that the port's address is allowed.
     pub entrance: Arc<SetOnce<Entrance>>,
     pub status: ClusterStatus,
+    pub verifier: Verifier,
 }
 
 /// Collects the status of the whole cluster as JSON. The client is connected to this process, and the builder connects
@@ -87,10 +92,30 @@ impl Node for Gateway {
         (self.status)(client, self.builder(token)).await
     }
 
-    fn admits_append(&self, token: Option<&str>, color: &str) -> Result<(), Problem> {
-        let delay = |access: &Arc<Access>| access.append_delay(token.map(str::as_bytes), color);
-        crate::metrics::accesses().iter().find_map(delay).map_or(Ok(()), |why| Err((&Failure::from(why)).into()))
+    fn is_rate_limited(&self, token: Option<&str>, color: &str) -> bool {
+        let Some(access) = access().filter(|it| it.is_on() && !it.policy().limits.is_empty()) else { return false };
+        let caller = access.bearer(token.map(str::as_bytes));
+        let is_exempt = caller.is_node();
+        let color = Some(composed(color).into());
+        let demand = Demand { principal: caller.principal, color, cost: Cost::REQUEST, kind: Kind::Write };
+        !is_exempt && access.buckets().limits(&demand)
     }
+
+    async fn key_verifier(&self) -> Result<Option<Client>, Problem> {
+        if !access().is_some_and(|access| access.is_on()) {
+            return Ok(None);
+        }
+        Ok(Some(self.verifier.client().await?.clone()))
+    }
+
+    async fn knows_digests(&self) -> bool {
+        matches!(self.entrance.get(), Some(Entrance::InProcess(_))) || self.verifier.knows_digests().await
+    }
+}
+
+/// The access control state of one of this process's servers. They all follow the same policy.
+fn access() -> Option<Arc<Access>> {
+    crate::metrics::accesses().into_iter().next()
 }
 
 /// A running HTTP port. Dropping it stops the port.

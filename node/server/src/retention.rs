@@ -19,6 +19,7 @@ mod clock;
 pub(crate) mod enforcer;
 pub(crate) mod file;
 mod reaper;
+mod sweeper;
 mod times;
 
 use std::collections::{BTreeMap, VecDeque};

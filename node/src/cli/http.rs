@@ -83,7 +83,12 @@ impl HttpArgs {
         };
         let entrance = Arc::new(SetOnce::new());
         let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
-        let mut config = Config::new(Arc::new(Gateway { builder, entrance: Arc::clone(&entrance), status }));
+        let mut config = Config::new(Arc::new(Gateway {
+            builder,
+            entrance: Arc::clone(&entrance),
+            status,
+            verifier: Default::default(),
+        }));
         config.hosts.clone_from(&self.hosts);
         config.tls = self.certificate.as_deref().map(tls).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);

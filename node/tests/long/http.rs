@@ -8,6 +8,7 @@ mod keys;
 mod ports;
 mod rights;
 mod slow;
+mod tenants;
 
 use std::ops::Deref;
 use std::path::Path;

@@ -47,6 +47,7 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
             logs.push(log);
         }
         let parts: Vec<_> = logs.iter().zip(parts.into_iter().map(|(_, append)| append.records)).collect();
+        crate::rate::announce_atomic(&call.caller, &parts).await?;
         let numbers = client.append_atomic(parts).await.map_err(problem_of)?;
         let numbers = numbers.iter().map(|it| AppendedMany::new(it.start, it.end.counter() - it.start.counter()));
         call.answer(&json!({ "parts": numbers.collect::<Vec<_>>() }))

@@ -12,12 +12,14 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_tree_config::access::{ADMIN, Change, NODE, Role, token_id};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::buckets::Cost;
 use super::lock;
+use super::refusal::Refusal;
 use crate::logging;
 
 /// The most aggregates between two flushes. Further requests are aggregated without their color, token and address.
@@ -55,6 +57,16 @@ pub enum Outcome {
     Denied,
     Unauthenticated,
     OverLimit,
+}
+
+impl Outcome {
+    pub(crate) fn of(refusal: &Refusal) -> Self {
+        match refusal.kind {
+            AccessRefusal::Unauthenticated => Self::Unauthenticated,
+            AccessRefusal::OverLimit => Self::OverLimit,
+            _ => Self::Denied,
+        }
+    }
 }
 
 /// The key by which requests are aggregated.

@@ -22,6 +22,8 @@ pub enum Command {
     Change(Change),
     /// Replies with entries of the process's audit log, oldest first.
     Audit(Query),
+    /// Replies with `true`: the process's HTTP port knows the digests of idempotency keys. Older ones fail.
+    KnowsDigests,
 }
 
 /// The caller's principal and roles.

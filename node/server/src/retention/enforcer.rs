@@ -20,6 +20,7 @@ use rustc_hash::FxHashMap;
 use super::clock::{Anchor, Clock, Reading, Start};
 use super::file::{self, ReadError, Snapshot};
 use super::reaper::Reaper;
+use super::sweeper::Sweeper;
 use super::times::Times;
 use super::{Planner, Sample};
 use crate::engine::Engine;
@@ -37,6 +38,7 @@ pub(crate) struct Enforcer {
     planner: Planner,
     /// Shares the server's internal connection to the engine.
     pub(crate) reaper: Reaper,
+    pub(crate) sweeper: Sweeper,
     path: PathBuf,
     cluster: ClusterId,
     clock: Clock,
@@ -87,6 +89,7 @@ impl Enforcer {
         let mut enforcer = Self {
             planner,
             reaper: Reaper::default(),
+            sweeper: Sweeper::default(),
             path: path.to_owned(),
             cluster,
             clock,
@@ -253,6 +256,7 @@ impl Enforcer {
     /// Takes an answer to one of the server's internal requests.
     pub(crate) fn answered(&mut self, answer: Answer) {
         let Some(answer) = self.reaper.answered(answer) else { return };
+        let Some(answer) = self.sweeper.answered(answer) else { return };
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
                 logging::debug!(color = id, %point, "trimmed a color to its retention");

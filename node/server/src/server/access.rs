@@ -6,7 +6,9 @@
 //! [`Access::is_on`].
 
 mod commands;
+mod delayed;
 mod listings;
+mod quota;
 mod requests;
 mod sessions;
 
@@ -25,6 +27,7 @@ use flexlog_tree_config::access::{ANYONE, Policy};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
+use self::delayed::DelayedRequests;
 use self::sessions::{Adopted, Opening};
 use super::Server;
 use super::driver::ticks;
@@ -33,7 +36,8 @@ use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
-use crate::access::{Access, secret, unix_now};
+use crate::access::tag_shares::TagShares;
+use crate::access::{Access, lock, secret, unix_now};
 use crate::options::FIRST_SHARD;
 
 /// Interval between checks of connections for expired tokens.
@@ -51,6 +55,7 @@ pub(super) struct AccessState {
     names: RefCell<Cache<Color, Arc<str>>>,
     opening: RefCell<Opening>,
     adopted: RefCell<Adopted>,
+    tag_shares: RefCell<TagShares>,
     /// A link was accepted from a process that did not authenticate as a node.
     pub(super) has_unproven_links: Cell<bool>,
 }
@@ -58,7 +63,13 @@ pub(super) struct AccessState {
 impl Default for AccessState {
     fn default() -> Self {
         let names = RefCell::new(Cache::new(MAX_NAMES));
-        Self { names, opening: RefCell::default(), adopted: RefCell::default(), has_unproven_links: Cell::new(false) }
+        Self {
+            names,
+            opening: RefCell::default(),
+            adopted: RefCell::default(),
+            tag_shares: RefCell::default(),
+            has_unproven_links: Cell::new(false),
+        }
     }
 }
 
@@ -91,6 +102,7 @@ pub(super) struct ClientAuth {
     is_changing_policy: Cell<bool>,
     /// The reason why the connection must be closed.
     close_reason: RefCell<Option<CloseReason>>,
+    pub(super) delayed: DelayedRequests,
 }
 
 /// Why the server closes a connection for rights.
@@ -113,6 +125,7 @@ impl ClientAuth {
             is_past_token: Cell::new(false),
             is_changing_policy: Cell::new(false),
             close_reason: RefCell::default(),
+            delayed: DelayedRequests::default(),
         }
     }
 
@@ -158,6 +171,7 @@ impl Server {
         if self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
             spawn_local(Arc::clone(&self.access).follow(Arc::clone(&self.metadata)));
             spawn_local(write_audit(Arc::clone(&self.access)));
+            *lock(&self.access.as_node) = Some(self.node_connector());
         }
     }
 
@@ -244,7 +258,7 @@ impl Server {
         if let Some(CloseReason::Refused(refusal)) = client.auth.close_reason() {
             return Err(invalid.unwrap_or(refusal));
         }
-        let outcome = invalid.as_ref().map_or(Outcome::Allowed, Refusal::outcome);
+        let outcome = invalid.as_ref().map_or(Outcome::Allowed, Outcome::of);
         self.audit(client, &caller, "connect", None, outcome, None);
         invalid.map_or(Ok(()), Err)
     }
@@ -261,7 +275,7 @@ impl Server {
         {
             return Rc::clone(caller);
         }
-        let caller = Rc::new(Caller::new(&policy, &auth.origin.borrow().credential, unix_now()));
+        let caller = Rc::new(Caller::new(&policy, &auth.origin.borrow().credential, unix_now(), secret::fingerprint));
         let principal = &*caller.principal;
         let limit = caller.max_connections();
         if before.is_some_and(|(_, before)| caller.has_lost(&before)) {

@@ -183,7 +183,7 @@ impl Server {
                     if let Some(relays) = &mut relays {
                         relays.forward(&mut decoded).await?;
                     }
-                    if self.access.is_on() {
+                    if self.access.is_on() || client.auth.delayed.is_active() {
                         // Boxed, so that it does not enlarge the future of a connection without rights.
                         Box::pin(self.handle_checked(&client, &mut decoded)).await;
                     } else {
@@ -216,6 +216,7 @@ impl Server {
             reason = resume_reads => Some(reason),
             () = self.stopping() => Some("the node stops".to_owned()),
         };
+        client.auth.delayed.cancel();
         self.step(|engine| engine.disconnected(conn));
         if let Some(reason) = reason
             && let Some(mut sender) = outbox.writer.take()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
-use flexlog_client::Client;
+use flexlog_client::{Client, ClientBuilder};
 use flexlog_protocol::Position;
 use flexlog_protocol::net::in_process;
 use flexlog_tree_config::{ClusterRecord, operations};
@@ -55,6 +55,17 @@ impl Server {
         self.holder.as_ref().is_some_and(|holder| holder.position() == Position(0) && holder.is_held())
     }
 
+    /// The builder and connector for a client with a node's rights.
+    pub(super) fn node_connector(self: &Rc<Self>) -> (ClientBuilder, in_process::Connector) {
+        let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
+        spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
+        let mut builder = Client::builder();
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
+            builder = builder.dialer(NodeDialer::new(peers.transport.clone(), self.access.key.clone()));
+        }
+        (builder, connector)
+    }
+
     pub(super) async fn run_rebalancer(self: Rc<Self>) {
         while self.until_stopped(self.rebalancer.wanted.notified()).await.is_some() {
             if let Err(error) = self.rebalance().await {
@@ -71,12 +82,7 @@ impl Server {
         if !self.holds_root() || !operations::cluster(&*self.metadata).await?.as_ref().is_some_and(has_work) {
             return Ok(());
         }
-        let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
-        spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
-        let mut builder = Client::builder();
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
-            builder = builder.dialer(NodeDialer::new(peers.transport.clone(), self.access.key.clone()));
-        }
+        let (builder, connector) = self.node_connector();
         let mut thread = Threads::new(1);
         let changed = Arc::clone(&self.rebalancer.changed);
         thread.spawn("steward".to_owned(), async move |context| {

@@ -100,6 +100,7 @@ impl<'a> Relays<'a> {
                 AuxRequest::Value { .. }
                 | AuxRequest::Unknown { .. }
                 | AuxRequest::SpentTags
+                | AuxRequest::Quota(_)
                 | AuxRequest::PayloadFilter(_)
                 | AuxRequest::Stats { .. }
                 | AuxRequest::DeleteColor

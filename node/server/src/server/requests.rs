@@ -128,6 +128,11 @@ impl Server {
             AuxRequest::Malformed(AuxKind::DeleteColor | AuxKind::Operation) => {
                 client.outbox.send([Answer::Aux { id, value: None }]);
             }
+            AuxRequest::Quota(request) => {
+                if self.require_color(client, id, color).await {
+                    self.answer_quota(client, id, color, request).await;
+                }
+            }
             AuxRequest::Access(request) => {
                 self.run();
                 self.handle_access_request(client, id, request).await;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{Failure, Retention, RetentionChange};
 use flexlog_protocol::{Color, ReplicaId, ShardId};
+use flexlog_replica::Replica;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::{Mutex, Notify};
@@ -21,7 +22,7 @@ use crate::retention::enforcer::{Enforcer, PendingWrite};
 /// Interval between retention checks, and the minimum interval between writes of the retention file.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// Interval between batches of trims for deleted colors, while any remain.
+/// Interval between batches of trims for deleted colors or spent idempotency keys, while any remain.
 const REAP_EVERY: Duration = Duration::from_millis(50);
 
 /// The enforcer, and the task that drives it.
@@ -92,12 +93,17 @@ impl Server {
         let mut samples = ticks(sample_every);
         let mut written = Instant::now();
         let mut reaps = ticks(REAP_EVERY);
+        let mut sweeps = ticks(REAP_EVERY);
         loop {
-            let is_idle = self.retention.enforcer().is_idle();
+            let is_swept = self.retention.enforcer().sweeper.is_idle();
             let is_reaped = self.retention.enforcer().reaper.is_idle();
             tokio::select! {
                 () = self.retention.bounds_changed.notified() => {}
-                _ = checks.tick(), if !is_idle => self.enforce(Enforcer::check_all),
+                _ = checks.tick() => self.enforce(|enforcer, engine| {
+                    enforcer.check_all(engine);
+                    enforcer.sweeper.plan(self.first_member(engine));
+                }),
+                _ = sweeps.tick(), if !is_swept => self.enforce(|enforcer, engine| enforcer.sweeper.sweep(engine)),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
@@ -110,6 +116,13 @@ impl Server {
                 self.retention.write(changed).await;
             }
         }
+    }
+
+    /// An up-to-date member, if this server has the first member of its view and therefore acts for the whole shard.
+    pub(super) fn first_member<'a>(&self, engine: &'a Engine) -> Option<&'a Replica> {
+        let replica = self.peers.as_ref().and_then(|peers| peers.replica);
+        let is_first = self.is_single_process() || trimmed_by(&self.catalog.tree(), replica?).is_some();
+        engine.current_member().filter(|_| is_first)
     }
 
     fn enforce<T>(self: &Rc<Self>, action: impl FnOnce(&mut Enforcer, &mut Engine) -> T) -> T {

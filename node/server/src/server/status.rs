@@ -50,6 +50,7 @@ impl Server {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
+        let tag_warning = self.tag_warning().await;
         let engine = self.engine.borrow();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let unnamed = self.catalog.deleted() + transfers.len() as u64;
@@ -69,6 +70,7 @@ impl Server {
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.advisories())
+                .chain(tag_warning)
                 .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
                 .chain(engine.archive_warnings())
                 .collect(),

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 use flexlog_protocol::SeqNum;
+use flexlog_protocol::quota::QuotaRequest;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
@@ -26,6 +27,8 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     let log = client.log(&info)?;
     // In this order, so that the tail is above the last record.
     let (stats, tail) = (log.stats().await?, log.tail().await?);
+    // An older node does not count tags, and denies the request while rights are on.
+    let tags = log.quota(QuotaRequest::Tags).await.ok().flatten();
     let mut output = args.common.output();
     if output.is_json() {
         let mut object = as_json(&info);
@@ -37,6 +40,7 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
             ("last", json!(stats.last.map(|number| number.to_string()))),
             ("first_time", json!(stats.first_time.map(moment::exact))),
             ("last_time", json!(stats.last_time.map(moment::exact))),
+            ("tags", json!(tags)),
         ] {
             object[name] = value;
         }
@@ -52,6 +56,7 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
         ("next", tail.to_string()),
         ("retention", in_words(&info.retention)),
         ("place", place(&info)),
+        ("tags", tags.map_or_else(|| "not known".to_owned(), |tags| tags.to_string())),
     ] {
         output.field(DIM, format!("{name:<11}"), "")?;
         output.field(PLAIN, value, "\n")?;

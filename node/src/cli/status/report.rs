@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::api::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };
-use flexlog_protocol::limits::MAX_TAG_TAILS;
+use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAG_TAILS, MAX_TAGS};
 use flexlog_protocol::peer::{Child, Peer};
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::topology::Topology;
@@ -219,6 +219,11 @@ impl Report {
         self.shards().filter(|of| of.shard == shard).map(|of| of.tags).max().unwrap_or(0)
     }
 
+    /// Whether a shard has free slots for the tags of any one append.
+    fn has_tag_slots(&self, shard: ShardId) -> bool {
+        self.tags(shard) <= (MAX_TAG_TAILS - MAX_RECORDS_PER_TOKEN * MAX_TAGS) as u64
+    }
+
     /// What to do about a shard that has no room for many more tags.
     pub(super) fn tags_low(&self, shard: ShardId) -> Option<String> {
         let (tags, most) = (self.tags(shard), MAX_TAG_TAILS as u64);
@@ -265,5 +270,6 @@ impl Report {
             && self.processes.iter().all(|process| process.answer.is_ok())
             && tree.positions.iter().all(|info| self.position_serves(info))
             && tree.shards.iter().all(shard)
+            && tree.shards.iter().all(|place| self.has_tag_slots(place.shard))
     }
 }

@@ -79,3 +79,44 @@ async fn a_principal_has_only_so_many_sessions_and_connections() {
     assert_eq!(third.access_refusal(), OVER_LIMIT, "{third}");
     other.run_with("append a", "x\n");
 }
+
+#[tokio::test]
+async fn an_append_that_waits_for_its_prefix_does_not_block_its_connection() {
+    let Some(up) = Up::start(&["--shards", "1"]) else { return };
+    let admin = up.admin();
+    let client = admin.principal("app", &["read,append *"]).client().await;
+    let logs = client.color("logs").await.unwrap();
+    admin.run("limit set --prefix logs --rate 1");
+    let batch = logs.append_batch(vec![Record::new("x").unwrap(); 4000]).await.unwrap();
+    let waiting = logs.submit(Record::new("late").unwrap()).await.unwrap();
+    let pay = client.color("pay").await.unwrap();
+    let paid = pay.append("EUR 20").await.unwrap();
+    assert_eq!(pay.tail().await.unwrap(), paid.above());
+    assert_eq!(admin.client().await.color("logs").await.unwrap().tail().await.unwrap(), batch.end);
+    admin.run("limit remove --prefix logs");
+    assert_eq!(waiting.await.unwrap(), batch.end);
+}
+
+#[tokio::test]
+async fn an_atomic_append_under_a_limit_commits_while_another_client_reads() {
+    let Some(up) = Up::start(&["--shards", "2"]) else { return };
+    let admin = up.admin();
+    let client = admin.principal("app", &["append *"]).client().await;
+    let free = client.color("free").await.unwrap();
+    let slow = client.color("slow").await.unwrap();
+    let mut reader = admin.client().await.color("free").await.unwrap().subscribe(SeqNum::MIN);
+    let records = |payload: &'static str, count| vec![Record::new(payload).unwrap(); count];
+    let mut commits = async |payload, count| {
+        let parts = [(&slow, records("x", count)), (&free, records(payload, 1))];
+        let (_, read) = tokio::join!(async { client.append_atomic(parts).await.unwrap() }, next(&mut reader));
+        assert_eq!(read.unwrap(), payload);
+    };
+    // One part waits while the reader meets the other.
+    admin.run("limit set --prefix slow --rate 100");
+    slow.append_batch(records("x", 350)).await.unwrap();
+    commits("delayed", 300).await;
+    // The first part overdraws the limit for an hour.
+    admin.run("limit remove --prefix slow");
+    admin.run("limit set --principal app --rate 1");
+    commits("overdrawn", 4000).await;
+}

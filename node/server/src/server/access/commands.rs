@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::close_connection;
-use crate::access::audit::Requester;
+use crate::access::audit::{Outcome, Requester};
 use crate::access::caller::Action;
 use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
@@ -69,7 +69,7 @@ impl Server {
         let caller = self.caller(client);
         if is_on && !caller.is_admin() && !matches!(command, Command::Show | Command::Await(_)) {
             let refusal = caller.refusal(Action::Manage, Some(""));
-            self.audit(client, &caller, "administer", None, refusal.outcome(), None);
+            self.audit(client, &caller, "administer", None, Outcome::of(&refusal), None);
             return Err(refusal.into());
         }
         match command {
@@ -82,6 +82,7 @@ impl Server {
                 let _ = timeout(AWAIT_TIMEOUT, changes.wait_for(|policy| policy.version >= version)).await;
                 reply(&self.access.policy().version)
             }
+            Command::KnowsDigests => reply(&true),
             Command::Prepare => {
                 let key = &self.access.key;
                 key.create().map_err(failed)?;

@@ -45,7 +45,7 @@ impl Server {
                 }
                 let name = composed(name);
                 let refusal = (!caller.may(Action::Create, &name)).then(|| caller.refusal(Action::Create, Some(&name)));
-                let outcome = refusal.as_ref().map_or(Outcome::Allowed, Refusal::outcome);
+                let outcome = refusal.as_ref().map_or(Outcome::Allowed, Outcome::of);
                 self.audit(client, &caller, Action::Create.name(), Some(name.into()), outcome, None);
                 match refusal {
                     Some(Refusal { kind, reason }) => Err(kind.failure(format!("{reason}. The color does not exist"))),

@@ -1,7 +1,6 @@
 //! Checks roles and rate limits for each client request while rights are on.
 //!
-//! A request that waits for a rate limit blocks its connection, and nothing more is read from it. So a session's
-//! appends keep their order, no queue grows, and the client slows only itself.
+//! A request that must wait for a rate limit goes to `delayed.rs`, and the connection is read on.
 
 use std::mem;
 use std::rc::Rc;
@@ -10,24 +9,23 @@ use std::time::Duration;
 
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure};
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::transfer::Placement;
-use flexlog_protocol::{Append, Color, Note};
+use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations;
-use tokio::time::{Instant, sleep};
 
+use super::delayed::{Authorized, Queue};
 use super::sessions::refusals;
 use crate::access::audit::{AuditKey, Outcome};
-use crate::access::buckets::{Cost, HORIZON, RateDecision, over_limit};
+use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
+use crate::access::lanes::Verdict;
 use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
 use crate::server::Server;
 use crate::server::requests::Client;
 
-/// Minimum interval between notices that tell a client why its appends are delayed.
-const NOTICE_EVERY: Duration = Duration::from_secs(1);
 /// The most characters of a requested name that go into the audit log and into messages.
 const MAX_NAME_CHARS: usize = 257;
 
@@ -37,8 +35,7 @@ struct Admission<'a> {
     client: &'a Rc<Client>,
     /// Requests that are allowed but not handled yet.
     admitted: Vec<DecodedRequest>,
-    /// The color and time of the last notice about delayed appends.
-    last_notice: Option<(Color, Instant)>,
+    queue: &'a mut Queue,
 }
 
 /// Whether an action is allowed on a color, and the color's name if it has one.
@@ -51,6 +48,18 @@ fn cost_of(appends: &[Arc<Append>]) -> Cost {
     let records = appends.iter().map(|it| u64::from(it.count()));
     let bytes = appends.iter().map(|it| it.encoded_len());
     Cost { records: records.sum(), bytes: bytes.sum::<usize>() as u64 }
+}
+
+fn with_appends(request: &AppendRequest, appends: Vec<Arc<Append>>) -> DecodedRequest {
+    let AppendRequest { shard, session, low, ref members, .. } = *request;
+    DecodedRequest::Append(Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends }))
+}
+
+/// Copies an append, so that it does not keep its whole frame in memory while it waits.
+fn detached(append: &Arc<Append>) -> Arc<Append> {
+    let records = append.records().iter().map(Record::detached).collect();
+    let copy = Append::guarded(append.token(), append.color(), append.guard().cloned(), records);
+    copy.map_or_else(|_| Arc::clone(append), Arc::new)
 }
 
 /// The detail of a request for the audit log.
@@ -72,7 +81,8 @@ impl Server {
         client: &Rc<Client>,
         requests: &mut Vec<DecodedRequest>,
     ) {
-        let mut admission = Admission { server: self, client, admitted: Vec::new(), last_notice: None };
+        let mut queue = client.auth.delayed.queue.lock().await;
+        let mut admission = Admission { server: self, client, admitted: Vec::new(), queue: &mut queue };
         for request in mem::take(requests) {
             if client.outbox.is_full() {
                 admission.flush().await;
@@ -89,10 +99,37 @@ impl Server {
             }
         }
         admission.flush().await;
+        if !queue.lanes.is_empty() {
+            drop(queue);
+            self.schedule_delayed(client).await;
+        }
+    }
+
+    /// Handles the requests whose wait is over. Returns when to call again, if any still waits.
+    pub(super) async fn release(self: &Rc<Self>, client: &Rc<Client>, queue: &mut Queue) -> Option<Duration> {
+        let mut verdicts = Vec::new();
+        let next = queue.lanes.poll(&mut self.access.buckets(), self.access.now(), &mut verdicts);
+        let mut admission = Admission { server: self, client, admitted: Vec::new(), queue };
+        for verdict in verdicts {
+            let (Verdict::Admitted(authorized) | Verdict::Refused(authorized, _)) = &verdict;
+            if let DecodedRequest::Subscribe { id, .. } = authorized.request {
+                admission.queue.subscriptions.remove(&id);
+            }
+            let id = authorized.request.awaited();
+            let admitted = match verdict {
+                Verdict::Admitted(authorized) => admission.admit(authorized).await,
+                Verdict::Refused(authorized, delay) => Err(admission.refuse(authorized, delay.refusal())),
+            };
+            if let Err(why) = admitted {
+                client.outbox.send(id.map(|id| Answer::Failed { id, why }));
+            }
+        }
+        admission.flush().await;
+        next
     }
 
     /// The composed name of a color; `None` if there is no such color.
-    async fn name_of(&self, color: Color) -> Result<Option<Arc<str>>, Failure> {
+    pub(super) async fn name_of(&self, color: Color) -> Result<Option<Arc<str>>, Failure> {
         if let Some(name) = self.access_state.names.borrow().get(&color) {
             return Ok(Some(Arc::clone(name)));
         }
@@ -127,23 +164,53 @@ impl Admission<'_> {
         self.server.handle(self.client, &mut self.admitted).await;
     }
 
-    async fn wait(&mut self, time: Duration) {
-        self.flush().await;
-        sleep(time).await;
+    /// Charges a request and returns true if it need not wait.
+    fn try_pass(&self, caller: &Caller, demand: &Demand) -> bool {
+        let access = &self.server.access;
+        // The node is exempt, so that no limit can keep the operator from correcting it.
+        caller.is_node() || self.queue.lanes.try_pass(&mut access.buckets(), access.now(), demand)
     }
 
-    /// Admits a request other than an append, or returns the refusal.
-    async fn request(&mut self, mut request: DecodedRequest) -> Result<(), Failure> {
+    fn delay(&mut self, demand: &Demand, authorized: Authorized) {
+        if let DecodedRequest::Subscribe { id, .. } = authorized.request {
+            self.queue.subscriptions.insert(id, demand.color.clone());
+        }
+        let access = &self.server.access;
+        self.queue.lanes.push(&mut access.buckets(), access.now(), demand, authorized);
+    }
+
+    /// Admits a request free of charge, but after the waiting requests of its color.
+    fn accompany(&mut self, caller: &Caller, color: Option<Arc<str>>, request: DecodedRequest) {
+        let demand = Demand { principal: Arc::clone(&caller.principal), color, cost: Cost::NOTHING, kind: Kind::Write };
+        if self.try_pass(caller, &demand) {
+            self.admitted.push(request);
+        } else {
+            self.delay(&demand, Authorized { request, audit_key: None });
+        }
+    }
+
+    /// Admits or queues a request other than an append, or returns the refusal.
+    async fn request(&mut self, request: DecodedRequest) -> Result<(), Failure> {
         let server = self.server;
         let caller = self.server.caller(self.client);
         let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
             Requirement::Nothing => {
-                self.admitted.push(request);
+                if let DecodedRequest::Credit { id, .. } | DecodedRequest::Unsubscribe { id } = request
+                    && let Some(name) = self.queue.subscriptions.get(&id).cloned()
+                {
+                    self.accompany(&caller, name, request);
+                } else {
+                    self.admitted.push(request);
+                }
                 return Ok(());
             }
             Requirement::Uncounted(action, color) => {
-                server.authorize(&caller, action, color).await?.refusal.map_or(Ok(()), Err)?;
-                self.admitted.push(request);
+                let Authorization { name, refusal } = server.authorize(&caller, action, color).await?;
+                refusal.map_or(Ok(()), Err)?;
+                match request {
+                    DecodedRequest::Aux { request: AuxRequest::Quota(_), .. } => self.admitted.push(request),
+                    _ => self.accompany(&caller, name, request),
+                }
                 return Ok(());
             }
             Requirement::AnyColor(action, what) => {
@@ -157,43 +224,51 @@ impl Admission<'_> {
             }
             Requirement::ById(action, color) => (action.name(), server.authorize(&caller, action, color).await?),
         };
-        let allowed = match refusal {
-            Some(why) => Err(why),
-            None => self.wait_for_limit(&caller, name.as_deref(), matches!(request, DecodedRequest::Note { .. })).await,
+        let demand = Demand::of_request(Arc::clone(&caller.principal), name.clone(), &request);
+        let requester = self.client.auth.requester(&caller);
+        let audit_key = AuditKey { requester, action, color: name, outcome: Outcome::Allowed };
+        let authorized = Authorized { request, audit_key: Some(audit_key) };
+        if let Some(refusal) = refusal {
+            return Err(self.refuse(authorized, refusal));
+        }
+        if self.try_pass(&caller, &demand) {
+            return self.admit(authorized).await;
+        }
+        self.delay(&demand, authorized);
+        Ok(())
+    }
+
+    /// Audits a refusal.
+    fn refuse(&self, Authorized { request, audit_key }: Authorized, refusal: Refusal) -> Failure {
+        if let Some(audit_key) = audit_key {
+            let audit_key = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
+            self.server.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+        }
+        refusal.into()
+    }
+
+    /// Audits and admits a request that has passed the rate limits.
+    async fn admit(&mut self, Authorized { mut request, audit_key }: Authorized) -> Result<(), Failure> {
+        let Some(audit_key) = audit_key else {
+            self.admitted.push(request);
+            return Ok(());
         };
-        let outcome = allowed.as_ref().map_or_else(Refusal::outcome, |()| Outcome::Allowed);
-        server.audit(self.client, &caller, action, name.clone(), outcome, detail_of(&request));
-        allowed?;
+        let caller = self.server.caller(self.client);
+        if let DecodedRequest::Append(request) = &request {
+            self.admit_appends(request, request.appends.clone(), &caller, &audit_key);
+            return Ok(());
+        }
+        let name = audit_key.color.clone();
+        self.server.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
         if let DecodedRequest::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
             // A reader may forward a decision, but is not trusted on its outcome.
             self.flush().await;
-            *commit = server.fetch_decision(*decision).await?;
+            *commit = self.server.fetch_decision(*decision).await?;
         }
         self.admitted.push(request);
         Ok(())
-    }
-
-    /// Waits until the rate limits admit a request, or refuses it if that takes too long. `must_wait` is for a step of
-    /// an operation that has already begun.
-    async fn wait_for_limit(&mut self, caller: &Caller, color: Option<&str>, must_wait: bool) -> Result<(), Refusal> {
-        loop {
-            match self.acquire(caller, color, Cost::REQUEST) {
-                RateDecision::Now => return Ok(()),
-                RateDecision::After(time, _) => {
-                    self.wait(time).await;
-                    return Ok(());
-                }
-                RateDecision::Later(_) if must_wait => self.wait(HORIZON).await,
-                RateDecision::Later(subject) => return Err(over_limit(&subject)),
-            }
-        }
-    }
-
-    fn acquire(&self, caller: &Caller, color: Option<&str>, cost: Cost) -> RateDecision {
-        // The node is exempt, so that no limit can keep the operator from correcting it.
-        if caller.is_node() { RateDecision::Now } else { self.server.access.acquire(&caller.principal, color, cost) }
     }
 
     /// Admits the allowed appends as the rate limits permit, and refuses the others.
@@ -212,68 +287,50 @@ impl Admission<'_> {
             let audit_key =
                 AuditKey { requester, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(refusal) = refusal else {
-                self.admit_at_rate(&request, run, &caller, &audit_key).await;
+                self.admit_at_rate(&request, run, &caller, &audit_key);
                 continue;
             };
-            let refused = AuditKey { outcome: refusal.outcome(), ..audit_key };
+            let refused = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
             self.server.access.audit.count(refused, run.len() as u64, cost_of(run), None);
             self.client.outbox.send([AppendNotice { color, why: refusal.to_string() }.to_answer()]);
             self.client.outbox.send(refusals(&request, run, AppendRefusal::NoSuchColor));
         }
     }
 
-    /// Admits appends to one color as fast as the rate limits allow.
-    async fn admit_at_rate(
+    /// Admits the appends to one color that rate limits allow now, and queues the others.
+    fn admit_at_rate(&mut self, request: &AppendRequest, run: &[Arc<Append>], caller: &Caller, audit_key: &AuditKey) {
+        let mut passed = Vec::with_capacity(run.len());
+        for append in run {
+            let demand = Demand::of_append(Arc::clone(&caller.principal), audit_key.color.clone(), append);
+            if self.try_pass(caller, &demand) {
+                passed.push(Arc::clone(append));
+            } else if !self.queue.is_probe(request, append) {
+                let request = with_appends(request, vec![detached(append)]);
+                self.delay(&demand, Authorized { request, audit_key: Some(audit_key.clone()) });
+            }
+        }
+        self.admit_appends(request, passed, caller, audit_key);
+    }
+
+    /// Admits appends that have passed the rate limits, except those that exceed the caller's share of tag slots.
+    fn admit_appends(
         &mut self,
-        request: &Arc<AppendRequest>,
-        run: &[Arc<Append>],
+        request: &AppendRequest,
+        mut appends: Vec<Arc<Append>>,
         caller: &Caller,
         audit_key: &AuditKey,
     ) {
-        let mut passed = 0;
-        let mut at = 0;
-        while let Some(append) = run.get(at) {
-            let (time, subject, is_charged) =
-                match self.acquire(caller, audit_key.color.as_deref(), cost_of(&run[at..=at])) {
-                    RateDecision::Now => {
-                        at += 1;
-                        continue;
-                    }
-                    RateDecision::After(time, subject) => (time, subject, true),
-                    RateDecision::Later(subject) => (HORIZON, subject, false),
-                };
-            self.admit(request, &run[passed..at], audit_key);
-            let color = append.color();
-            if self.last_notice.is_none_or(|(last, at)| last != color || at.elapsed() >= NOTICE_EVERY) {
-                self.last_notice = Some((color, Instant::now()));
-                self.client.outbox.send([AppendNotice { color, why: over_limit(&subject).to_string() }.to_answer()]);
-                let detail = Some(format!("delayed for {subject}"));
-                self.server.audit(
-                    self.client,
-                    caller,
-                    audit_key.action,
-                    audit_key.color.clone(),
-                    Outcome::OverLimit,
-                    detail,
-                );
-            }
-            self.wait(time).await;
-            passed = at;
-            at += usize::from(is_charged);
+        let audit = &self.server.access.audit;
+        let refused: Vec<_> = appends.extract_if(.., |append| !self.server.admit_tags(caller, append)).collect();
+        if !refused.is_empty() {
+            let audit_key = AuditKey { outcome: Outcome::OverLimit, ..audit_key.clone() };
+            let detail = Some("its share of the shard's tags is used up".to_owned());
+            audit.count(audit_key, refused.len() as u64, cost_of(&refused), detail);
+            self.client.outbox.send(refusals(request, &refused, AppendRefusal::TagsFull));
         }
-        self.admit(request, &run[passed..], audit_key);
-    }
-
-    fn admit(&mut self, request: &Arc<AppendRequest>, appends: &[Arc<Append>], audit_key: &AuditKey) {
-        if appends.is_empty() {
-            return;
+        if !appends.is_empty() {
+            audit.count(audit_key.clone(), appends.len() as u64, cost_of(&appends), None);
+            self.admitted.push(with_appends(request, appends));
         }
-        self.server.access.audit.count(audit_key.clone(), appends.len() as u64, cost_of(appends), None);
-        let AppendRequest { shard, session, low, ref members, .. } = **request;
-        self.admitted.push(DecodedRequest::Append(if appends.len() == request.appends.len() {
-            Arc::clone(request)
-        } else {
-            Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends: appends.to_vec() })
-        }));
     }
 }

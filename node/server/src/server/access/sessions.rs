@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::Origin;
 use crate::access::audit::Outcome;
 use crate::access::caller::{Action, Caller, Credential};
+use crate::access::secret::fingerprint;
 use crate::pipe;
 use crate::server::requests::Client;
 use crate::server::{Server, hello};
@@ -56,7 +57,7 @@ impl Server {
         let (session, must_exist) = match &mut request {
             DecodedRequest::OpenSession { id, nonce, .. } => {
                 let caller = self.caller(client);
-                *nonce = caller.nonce(*nonce);
+                *nonce = caller.nonce(*nonce, fingerprint);
                 if let Err(why) = self.count_session(&caller, *nonce) {
                     self.audit(client, &caller, "open-session", None, Outcome::OverLimit, None);
                     client.outbox.send([Answer::Failed { id: *id, why }]);

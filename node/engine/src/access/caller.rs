@@ -9,7 +9,6 @@ use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Subject, to
 use uuid::Uuid;
 
 use super::refusal::Refusal;
-use super::secret::fingerprint;
 
 /// The name suffix of the colors in which clients store cursors.
 const CURSORS_SUFFIX: &str = ".cursors";
@@ -19,9 +18,12 @@ const CURSORS_SUFFIX: &str = ".cursors";
 const VERSION_BITS: u64 = 0xf000;
 const OWNED: u64 = 0x8000;
 
+/// A collision-resistant 64-bit hash. All processes of a cluster must use the same one.
+pub type Fingerprint = fn(&[u8]) -> u64;
+
 /// The credential that a connection has presented.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Credential {
+pub enum Credential {
     #[default]
     Nothing,
     /// The hash of a token.
@@ -34,7 +36,7 @@ pub(crate) enum Credential {
 
 /// An operation on a color that needs a right.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Action {
+pub enum Action {
     /// Look up its location and its tail.
     Describe,
     Read,
@@ -55,7 +57,7 @@ pub(crate) enum Action {
 
 impl Action {
     /// The action's name in the audit log.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Describe => "look",
             Self::Read | Self::ListTags => "read",
@@ -88,16 +90,16 @@ impl Action {
 
 /// A principal with its roles under one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Caller {
-    pub(crate) principal: Arc<str>,
+pub struct Caller {
+    pub principal: Arc<str>,
     /// The id of its access token.
-    pub(crate) token: Option<Arc<str>>,
+    pub token: Option<Arc<str>>,
     /// The token's expiry, in seconds since 1970.
-    pub(crate) expires: Option<u64>,
+    pub expires: Option<u64>,
     /// Its own roles and those of `anyone`, each with its color prefix.
-    pub(crate) roles: Vec<(String, Role)>,
+    pub roles: Vec<(String, Role)>,
     /// The reason why its token is refused, in which case it has no roles.
-    pub(crate) token_error: Option<String>,
+    pub token_error: Option<String>,
     limit: Limit,
     /// The first half of its sessions' nonces.
     nonce_prefix: u64,
@@ -105,7 +107,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Identifies the caller that presented `credential`. `now` is in seconds since 1970.
-    pub(crate) fn new(policy: &Policy, credential: &Credential, now: u64) -> Self {
+    pub fn new(policy: &Policy, credential: &Credential, now: u64, fingerprint: Fingerprint) -> Self {
         let mut token = None;
         let mut expires = None;
         let mut token_error = None;
@@ -146,17 +148,17 @@ impl Caller {
         }
     }
 
-    pub(crate) fn is_node(&self) -> bool {
+    pub fn is_node(&self) -> bool {
         &*self.principal == NODE
     }
 
     /// Whether it is an admin of all colors.
-    pub(crate) fn is_admin(&self) -> bool {
+    pub fn is_admin(&self) -> bool {
         self.may(Action::Manage, "")
     }
 
     /// Whether it may perform `action` on the color with this composed name. The empty name means every color.
-    pub(crate) fn may(&self, action: Action, color: &str) -> bool {
+    pub fn may(&self, action: Action, color: &str) -> bool {
         let roles = action.roles(color);
         self.roles
             .iter()
@@ -164,12 +166,12 @@ impl Caller {
     }
 
     /// Whether it may perform `action` on some possible color.
-    pub(crate) fn may_anywhere(&self, action: Action) -> bool {
+    pub fn may_anywhere(&self, action: Action) -> bool {
         self.roles.iter().any(|(_, role)| *role == Role::Admin || action.roles(CURSORS_SUFFIX).contains(role))
     }
 
     /// Whether it lacks a role that it had `before`.
-    pub(crate) fn has_lost(&self, before: &Self) -> bool {
+    pub fn has_lost(&self, before: &Self) -> bool {
         let covers = |had: &(String, Role), (prefix, role): &(String, Role)| {
             (*role == had.1 || *role == Role::Admin) && had.0.starts_with(prefix)
         };
@@ -177,7 +179,7 @@ impl Caller {
     }
 
     /// The refusal of `action`. `color` is the name, if the caller may know it.
-    pub(crate) fn refusal(&self, action: Action, color: Option<&str>) -> Refusal {
+    pub fn refusal(&self, action: Action, color: Option<&str>) -> Refusal {
         match color {
             Some("") => self.missing_role(action, "all colors", "'*'"),
             Some(color) => self.missing_role(action, &format!("color '{}'", color.escape_debug()), "PREFIX"),
@@ -186,7 +188,7 @@ impl Caller {
     }
 
     /// The refusal of an action that it may perform on no color at all.
-    pub(crate) fn refusal_everywhere(&self, action: Action) -> Refusal {
+    pub fn refusal_everywhere(&self, action: Action) -> Refusal {
         self.missing_role(action, "any color", "PREFIX")
     }
 
@@ -217,37 +219,43 @@ impl Caller {
     }
 
     /// Its connection limit for one thread; by default half of the total.
-    pub(crate) fn max_connections(&self) -> usize {
+    pub fn max_connections(&self) -> usize {
         self.limit.connections.map_or(MAX_CONNECTIONS / 2, |limit| limit.get() as usize)
     }
 
     /// Its session limit at one shard; by default half of the total.
-    pub(crate) fn max_sessions(&self) -> usize {
+    pub fn max_sessions(&self) -> usize {
         self.limit.sessions.map_or(MAX_SESSIONS / 2, |limit| limit.get() as usize)
     }
 
     /// The nonce to open its session with, in place of the one that the client proposed. Members store the nonce with
     /// the session, so they all know its owner, even after a restart.
-    pub(crate) fn nonce(&self, proposed: Uuid) -> Uuid {
+    pub fn nonce(&self, proposed: Uuid, fingerprint: Fingerprint) -> Uuid {
         Uuid::from_u64_pair(self.nonce_prefix, fingerprint(proposed.as_bytes()))
     }
 
     /// Whether a nonce belongs to a principal, rather than being chosen by a client while rights were off.
-    pub(crate) fn is_owned(nonce: Uuid) -> bool {
+    pub fn is_owned(nonce: Uuid) -> bool {
         nonce.as_u64_pair().0 & VERSION_BITS == OWNED
     }
 
     /// Whether it owns the session with this nonce.
-    pub(crate) fn owns(&self, nonce: Uuid) -> bool {
+    pub fn owns(&self, nonce: Uuid) -> bool {
         nonce.as_u64_pair().0 == self.nonce_prefix
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::hash::BuildHasher as _;
+
     use flexlog_tree_config::access::Change;
 
     use super::*;
+
+    fn hash(bytes: &[u8]) -> u64 {
+        rustc_hash::FxBuildHasher.hash_one(bytes)
+    }
 
     fn policy(grants: &[(&str, Role, &str)]) -> Policy {
         let token = Change::CreateToken { hash: "a".repeat(64), principal: "app".into(), lifetime: Some(10) };
@@ -261,7 +269,7 @@ mod tests {
     }
 
     fn app(policy: &Policy, now: u64) -> Caller {
-        Caller::new(policy, &Credential::Token("a".repeat(64)), now)
+        Caller::new(policy, &Credential::Token("a".repeat(64)), now, hash)
     }
 
     #[test]
@@ -285,7 +293,7 @@ mod tests {
     #[test]
     fn a_bad_token_is_worse_than_none_and_no_certificate_is_the_node() {
         let policy = policy(&[(ANYONE, Role::Read, ""), ("app", Role::Append, "")]);
-        let of = |credential| Caller::new(&policy, &credential, 0);
+        let of = |credential| Caller::new(&policy, &credential, 0, hash);
         assert!(app(&policy, 9).may(Action::Read, "x") && app(&policy, 9).may(Action::Append, "x"));
         for refused in [app(&policy, 10), of(Credential::Token("b".repeat(64)))] {
             assert!(refused.roles.is_empty() && refused.has_lost(&app(&policy, 9)));
@@ -297,10 +305,10 @@ mod tests {
 
     #[test]
     fn a_session_is_its_principals_whatever_nonce_another_draws() {
-        let of = |name: &str| Caller::new(&policy(&[]), &Credential::Certificate(name.into()), 0);
-        let nonce = of("a").nonce(Uuid::from_u128(1));
-        assert!(of("a").owns(nonce) && !of("b").owns(nonce) && !of("a").owns(of("b").nonce(nonce)));
+        let of = |name: &str| Caller::new(&policy(&[]), &Credential::Certificate(name.into()), 0, hash);
+        let nonce = of("a").nonce(Uuid::from_u128(1), hash);
+        assert!(of("a").owns(nonce) && !of("b").owns(nonce) && !of("a").owns(of("b").nonce(nonce, hash)));
         assert!(Caller::is_owned(nonce) && !Caller::is_owned(Uuid::new_v4()));
-        assert_ne!(nonce, of("a").nonce(Uuid::from_u128(2)));
+        assert_ne!(nonce, of("a").nonce(Uuid::from_u128(2), hash));
     }
 }

@@ -1,13 +1,14 @@
 //! The right that each request needs.
 
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
+use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Color, Note};
 
 use super::caller::Action;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Requirement<'a> {
+pub enum Requirement<'a> {
     /// None here. The request concerns only its own connection or session, or its handler checks the right.
     Nothing,
     /// The action on at least one color. The text names the request in the audit log.
@@ -22,7 +23,7 @@ pub(crate) enum Requirement<'a> {
 
 impl<'a> Requirement<'a> {
     /// The right that `request` needs. Besides, each append needs [`Action::Append`] on its own color.
-    pub(crate) fn of(request: &'a DecodedRequest) -> Self {
+    pub fn of(request: &'a DecodedRequest) -> Self {
         match *request {
             DecodedRequest::Ping { .. }
             | DecodedRequest::Credit { .. }
@@ -70,6 +71,8 @@ impl<'a> Requirement<'a> {
             | AuxRequest::Malformed(AuxKind::Shard | AuxKind::Operation) => Self::ByName(Action::Manage, ""),
             // The right depends on the command, so its handler checks it.
             AuxRequest::Access(_) => Self::Nothing,
+            AuxRequest::Quota(QuotaRequest::Tags) => Self::ById(Action::Describe, color),
+            AuxRequest::Quota(_) => Self::Uncounted(Action::Append, color),
             AuxRequest::Unknown { .. } => Self::ById(Action::Manage, color),
         }
     }
@@ -148,6 +151,12 @@ mod tests {
             (Operation("{}".into()).to_request(id), ByName(Manage, "")),
             (AccessRequest::Authenticate("token".into()).into_request(id), Nothing),
             (AccessRequest::Administer("{}".into()).into_request(id), Nothing),
+            (QuotaRequest::Tags.to_request(id, color), ById(Describe, color)),
+            (QuotaRequest::Peek.to_request(id, color), Uncounted(Append, color)),
+            (
+                QuotaRequest::Announce { records: 1, bytes: 2, is_forced: true }.to_request(id, color),
+                Uncounted(Append, color),
+            ),
             (aux(id, color, 200, None), ById(Manage, color)),
             (aux(id, color, 4, None), ById(Delete, color)),
         ]
@@ -166,7 +175,7 @@ mod tests {
             }
             assert_eq!(Request::from(decoded), request);
         }
-        assert_eq!((variants.len(), aux_variants.len()), (18, 12));
+        assert_eq!((variants.len(), aux_variants.len()), (18, 13));
     }
 
     /// The rights of release 0.1.0, by the fields on the wire.

@@ -1,0 +1,90 @@
+//! Frees the tag slots of idempotency keys whose records are trimmed, as a client would.
+//!
+//! It has no persistent state: after a restart it scans each color with keys once, and then whenever its trim point has
+//! moved. Colors take turns.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use flexlog_engine::OWN;
+use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::{Color, Note, SeqNum};
+use flexlog_replica::Replica;
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use crate::engine::Engine;
+use crate::logging;
+
+/// The id of the sweeper's requests. The enforcer uses color ids, which never get this high.
+const ID: RequestId = RequestId::MAX;
+/// The most keys forgotten, and the most slots scanned, in one batch.
+const MAX_KEYS: usize = 1024;
+const MAX_SLOTS: usize = 32_768;
+
+/// The progress of the scans for spent keys.
+#[derive(Debug, Default)]
+pub(crate) struct Sweeper {
+    /// Each color's trim point when its last scan was planned.
+    planned: FxHashMap<Color, SeqNum>,
+    /// Unfinished scans, each with its next slot.
+    scans: VecDeque<(Color, TagId)>,
+    unanswered: usize,
+}
+
+impl Sweeper {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.scans.is_empty()
+    }
+
+    /// Plans a scan of each color that was trimmed since its last one. `member` is `None` if another server sweeps.
+    pub(crate) fn plan(&mut self, member: Option<&Replica>) {
+        let before = mem::take(&mut self.planned);
+        let Some(member) = member else { return self.scans.clear() };
+        let scanning: FxHashSet<Color> = self.scans.iter().map(|(color, _)| *color).collect();
+        for color in member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open) {
+            let mut planned = before.get(&color).copied();
+            if planned != member.trim_point(color) && !scanning.contains(&color) {
+                planned = member.trim_point(color);
+                self.scans.push_back((color, 0));
+            }
+            self.planned.extend(planned.map(|point| (color, point)));
+        }
+    }
+
+    /// Forgets the next batch of keys, once the previous batch is answered.
+    pub(crate) fn sweep(&mut self, engine: &mut Engine) {
+        let Some(member) = engine.current_member().filter(|_| self.unanswered == 0) else { return };
+        let shard = member.shard();
+        let mut notes = Vec::new();
+        let mut scanned = 0;
+        'batch: while let Some((color, from)) = self.scans.pop_front() {
+            let Some(upto) = member.trim_point(color) else { continue };
+            for (slot, key) in (from..).zip(member.spent_keys(color, from)) {
+                if notes.len() == MAX_KEYS || scanned == MAX_SLOTS {
+                    self.scans.push_back((color, slot));
+                    break 'batch;
+                }
+                scanned += 1;
+                notes.extend(key.map(|tag| Note::TrimTag { color, tag, upto, forget: true }));
+            }
+        }
+        self.unanswered = notes.len();
+        notes.into_iter().for_each(|note| engine.request(OWN, Request::Note { id: ID, shard, note }));
+    }
+
+    /// Consumes an answer to one of the sweeper's requests, and returns any other.
+    pub(super) fn answered(&mut self, answer: Answer) -> Option<Answer> {
+        match answer {
+            Answer::Noted { id: ID, .. } => {}
+            Answer::Failed { id: ID, why } => {
+                logging::debug!(%why, "cannot free an idempotency key now; will retry");
+                self.planned.clear();
+            }
+            other => return Some(other),
+        }
+        self.unanswered = self.unanswered.saturating_sub(1);
+        None
+    }
+}

@@ -1,0 +1,114 @@
+//! Enforces shares of tag slots, and reports on tag slots and rate limits.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_protocol::api::{Answer, Failure, RequestId};
+use flexlog_protocol::limits::MAX_TAG_TAILS;
+use flexlog_protocol::quota::QuotaRequest;
+use flexlog_protocol::{Append, Color, Record};
+use tokio::time::{Instant, timeout_at};
+
+use crate::access::audit::Outcome;
+use crate::access::buckets::{Cost, Demand, Kind};
+use crate::access::caller::{Action, Caller};
+use crate::server::Server;
+use crate::server::requests::Client;
+
+/// The most colors that the warning about tag slots names, and how long it waits for their names.
+const MAX_NAMED: usize = 3;
+const NAMES_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl Server {
+    /// Counts an append's new tags towards its principal's share, or returns false if they exceed it.
+    pub(super) fn admit_tags(&self, caller: &Caller, append: &Append) -> bool {
+        let mut tags = append.records().iter().flat_map(Record::tags).peekable();
+        // Admins restore and move whole colors.
+        if tags.peek().is_none() || caller.is_admin() {
+            return true;
+        }
+        let engine = self.engine.borrow();
+        let Some(member) = engine.current_member().or_else(|| engine.replicas().next()) else { return true };
+        let color = append.color();
+        let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag)).collect();
+        new.sort_unstable();
+        new.dedup();
+        let mut shares = self.access_state.tag_shares.borrow_mut();
+        new.is_empty() || shares.admit(self.access.now(), member, &caller.principal, color, new.len())
+    }
+
+    /// Names the colors with the most tags, once half of the shard's slots are occupied.
+    pub(in crate::server) async fn tag_warning(&self) -> Option<String> {
+        let (shard, occupied, mut colors) = {
+            let engine = self.engine.borrow();
+            let member = self.first_member(&engine).filter(|member| member.tag_slots() >= MAX_TAG_TAILS / 2)?;
+            let colors = member.colors().map(|color| (member.tag_slots_of(color), color));
+            (member.shard(), member.tag_slots(), colors.filter(|(slots, _)| *slots > 0).collect::<Vec<_>>())
+        };
+        colors.sort_unstable_by_key(|entry| Reverse(*entry));
+        let deadline = Instant::now() + NAMES_TIMEOUT;
+        let mut largest = Vec::new();
+        for (slots, color) in colors.into_iter().take(MAX_NAMED) {
+            largest.push(match timeout_at(deadline, self.name_of(color)).await {
+                Ok(Ok(Some(name))) => format!("color '{name}' has {slots}"),
+                _ => format!("the color with id {color} has {slots}"),
+            });
+        }
+        Some(format!(
+            "shard {shard} has {occupied} of at most {MAX_TAG_TAILS} tags: {}. Trim the color and run `flexlog forget \
+             COLOR`, or move it to another shard",
+            largest.join(", ")
+        ))
+    }
+
+    /// Answers a request that has passed authorization.
+    pub(in crate::server) async fn answer_quota(
+        &self,
+        client: &Client,
+        id: RequestId,
+        color: Color,
+        request: QuotaRequest,
+    ) {
+        let count = match request {
+            QuotaRequest::Tags => self.count_tags(color),
+            _ => self.announce(client, color, request).await.map(|()| 0),
+        };
+        client.outbox.send([count.map_or_else(|why| Answer::Failed { id, why }, |it| QuotaRequest::answer(id, it))]);
+    }
+
+    fn count_tags(&self, color: Color) -> Result<u64, Failure> {
+        let engine = self.engine.borrow();
+        let member = engine.current_member().ok_or_else(Failure::no_replica)?;
+        Ok(member.tag_slots_of(color) as u64)
+    }
+
+    async fn announce(&self, client: &Client, color: Color, request: QuotaRequest) -> Result<(), Failure> {
+        if !self.access.is_on() {
+            return Ok(());
+        }
+        // Only members are sent appends, so only their buckets know the rate.
+        if self.engine.borrow().current_member().is_none() {
+            return Err(Failure::no_replica());
+        }
+        let (cost, is_forced) = match request {
+            QuotaRequest::Announce { records, bytes, is_forced } => {
+                (Cost { records: records.into(), bytes: bytes.into() }, is_forced)
+            }
+            _ => (Cost { records: 1, bytes: 1 }, false),
+        };
+        let caller = self.caller(client);
+        let color = self.name_of(color).await?;
+        let demand = Demand { principal: Arc::clone(&caller.principal), color, cost, kind: Kind::Write };
+        let now = self.access.now();
+        let mut buckets = self.access.buckets();
+        if let Some(delay) = buckets.long_delay(now, &demand).filter(|_| !is_forced) {
+            self.audit(client, &caller, Action::Append.name(), demand.color, Outcome::OverLimit, None);
+            return Err(delay.refusal().into());
+        }
+        if request != QuotaRequest::Peek {
+            buckets.announce(now, &demand);
+        }
+        Ok(())
+    }
+}

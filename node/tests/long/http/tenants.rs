@@ -1,0 +1,120 @@
+//! Idempotency keys, tag slots and rate limits with several tenants.
+
+use std::thread;
+
+use flexlog_testkit::json_lines;
+use serde_json::{Value, json};
+
+use super::curl::Curl;
+use super::{Node, place, ports, until};
+
+/// The admin of a cluster with rights.
+struct Admin<'a> {
+    node: &'a Node,
+    token: String,
+}
+
+impl<'a> Admin<'a> {
+    fn enable(node: &'a Node) -> Self {
+        Self { node, token: node.run(&["rights", "enable"]).trim().to_owned() }
+    }
+
+    fn run(&self, words: &str) -> String {
+        self.node.run(&words.split(' ').chain(["--token", &self.token]).collect::<Vec<_>>())
+    }
+
+    fn json(&self, words: &str) -> Value {
+        json_lines(&self.run(&format!("{words} --json"))).remove(0)
+    }
+
+    fn curl(&self) -> Curl {
+        self.node.header(&format!("Authorization: Bearer {}", self.token))
+    }
+
+    /// The authorization header of a new principal that may only append.
+    fn producer(&self, name: &str) -> String {
+        self.run(&format!("role grant {name} append *"));
+        format!("Authorization: Bearer {}", self.run(&format!("token create {name}")).trim())
+    }
+}
+
+#[test]
+fn a_producer_that_cannot_read_gets_only_its_own_body_acknowledged_at_any_node_and_after_trims() {
+    let Some(folder) = place() else { return };
+    let nodes = ports::processes(&ports::plan(false).write(folder.path()));
+    let admin = Admin::enable(&nodes[0]);
+    let producer = admin.producer("shop");
+    for (color, tags, body) in [("one", 7, "c"), ("inline", 0, "a\nb\nc"), ("indexed", 7, "a\nb\nc")] {
+        let query: String = (0..tags).map(|tag| format!("&tag={tag}")).collect();
+        let path = format!("/v1/colors/{color}/lines?if_none=0{query}");
+        let send = |node: &Node, body: &str| node.header(&producer).header("Idempotency-Key: k").post(&path, body);
+        admin.curl().post(&format!("/v1/colors/{color}/lines"), "theirs\ntheirs").ok();
+        let first = send(&nodes[1], body).ok();
+        for (trimmed, node) in (1..=body.lines().count()).zip(&nodes) {
+            admin.curl().post(&format!("/v1/colors/{color}/trim?upto=1.{trimmed}"), "").ok();
+            assert_eq!(send(node, body).ok(), first, "{color}, trimmed up to {trimmed}");
+            for other in ["x", "c", "b\nc", "x\nb\nc", "theirs\na\nb\nc"].into_iter().filter(|other| *other != body) {
+                send(node, other).problem("key_reused");
+            }
+        }
+        // The command does not free keys, so the shard does.
+        admin.run(&format!("trim {color} {}", first["last"].as_str().unwrap()));
+        until(|| admin.json(&format!("info {color}"))["tags"] == tags);
+    }
+}
+
+#[test]
+fn a_key_holds_after_a_move_and_ends_with_its_records() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &["--shards", "2"]);
+    let admin = Admin::enable(&node);
+    let producer = node.header(&admin.producer("shop")).header("Idempotency-Key: k");
+    let send = |body: &str| producer.post("/v1/colors/a/lines", body);
+    let first = send("one\ntwo").ok();
+    admin.run("trim a 1.0");
+    admin.run("color move a --shard 2");
+    assert_eq!(send("one\ntwo").ok(), first);
+    send("1\ntwo").problem("key_reused");
+    admin.run("trim a 1.1");
+    assert!(!send("new").is_replay());
+    assert_eq!(admin.curl().get("/v1/colors/a/records").ok()["records"][0]["data"], "new");
+}
+
+#[test]
+fn every_port_refuses_at_once_what_a_limit_would_delay_and_says_for_how_long() {
+    let Some(folder) = place() else { return };
+    let nodes = ports::processes(&ports::plan(false).write(folder.path()));
+    let admin = Admin::enable(&nodes[0]);
+    let producer = admin.producer("shop");
+    nodes.iter().for_each(|node| _ = node.header(&producer).post("/v1/colors/logs/records", "x").ok());
+    admin.run("limit set --prefix logs --rate 4");
+    let send = || nodes[0].header(&producer).post("/v1/colors/logs/lines", "x\n".repeat(4000)).status;
+    let mut statuses = thread::scope(|scope| [(); 4].map(|()| scope.spawn(send)).map(|it| it.join().unwrap()));
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 429, 429, 429]);
+    for node in &nodes {
+        let refused = node.header(&producer).post("/v1/colors/logs/records", "x");
+        assert_eq!(refused.problem("over_limit")["outcome_unknown"], false);
+        assert!((800..=1000).contains(&refused.headers["retry-after"].parse::<u32>().unwrap()), "{refused:?}");
+        node.header(&producer).post("/v1/colors/pay/records", "x").ok();
+    }
+}
+
+#[test]
+fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    let admin = Admin::enable(&node);
+    let [greedy, modest] = ["greedy", "modest"].map(|name| node.header(&admin.producer(name)));
+    let batch = |nth: u32| {
+        let record = |n| json!({ "data": "", "tags": (0..8).map(|it| format!("{nth}.{n}.{it}")).collect::<Vec<_>>() });
+        json!({ "records": (0..4096).map(record).collect::<Vec<_>>() }).to_string()
+    };
+    let taken = (0..32).take_while(|nth| greedy.post("/v1/colors/hoard/batch", batch(*nth)).status == 200).count();
+    assert_eq!(taken, 24);
+    greedy.post("/v1/colors/another/records?tag=new", "x").problem("full");
+    greedy.post("/v1/colors/hoard/records?tag=0.0.0", "x").ok();
+    modest.header("Idempotency-Key: k").post("/v1/colors/pay/records?tag=new", "x").ok();
+    assert_eq!(admin.json("info hoard")["tags"], 786_432);
+    assert!(admin.run("status --check").contains("color 'hoard' has 786432"));
+}

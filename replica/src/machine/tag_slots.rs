@@ -1,0 +1,37 @@
+//! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
+
+use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::{Color, Tag};
+
+use super::Replica;
+
+impl Replica {
+    /// The number of occupied tag slots.
+    #[must_use]
+    pub fn tag_slots(&self) -> usize {
+        self.state.tags.taken()
+    }
+
+    /// The number of tag slots that `color` occupies.
+    #[must_use]
+    pub fn tag_slots_of(&self, color: Color) -> usize {
+        self.state.tags.taken_by(color)
+    }
+
+    /// Whether appending a record with `tag` to `color` would occupy another slot.
+    #[must_use]
+    pub fn is_new_tag(&self, color: Color, tag: &Tag) -> bool {
+        self.state.tags.is_new(color, tag)
+    }
+
+    /// The colors that have idempotency keys, in no order.
+    pub fn keyed_colors(&self) -> impl Iterator<Item = Color> {
+        self.state.tags.keyed_colors()
+    }
+
+    /// Scans a color's slots from `from` on. Each slot yields its tag if that is an idempotency key whose records are
+    /// all trimmed.
+    pub fn spent_keys(&self, color: Color, from: TagId) -> impl Iterator<Item = Option<Tag>> {
+        self.trim_point(color).into_iter().flat_map(move |point| self.state.tags.spent_keys(color, point, from))
+    }
+}
