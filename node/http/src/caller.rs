@@ -84,6 +84,7 @@ impl Callers {
                 token: token.map(str::to_owned),
                 is_used: AtomicBool::new(true),
                 keys: Keys::default(),
+                announcing: tokio::sync::Mutex::default(),
                 shares: self.shares_of(token),
                 scans: Semaphore::new(MAX_SCANS),
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
@@ -144,10 +145,12 @@ pub(crate) struct Caller {
     pub(crate) reader: Logs,
     /// A client of its own, so that answers to appends do not queue behind records that are read.
     writer: OnceCell<Logs>,
-    node: Arc<dyn Node>,
-    token: Option<String>,
+    pub(crate) node: Arc<dyn Node>,
+    pub(crate) token: Option<String>,
     is_used: AtomicBool,
     pub(crate) keys: Keys,
+    /// Held while the parts of an atomic append are announced.
+    pub(crate) announcing: tokio::sync::Mutex<()>,
     pub(crate) shares: Arc<Shares>,
     scans: Semaphore,
     large_appends: Semaphore,

@@ -11,6 +11,7 @@ mod ports;
 mod rights;
 mod shippers;
 mod slow;
+mod tenants;
 
 use std::ops::Deref;
 use std::path::Path;

@@ -50,6 +50,7 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
         }
         let warnings: Vec<_> = parts.iter().map(|(_, append)| append.warning).collect();
         let parts: Vec<_> = logs.iter().zip(parts.into_iter().map(|(_, append)| append.records)).collect();
+        crate::rate::announce_atomic(&call.caller, &parts).await?;
         let numbers = client.append_atomic(parts).await.map_err(problem_of)?;
         let numbers = numbers.iter().map(|it| AppendedMany::new(it.start, it.end.counter() - it.start.counter()));
         let numbers = numbers.zip(warnings).map(|(appended, warning)| AppendedMany { warning, ..appended });
