@@ -6,19 +6,26 @@
 //! A request goes from `server` (connections) through `front` (origin, caller, body) to its route.
 
 mod append;
+mod body;
 mod call;
 mod caller;
 mod colors;
+mod cors;
 mod follow;
 mod front;
 mod idempotency;
 mod json;
+pub mod metrics;
 pub mod page;
+mod path;
+mod precondition;
 mod problem;
+mod rate;
 mod read;
 mod server;
 mod share;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +45,15 @@ pub trait Node: Send + Sync + 'static {
     /// A new client.
     async fn connect(&self, token: Option<&str>) -> Result<Client, Problem>;
 
+    /// The principal that `token` belongs to. All tokens of a principal share its half of the [`Limits`]. With `None`
+    /// the token counts as a principal of its own.
+    fn principal(&self, _token: Option<&str>) -> Option<String> {
+        None
+    }
+
+    /// Called once for each request below `/v1`, including refused ones, with the status of its response.
+    fn audit(&self, _token: Option<&str>, _from: IpAddr, _method: &str, _color: Option<&str>, _status: u16) {}
+
     /// The status of the whole cluster. `client` was connected with `token`.
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem>;
 
@@ -47,6 +63,22 @@ pub trait Node: Send + Sync + 'static {
     /// Which limit it is.
     fn admits_append(&self, _token: Option<&str>, _color: &str) -> Result<(), Problem> {
         Ok(())
+    }
+
+    /// Whether a rate limit applies to these appends. The port then asks the color's shard before it sends one.
+    fn is_rate_limited(&self, _token: Option<&str>, _color: &str) -> bool {
+        false
+    }
+
+    /// A client that may read and trim all colors, for comparing a retry with the stored records of its idempotency
+    /// key. Callers never see what it reads. With `None`, a retry needs its caller's own right to read.
+    async fn key_verifier(&self) -> Result<Option<Client>, Problem> {
+        Ok(None)
+    }
+
+    /// Whether all HTTP ports of the cluster know the digests that are stored with idempotency keys.
+    async fn knows_digests(&self) -> bool {
+        true
     }
 }
 
@@ -59,8 +91,11 @@ pub struct Config {
     pub routes: Router,
     /// With it the port speaks HTTPS.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Names that a port on loopback answers to, beside `localhost` and addresses.
+    /// The accepted values of `Host`, besides `localhost` and IP addresses. Any name is accepted with TLS, and beyond
+    /// loopback if the list is empty.
     pub hosts: Vec<String>,
+    /// The origins whose pages may use the API (CORS), as browsers send them: `https://app.example.com`.
+    pub origins: Vec<String>,
     /// The bounds.
     pub limits: Limits,
 }
@@ -68,11 +103,18 @@ pub struct Config {
 impl Config {
     /// Plain HTTP with the default bounds.
     pub fn new(node: Arc<dyn Node>) -> Self {
-        Self { node, routes: Router::new(), tls: None, hosts: Vec::new(), limits: Limits::default() }
+        Self {
+            node,
+            routes: Router::new(),
+            tls: None,
+            hosts: Vec::new(),
+            origins: Vec::new(),
+            limits: Limits::default(),
+        }
     }
 }
 
-/// What callers may take. The requests with one token get half of the connections, followers and bytes at most.
+/// The resource limits of a port. One principal gets at most half of the connections, followers and bytes.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -80,7 +122,7 @@ pub struct Limits {
     pub connections: usize,
     /// Followers at once; fewer than `connections`.
     pub followers: usize,
-    /// Bytes of large bodies that are in memory at once; and as many of large answers.
+    /// The memory for large request bodies. Large responses and followers' backlogs each get the same amount.
     pub buffered_bytes: usize,
     /// How long a caller may take to send a request's head, or to take an answer or a follower's next events.
     pub idle: Duration,
