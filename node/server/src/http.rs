@@ -5,13 +5,14 @@
 
 mod verifier;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Hello};
 use flexlog_http::{Config, Node, Problem};
+use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use flexlog_protocol::net::in_process::Connector;
 use flexlog_tree_config::access::composed;
 use futures::future::BoxFuture;
@@ -20,6 +21,7 @@ use tokio::time::timeout;
 
 pub use self::verifier::Verifier;
 use crate::access::Access;
+use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::error::StartError;
 use crate::logging;
@@ -96,6 +98,30 @@ impl Node for Gateway {
 
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem> {
         (self.status)(client, self.builder(token)).await
+    }
+
+    /// The log sees only the port's shared connections, so the caller's address gets an entry of its own.
+    fn audit(&self, token: Option<&str>, from: IpAddr, method: &str, color: Option<&str>, status: u16) {
+        let Some(access) = access().filter(|access| access.is_on()) else { return };
+        let caller = access.bearer(token.map(str::as_bytes));
+        let action = match method {
+            "GET" | "HEAD" => "http-get",
+            "POST" => "http-post",
+            "PUT" | "PATCH" => "http-put",
+            "DELETE" => "http-delete",
+            _ => "http-other",
+        };
+        let outcome = match status {
+            401 => Outcome::Unauthenticated,
+            403 => Outcome::Denied,
+            429 => Outcome::OverLimit,
+            _ => Outcome::Allowed,
+        };
+        let color = color.filter(|name| name.len() <= MAX_COLOR_NAME_BYTES).map(|name| composed(name).into());
+        let from = Some(from.to_canonical().to_string().into());
+        let requester = Requester { principal: caller.principal, token: caller.token, from };
+        let audit_key = AuditKey { requester, action, color, outcome };
+        access.audit.count(audit_key, 1, Cost::NOTHING, Some(format!("status {status}")));
     }
 
     fn is_rate_limited(&self, token: Option<&str>, color: &str) -> bool {

@@ -118,3 +118,18 @@ fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
     assert_eq!(admin.json("info hoard")["tags"], 786_432);
     assert!(admin.run("status --check").contains("color 'hoard' has 786432"));
 }
+
+#[test]
+fn the_audit_log_has_the_address_of_each_caller() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    let admin = Admin::enable(&node);
+    let shop = node.header(&admin.producer("shop"));
+    shop.with(&["--interface", "127.0.0.2"]).post("/v1/colors/a%2Fb/records", "x").ok();
+    shop.with(&["--interface", "127.0.0.3"]).get("/v1/colors/a%2Fb/records").problem("denied");
+    let entries = json_lines(&admin.run("audit --principal shop --json"));
+    for expected in [["127.0.0.2", "http-post", "a/b", "allowed"], ["127.0.0.3", "http-get", "a/b", "denied"]] {
+        let matches = |entry: &Value| ["from", "action", "color", "outcome"].map(|it| entry[it].clone()) == expected;
+        assert!(entries.iter().any(matches), "{expected:?}: {entries:?}");
+    }
+}
