@@ -68,7 +68,7 @@ impl FileIndex {
     }
 
     /// Whether all numbers of a block are trimmed.
-    fn block_is_trimmed(&self, row: &BlockRow, trim: Trims<'_>) -> bool {
+    pub(super) fn block_is_trimmed(&self, row: &BlockRow, trim: Trims<'_>) -> bool {
         let gone = |color, last| trim(color).is_some_and(|point| point >= last);
         let ended = self.colors.partition_point(|color| color.color < row.first.0);
         // The last color may go on in the next block, the ones before it end here.

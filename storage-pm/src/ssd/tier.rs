@@ -8,8 +8,10 @@
 //! a trim has to write, so that trim works on a full disk, holes or none.
 
 mod archiver;
+mod compaction;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -28,6 +30,7 @@ use super::manifest::{FileMeta, MANIFEST, Manifest, path};
 use super::tags::TagParts;
 use super::writer::{Writer, temporary};
 pub use archiver::{Archiver, Archiving};
+use compaction::TrimPoints;
 
 /// The name of the file whose space is for the manifest on a full disk.
 pub const SPARE: &str = "spare";
@@ -306,34 +309,43 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
-        let folder = &self.0.folder;
         self.change(|changes| {
             // Before the first file, so that files without a manifest are always a sign of loss.
             self.list(changes)?;
             self.put_spare(changes);
-            let id = changes.next_id;
-            let written = self.write(id, records, upto, sources);
-            let file = written.and_then(|meta| {
-                let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
-                let index = file.index()?;
-                let mut files = self.snapshot().to_vec();
-                files.push(file.clone());
-                self.manifest(id + 1, &files).save(&**folder)?;
-                Ok((file, index, files))
-            });
-            let (file, index, files) = file.inspect_err(|error| {
-                // After a failure for good the manifest on the disk may list the file.
-                if !matches!(error, SsdError::Failed { .. }) {
-                    let _ = folder.remove(&temporary(id));
-                    let _ = folder.remove(&file_name(id));
-                }
-            })?;
-            changes.next_id = id + 1;
-            raise(&mut self.0.highest.write(), &index);
-            self.0.indexes.insert(id, index);
-            *self.0.files.write() = Arc::new(files);
-            Ok(file.meta().clone())
+            let written = self.write(changes.next_id, records, upto, sources);
+            self.publish(changes, written, self.snapshot().to_vec())
         })
+    }
+
+    /// Saves a manifest of `files` and the file that was just `written`, or cleans up if either step failed.
+    fn publish(
+        &self,
+        changes: &mut Changes,
+        written: Result<FileMeta, SsdError>,
+        mut files: Vec<Arc<SsdFile>>,
+    ) -> Result<FileMeta, SsdError> {
+        let folder = &self.0.folder;
+        let id = changes.next_id;
+        let file = written.and_then(|meta| {
+            let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
+            let index = file.index()?;
+            files.push(file.clone());
+            self.manifest(id + 1, &files).save(&**folder)?;
+            Ok((file, index, files))
+        });
+        let (file, index, files) = file.inspect_err(|error| {
+            // After a failure for good the manifest on the disk may list the file.
+            if !matches!(error, SsdError::Failed { .. }) {
+                let _ = folder.remove(&temporary(id));
+                let _ = folder.remove(&file_name(id));
+            }
+        })?;
+        changes.next_id = id + 1;
+        raise(&mut self.0.highest.write(), &index);
+        self.0.indexes.insert(id, index);
+        *self.0.files.write() = Arc::new(files);
+        Ok(file.meta().clone())
     }
 
     /// Runs the one job that may change the tier, unless an earlier one failed for good.
@@ -413,6 +425,7 @@ impl Tier {
     fn try_trim(&self, changes: &mut Changes, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         let mut reclaimed = Reclaimed::default();
+        let mut sparse = BTreeMap::new();
         for file in self.snapshot().iter() {
             let index = match self.index_once(file) {
                 Ok(index) => index,
@@ -429,6 +442,12 @@ impl Tier {
             }
             let goes = file.all_trimmed(&index, trim);
             if goes { &mut dead } else { &mut live }.push(file.clone());
+            if !goes && self.0.archiving.is_some() {
+                sparse.extend(TrimPoints::if_sparse(&index, trim).map(|points| (file.meta().id, points)));
+            }
+        }
+        if let Some(archiving) = &self.0.archiving {
+            *archiving.sparse.lock() = sparse;
         }
         if dead.is_empty() {
             return Ok(reclaimed);
@@ -447,20 +466,23 @@ impl Tier {
         }
         *self.0.files.write() = Arc::new(live);
         for file in dead {
-            let id = file.meta().id;
-            self.0.indexes.remove(&id);
-            self.0.tags.remove(&id);
             reclaimed.bytes += file.local_bytes();
             reclaimed.files += 1;
-            // The manifest does not list it: where this fails, the next open does it.
-            if let Err(error) = folder.remove(&local_name(file.meta())) {
-                warn!(file = file.name(), %error, "cannot remove a file that is not needed");
-            }
+            self.discard(&file);
         }
         self.put_spare(changes);
         let kept = |color: &Color, highest: &mut SeqNum| trim(*color).is_none_or(|point| point < *highest);
         self.0.highest.write().retain(|color, highest| kept(color, highest));
         Ok(reclaimed)
+    }
+
+    /// Removes a file that the manifest no longer lists. If that fails, the next opening does it.
+    fn discard(&self, file: &SsdFile) {
+        self.0.indexes.remove(&file.meta().id);
+        self.0.tags.remove(&file.meta().id);
+        if let Err(error) = self.0.folder.remove(&local_name(file.meta())) {
+            warn!(file = file.name(), %error, "cannot remove a file that is not needed");
+        }
     }
 
     /// Reads all of every file and says what is not as it should be, by the file's full path.

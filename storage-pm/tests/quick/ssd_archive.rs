@@ -26,6 +26,8 @@ enum Bug {
     ManifestBeforeStub,
     /// A file is removed before the manifest says that it is archived.
     RemovedBeforeManifest,
+    /// The manifest replaces a compacted file by one that was never made durable.
+    ManifestBeforeCompacted,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -171,7 +173,7 @@ fn remove_files_with_stubs(folder: &SimFolder) {
     files.filter(|file| folder.contents(file).is_some()).for_each(|file| folder.remove(&file).unwrap());
 }
 
-/// Adds, archives and trims, with a crash at each step of the folder and of the archive. Returns what `check` said of each.
+/// Adds, archives, trims and compacts, with a crash at each step of the folder and of the archive. Returns what `check` said of each.
 fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
     let (folder, archive) = (SimFolder::new(), SimArchive::default());
     let (needed, results) = (Arc::new(Mutex::new(Model::new())), Arc::new(Mutex::new(Vec::new())));
@@ -192,7 +194,7 @@ fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
     match bug {
         Some(Bug::ArchivedUnread) => archive.state().sent = Some(BTreeMap::new()),
         Some(Bug::ManifestBeforeStub) => folder.ignore_syncs_of(".stub"),
-        Some(Bug::RemovedBeforeManifest) | None => {}
+        Some(Bug::RemovedBeforeManifest | Bug::ManifestBeforeCompacted) | None => {}
     }
     let mut archiver = tier.archiver().unwrap();
     for round in 0..4 {
@@ -211,6 +213,17 @@ fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
     }
     assert!(archiver.round());
     assert_eq!(archive.names(), [""; 0], "all that was archived is trimmed");
+
+    let kept = run(2, 0, 3);
+    add(&tier, &large(3, 0..6, 7000).into_iter().chain(kept.clone()).collect(), 4).unwrap();
+    needed.lock().unwrap().extend(kept);
+    assert!(archiver.round());
+    if bug == Some(Bug::ManifestBeforeCompacted) {
+        folder.ignore_syncs_of(".ssd.tmp");
+    }
+    tier.trim(&|color| (color != Color(2)).then_some(n(10))).unwrap();
+    assert!(archiver.round() && archiver.round());
+    assert_eq!(tier.usage().records, 4, "only live records are left");
     // The observers hold the folder and the archive.
     folder.on_step(Box::new(|| {}));
     archive.on_change(None);
@@ -226,8 +239,62 @@ fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
 
 #[test]
 fn planted_bugs_are_caught() {
-    for bug in [Bug::ArchivedUnread, Bug::ManifestBeforeStub, Bug::RemovedBeforeManifest] {
+    for bug in [Bug::ArchivedUnread, Bug::ManifestBeforeStub, Bug::RemovedBeforeManifest, Bug::ManifestBeforeCompacted]
+    {
         assert!(story(Some(bug)).iter().any(Result::is_err), "{bug:?}");
+    }
+}
+
+fn archived_bytes(archive: &SimArchive) -> usize {
+    archive.state().objects.values().map(Vec::len).sum()
+}
+
+#[test]
+fn an_object_is_rewritten_once_most_of_it_is_trimmed() {
+    let model = large(1, 0..100, 5000);
+    let (folder, archive, tier) = archived(std::slice::from_ref(&model));
+    let before = tier.files().remove(0);
+    let mut archiver = tier.archiver().unwrap();
+    tier.trim(&|_| Some(n(40))).unwrap();
+    assert!(archiver.round() && archiver.round());
+    assert_eq!(archive.names(), [FIRST]);
+
+    tier.trim(&|_| Some(n(90))).unwrap();
+    archive.state().away = true;
+    assert!(!archiver.round() && archiver.warning().unwrap().contains("trimmed records stay"));
+    archive.state().away = false;
+    assert!(archiver.round() && archiver.round());
+    assert!(archived_bytes(&archive) < 50_000);
+    let tier = open_archived(&folder, &archive, 0).unwrap();
+    let after = tier.files().remove(0);
+    assert_eq!((after.upto, after.sources, after.archived), (before.upto, before.sources, true));
+    assert!(read_all(&tier, 1).unwrap() == of_color(&model, Color(1), n(91), SeqNum::MAX));
+    assert_eq!(tagged(&tier, 1, &Tag::new(vec![0]).unwrap()).unwrap(), [n(93), n(96), n(99)]);
+    assert_eq!(tier.verify(&never), []);
+}
+
+#[test]
+fn deleted_colors_that_share_their_blocks_with_live_ones_leave_the_archive() {
+    let (_, archive, tier) = archived(&[(0..1000).flat_map(|color| large(color, 0..1, 100)).collect()]);
+    let before = archived_bytes(&archive);
+    tier.trim(&|color| (!color.0.is_multiple_of(10)).then_some(SeqNum::MAX)).unwrap();
+    let mut archiver = tier.archiver().unwrap();
+    assert!(archiver.round() && archiver.round());
+    assert!(archived_bytes(&archive) < before / 8 && tier.usage().records == 100);
+}
+
+#[test]
+fn compaction_does_not_hide_damage() {
+    let file = |color| large(color, 0..1, 100).into_iter().chain(large(color + 2, 0..9, 5000)).collect();
+    // In the header of the live record, and in its payload.
+    for at in [90, 150] {
+        let (_, archive, tier) = archived(&[file(1), file(2)]);
+        archive.state().objects.get_mut(FIRST).unwrap()[at] ^= 1;
+        tier.trim(&|color| (color.0 > 2).then_some(SeqNum::MAX)).unwrap();
+        let mut archiver = tier.archiver().unwrap();
+        assert!(archiver.round() && archiver.round());
+        assert_eq!(archive.names(), [FIRST, "0000000003.ssd"]);
+        assert!(matches!(read_all(&tier, 1), Err(SsdError::Damaged { .. })));
     }
 }
 

@@ -1,11 +1,11 @@
-//! Moving the oldest files to the archive, and deleting the objects of files that are no more.
+//! Moves the oldest files to the archive, [compacts](super::compaction) them, and deletes the objects of removed files.
 //!
 //! This is for a thread of its own, which holds no lock while it waits for the archive: moves and trims go on meanwhile. A file
 //! is uploaded and read back, its stub is made durable, then the manifest says that it is archived, and only then is it removed.
 //! After a crash the manifest tells which of file and stub is left over, and an upload is done again. An object is deleted only
 //! when the durable manifest has lost its id, which is never used again; so no note of what is to be deleted is needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::Tier;
+use super::compaction::{TrimPoints, live_records};
 use crate::ssd::archive::{Archive, CHUNK, Remote, stub_name};
 use crate::ssd::error::{SsdError, write_error};
 use crate::ssd::file::SsdFile;
@@ -25,6 +26,8 @@ use crate::ssd::manifest::{FileMeta, path};
 
 /// After so many rounds the archive is listed again, to see that it still has every file.
 const ROUNDS_A_LIST: u32 = 600;
+/// The most files that one round compacts. Their successors stay on the disk until the round uploads them.
+const COMPACTIONS_PER_ROUND: usize = 16;
 /// Bytes that are read back at once.
 const READ_BACK: u64 = 8 * CHUNK;
 
@@ -38,14 +41,16 @@ pub struct Archiving {
     /// What the last list lacked.
     lacking: Mutex<Option<String>>,
     closed: AtomicBool,
+    /// The files that the last trim found to be mostly trimmed, by id.
+    pub(super) sparse: Mutex<BTreeMap<u64, TrimPoints>>,
 }
 
 impl Archiving {
     /// While the files in the folder take more than `limit` bytes, stubs not counted, the oldest is to move to `archive`.
     #[must_use]
     pub fn new(archive: Arc<dyn Archive>, limit: u64) -> Self {
-        let (failure, lacking, closed) = Default::default();
-        Self { remote: Arc::new(Remote::new(archive)), limit, failure, lacking, closed }
+        let (failure, lacking, closed, sparse) = Default::default();
+        Self { remote: Arc::new(Remote::new(archive)), limit, failure, lacking, closed, sparse }
     }
 }
 
@@ -57,6 +62,8 @@ pub struct Archiver {
     /// The objects by id, and their bytes, as listed and written since. `None`: they are to be listed.
     objects: Option<BTreeMap<u64, u64>>,
     rounds: u32,
+    /// Files that cannot be compacted because of damage, so that they are not downloaded again.
+    damaged: BTreeSet<u64>,
 }
 
 /// Why a file stays.
@@ -71,7 +78,13 @@ impl Tier {
     /// What moves this tier's files to its archive, if it has one.
     #[must_use]
     pub fn archiver(&self) -> Option<Archiver> {
-        Some(Archiver { tier: self.clone(), archiving: self.0.archiving.clone()?, objects: None, rounds: 0 })
+        Some(Archiver {
+            tier: self.clone(),
+            archiving: self.0.archiving.clone()?,
+            objects: None,
+            rounds: 0,
+            damaged: BTreeSet::new(),
+        })
     }
 
     /// What is wrong with the archive, and what to do.
@@ -113,8 +126,10 @@ impl Archiver {
         let done = known.map_or_else(|| self.list(), Ok).and_then(|mut objects| {
             self.note_lacking(&objects);
             // One that may not delete can still make room on the disk, and the other way round.
-            let (deleted, moved) = (self.delete_dead(&mut objects), self.move_oldest(&mut objects));
-            moved.and(deleted).map(|()| objects)
+            let deleted = self.delete_dead(&mut objects);
+            // Replaced objects are deleted in the next round, so that reads in flight can finish.
+            let compacted = self.compact(&objects);
+            self.move_oldest(&mut objects).and(deleted).and(compacted).map(|()| objects)
         });
         *self.archiving.failure.lock() = done.as_ref().err().cloned();
         // What lacks is looked for again, so that the warning ends when it is back.
@@ -162,14 +177,43 @@ impl Archiver {
         Ok(())
     }
 
+    /// Rewrites archived files that are mostly trimmed.
+    fn compact(&mut self, objects: &BTreeMap<u64, u64>) -> Result<(), String> {
+        let archiving = Arc::clone(&self.archiving);
+        let points_of = |id| archiving.sparse.lock().get(&id).cloned();
+        // A missing or damaged object must not hold up the others.
+        let is_readable = |meta: &FileMeta| {
+            meta.archived && objects.get(&meta.id) == Some(&meta.bytes) && !self.damaged.contains(&meta.id)
+        };
+        let due: Vec<_> = (self.tier.snapshot().iter().filter(|file| is_readable(file.meta())))
+            .filter_map(|file| Some((Arc::clone(file), points_of(file.meta().id)?)))
+            .take(COMPACTIONS_PER_ROUND)
+            .collect();
+        for (file, points) in due {
+            let id = file.meta().id;
+            let object = file.place_of_blocks();
+            let failed = |why: String| format!("trimmed records stay in {object}: {why}");
+            let Some(records) = live_records(&file, &points).map_err(|error| failed(error.to_string()))? else {
+                warn!(object, "a damaged object is not compacted: replace the replica to free its space");
+                self.damaged.insert(id);
+                continue;
+            };
+            let rewritten = self.tier.rewrite(&file, records, || points_of(id).filter(|_| !self.is_stopped()));
+            rewritten.map_err(|error| failed(error.to_string()))?;
+        }
+        Ok(())
+    }
+
     fn move_oldest(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
         // Not the files themselves: one that is open keeps its space after it is removed.
-        let sizes: Vec<(u64, u64)> = (self.tier.snapshot().iter().filter(|file| !file.meta().archived))
-            .map(|file| (file.meta().id, file.local_bytes()))
+        let mut sizes: Vec<_> = (self.tier.snapshot().iter().filter(|file| !file.meta().archived))
+            .map(|file| (file.meta().upto, file.meta().id, file.local_bytes()))
             .collect();
-        let mut local: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+        // A compacted file has a new id and old records.
+        sizes.sort_unstable();
+        let mut local: u64 = sizes.iter().map(|(.., bytes)| bytes).sum();
         let mut done = Ok(());
-        for (id, bytes) in sizes {
+        for (_, id, bytes) in sizes {
             if local <= self.archiving.limit || self.is_stopped() {
                 break;
             }
