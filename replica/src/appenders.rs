@@ -299,8 +299,10 @@ impl Appenders {
         if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
             *write = Write::Other;
         }
-        sessions.unstage(token, AppendRefusal::Full);
-        self.refuse(token, self.lack_of_room().unwrap_or(AppendRefusal::Full), io);
+        // The session's later appends are refused for the same reason.
+        let why = self.lack_of_room().unwrap_or(AppendRefusal::Full);
+        sessions.unstage(token, why);
+        self.refuse(token, why, io);
     }
 
     /// Tells a client that the numbers of one append are committed.

@@ -126,6 +126,13 @@ impl Exports {
         None
     }
 
+    /// Fails a read that the archive did not serve.
+    pub(crate) fn on_unavailable(&mut self, fetch: FetchId, why: String, io: &mut Io) {
+        if let Some((_, caller, ..)) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next() {
+            io.fail(caller, Failure::NotReady(why));
+        }
+    }
+
     /// Asks again for what an earlier leader did not write.
     pub(crate) fn resend(&self, io: &mut Io) {
         self.waiting.iter().for_each(|(command, ..)| _ = io.send_leader(ToLeader::Command(command.clone())));

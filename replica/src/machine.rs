@@ -388,6 +388,9 @@ impl Replica {
             self.reads().fail(&read, Failure::NotReady(why));
             return self.reads().take_turns(read.caller().0);
         }
+        if self.exports.has_read(fetch) {
+            return self.exports.on_unavailable(fetch, why, &mut self.io);
+        }
         match self.donor.finish_fetch(fetch) {
             Some(PeerFetch::Copy(request)) => request.refuse(why, false, &mut self.io),
             Some(PeerFetch::Pull(request)) => request.answer(None, &mut self.io),
@@ -521,6 +524,14 @@ impl Replica {
     #[must_use]
     pub fn is_waiting_for_records(&self) -> bool {
         self.puller.is_blocked()
+    }
+
+    /// Whether so many appends wait for their numbers that it would refuse a record of the largest size.
+    #[must_use]
+    pub fn is_at_staged_limit(&self) -> bool {
+        let usage = &self.state.sessions.usage;
+        usage.tokens >= limits::MAX_STAGED_TOKENS
+            || usage.bytes > self.appenders.max_staged_bytes.saturating_sub(limits::MAX_RECORD_BYTES as u64)
     }
 
     /// Whether it writes a checkpoint when one is wanted.

@@ -165,6 +165,11 @@ impl Run {
         }
         let left = world.store.rest().saturating_sub(room + 112);
         world.stage_exactly(3, &[left])?;
+        Self::watching(world, seed, planted)
+    }
+
+    /// Makes all writes of `world` durable, and takes shots from then on.
+    fn watching(mut world: World, seed: u64, planted: Option<Planted>) -> Result<Self, String> {
         world.fence()?;
         world.finish_fence();
         let folder = world.folder.clone().ok_or("a tiered world has a folder")?;
@@ -424,6 +429,24 @@ fn every_crash_of_every_short_workload_leaves_what_was_reported() {
     );
     std::io::stderr().write_all(said.as_bytes()).unwrap();
     assert!(states > least, "{states} states are too few");
+}
+
+#[test]
+fn every_crash_while_staged_appends_are_relocated_keeps_them() -> Result<(), String> {
+    for (seed, next) in (0..).zip([Op::Assign, Op::Append, Op::Truncate]) {
+        let mut world = World::tiered(seed, options(4096, 3));
+        world.stage_exactly(1, &[2000])?;
+        world.assign_all()?;
+        world.stage_marked(2, &[0, 40, 7])?;
+        world.stage_exactly(3, &[APPENDED])?;
+        let mut run = Run::watching(world, seed, None)?;
+        let pinned = run.world.store.staged_entries();
+        run.workload(&[Op::Move, Op::Move, Op::Move], true)?;
+        assert!(run.world.store.staged_entries().iter().all(|entry| !pinned.contains(entry)), "seed {seed}");
+        run.workload(&[next, Op::Move], true)?;
+        Camera::unwatch(&run.world.media, &run.folder);
+    }
+    Ok(())
 }
 
 /// How many of the first workloads show the planted bug; it must be some.

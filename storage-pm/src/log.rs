@@ -274,21 +274,27 @@ impl<D: Device> Log<D> {
         if self.segments.free() < count {
             self.fenced()?;
         }
-        while self.segments.free() < count && self.segments.len() < self.max_segments {
-            let segments = self.segments.len() + 1;
-            match self.device.grow(HEAD_BYTES + segments as u64 * self.segment_bytes()) {
-                Ok(()) => {
-                    self.medium_full = false;
-                    self.segments.grow(segments);
-                }
-                Err(error) if is_full(&error) => {
-                    self.medium_full = true;
-                    break;
-                }
-                Err(error) => return Err(self.fail(&error)),
-            }
-        }
+        while self.segments.free() < count && self.segments.len() < self.max_segments && self.add_segment()? {}
         Ok(self.segments.free() >= count)
+    }
+
+    /// Grows the area by one segment, regardless of its limit. Returns whether the medium had the space.
+    pub(crate) fn add_segment(&mut self) -> Result<bool, StoreError> {
+        let segments = self.segments.len() + 1;
+        match self.device.grow(HEAD_BYTES + segments as u64 * self.segment_bytes()) {
+            Ok(()) => {
+                self.medium_full = false;
+                self.segments.grow(segments);
+            }
+            Err(error) if is_full(&error) => self.medium_full = true,
+            Err(error) => return Err(self.fail(&error)),
+        }
+        Ok(!self.medium_full)
+    }
+
+    /// Whether the medium refused the last attempt to grow.
+    pub(crate) fn is_medium_full(&self) -> bool {
+        self.medium_full
     }
 
     /// Whether a medium that had no space left gives another segment by now. What else is wrong with it is told with the next

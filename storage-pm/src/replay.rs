@@ -99,7 +99,7 @@ impl Replayed {
         replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.again.contains(token));
         replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
-            replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged += 1;
+            replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged_bytes += at.bytes;
         }
         Ok(replayed)
     }
@@ -155,7 +155,7 @@ impl Replayed {
     /// numbers name the damaged bytes again, so that they are fetched once more. `spoiled` is sorted.
     pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, spoiled: &[u64]) {
         for Departed { slot, by, append, first, tags } in std::mem::take(&mut self.departed) {
-            let StagedAt { entry, color, records } = append;
+            let StagedAt { entry, color, records, .. } = append;
             if spoiled.binary_search(&entry).is_err() {
                 continue;
             }
@@ -198,7 +198,7 @@ impl Replayed {
             // Another one was staged under this token before, and dropped.
             self.waiting.remove(&staged.token);
         }
-        let waits = StagedAt { entry: at, color: staged.color, records: staged.records };
+        let waits = StagedAt::new(at, staged.color, staged.records, body.len());
         self.staged.insert(staged.token, (address, waits, staged));
         Some(())
     }
@@ -234,7 +234,7 @@ impl Replayed {
         let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
         let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
         if self.has_moved(stored.address.generation) {
-            let append = StagedAt { entry: stored.at, color, records };
+            let append = StagedAt::new(stored.at, color, records, stored.body.len());
             self.departed.push(Departed { slot, by: slot, append, first, tags });
         } else {
             self.segments.get_mut(slot).own.add(color, Span::new(first, records));

@@ -87,8 +87,8 @@ pub(crate) struct Segment {
     pub(crate) own: Spans,
     /// The numbers that entries in it give to records.
     pub(crate) given: Spans,
-    /// Staged tokens in it that have no number.
-    pub(crate) staged: u32,
+    /// Bytes of the staged appends in it that have no number.
+    pub(crate) staged_bytes: u32,
     /// The highest LSN in it.
     pub(crate) lsn: Lsn,
     /// The highest LSN of an entry that gave a record in it its number.
@@ -209,10 +209,19 @@ impl Segments {
         upto: Lsn,
         here: impl Fn(Color, Span) -> bool,
     ) -> impl Iterator<Item = usize> {
+        self.drained(head, upto, here).filter(|slot| self.list[*slot].staged_bytes == 0)
+    }
+
+    /// Those that would be [removable](Self::removable) without their staged appends.
+    pub(crate) fn drained(
+        &self,
+        head: usize,
+        upto: Lsn,
+        here: impl Fn(Color, Span) -> bool,
+    ) -> impl Iterator<Item = usize> {
         self.list.iter().enumerate().filter_map(move |(slot, segment)| {
             let held = slot == head
                 || segment.used != Use::Live
-                || segment.staged > 0
                 || segment.moving
                 || segment.lsn > upto
                 // What counted when an entry above the checkpoint numbered them is to be told by recovery.
@@ -239,10 +248,15 @@ impl Segments {
         slots
     }
 
-    /// Whether there is one but `head` that gives way in time where records can move to SSD files.
-    pub(crate) fn may_give_way(&self, head: usize) -> bool {
-        let mut list = self.list.iter().enumerate();
-        list.any(|(slot, segment)| slot != head && segment.used == Use::Live && !segment.stuck)
+    /// The live segments other than `head`, without those whose records are unreadable.
+    pub(crate) fn closed(&self, head: usize) -> impl Iterator<Item = &Segment> {
+        let others = self.list.iter().enumerate().filter(move |(slot, _)| *slot != head);
+        others.map(|(_, segment)| segment).filter(|segment| segment.used == Use::Live && !segment.stuck)
+    }
+
+    /// Bytes of all staged appends.
+    pub(crate) fn staged_bytes(&self) -> u64 {
+        self.list.iter().map(|segment| u64::from(segment.staged_bytes)).sum()
     }
 
     /// Those that are free once a checkpoint is durable.
@@ -302,7 +316,7 @@ mod tests {
         let slots: Vec<usize> = (1..=4).map(|generation| segments.take(generation).unwrap()).collect();
         assert_eq!(slots, [0, 1, 2, 3], "in the order of the area");
         let head = slots[3];
-        segments.get_mut(0).staged = 1;
+        segments.get_mut(0).staged_bytes = 1;
         for (color, low, high) in [(1, 5, 5), (2, 7, 7), (1, 2, 4), (2, 6, 6)] {
             segments.get_mut(1).own.add(Color(color), Span { low: n(low), high: n(high) });
         }

@@ -7,7 +7,9 @@
 
 mod gone;
 mod moving;
+mod overflow;
 mod read;
+mod relocation;
 mod repair;
 mod returning;
 mod room;
@@ -39,6 +41,7 @@ use crate::segments::Span;
 use crate::ssd::Tier;
 use crate::superblock::WITH_ATTRIBUTES;
 use gone::Gone;
+use overflow::Overflow;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
@@ -83,6 +86,8 @@ pub struct Store<D> {
     wanted: bool,
     /// A checkpoint would give space back once more is committed.
     wanted_later: bool,
+    /// Those two were computed after the last commit, and after space became short.
+    is_considered: bool,
     /// Bytes of the last checkpoint: the next one will be about as long.
     checkpoint_bytes: usize,
     /// Everything up to here is committed and durable, as far as the store was told.
@@ -92,6 +97,7 @@ pub struct Store<D> {
     /// Whether the store is told what is committed, other than with checkpoints.
     told: bool,
     offload: Option<Offload>,
+    overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
     /// Of records in SSD files. The area is memory or mapped: looking a record up and putting it here would cost about as
@@ -117,7 +123,7 @@ impl<D: Device> Store<D> {
         spoiled.sort_unstable();
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
-        staged.sort_unstable_by_key(|(address, ..)| *address);
+        staged.sort_unstable_by_key(|(.., staged)| staged.token);
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
@@ -130,11 +136,13 @@ impl<D: Device> Store<D> {
             since: Since { lsns: 0, trims: 1, segments: segments as u64 },
             wanted: false,
             wanted_later: false,
+            is_considered: false,
             checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
             told: false,
             offload: tier.map(|tier| Offload::new(tier, index.trims().collect())),
+            overflow: Overflow::default(),
             high_mark: options.high_mark,
             cache: Cache::new(options.cache_bytes),
             log,
@@ -195,6 +203,12 @@ impl<D: Device> Store<D> {
         self.index.find(color, number).map(|loc| loc.entry())
     }
 
+    /// The bytes of the area at which the staged appends begin.
+    #[cfg(test)]
+    pub(crate) fn staged_entries(&self) -> Vec<u64> {
+        self.staged.values().map(|staged| staged.entry).collect()
+    }
+
     /// Free segments that staging must leave: for the numbers of all that is staged, and for checkpoints.
     #[inline]
     fn reserve(&self) -> usize {
@@ -207,6 +221,9 @@ impl<D: Device> Store<D> {
     fn put_entry(&mut self, kind: Kind, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), StoreError> {
         self.log.check()?;
         let head = self.log.head();
+        if !self.log.fits(ENTRY_HEADER + len) {
+            self.require_free(self.log.keep + 1)?;
+        }
         self.log.make_room_in_reserve(ENTRY_HEADER + len)?;
         self.since.segments += u64::from(head != self.log.head());
         fill(self.log.begin());
@@ -232,7 +249,7 @@ impl<D: Device> Store<D> {
             }
             let slot = self.log.slot_of(staged.entry);
             let segment = self.log.segments.get_mut(slot);
-            segment.staged -= 1;
+            segment.staged_bytes -= staged.bytes;
             segment.numbered = lsn;
             self.log.segments.number(slot, by, assign.color, Span::new(first, staged.records));
         }
@@ -243,9 +260,9 @@ impl<D: Device> Store<D> {
     fn note_staged(&mut self, token: Token, staged: StagedAt) {
         if let Some(old) = self.staged.insert(token, staged) {
             debug_assert!(false, "{token} was staged twice");
-            self.log.segment_of(old.entry).staged -= 1;
+            self.log.segment_of(old.entry).staged_bytes -= old.bytes;
         }
-        self.log.segment_of(staged.entry).staged += 1;
+        self.log.segment_of(staged.entry).staged_bytes += staged.bytes;
     }
 
     /// Looks whether a checkpoint would be of use.
@@ -253,7 +270,9 @@ impl<D: Device> Store<D> {
         let max = self.log.max_segments();
         let segment = self.log.segment_bytes();
         let long = (8 * self.checkpoint_bytes as u64 / segment).clamp(*LONG.start(), *LONG.end());
-        if self.since.segments >= long.min(max as u64 / 4 + 1) {
+        // The last free segment is only for a checkpoint that frees others.
+        let has_space = self.log.available() >= RESERVE || !self.told;
+        if has_space && self.since.segments >= long.min(max as u64 / 4 + 1) {
             self.wanted = true;
             return;
         }
@@ -270,7 +289,7 @@ impl<D: Device> Store<D> {
     /// Whether a checkpoint up to `upto` would give any segment back.
     fn would_free(&self, upto: Lsn) -> bool {
         let here = |color, span: Span| self.index.any(color, span.low, span.high);
-        self.log.segments.removable(self.log.head(), upto, here).next().is_some()
+        self.log.segments.removable(self.log.head(), upto, here).next().is_some() || self.relocatable(upto).is_some()
     }
 
     /// Segments that a checkpoint of so many bytes needs besides the current one, and the bytes of each of its parts.
@@ -293,9 +312,11 @@ impl<D: Device> Store<D> {
         let len = ENTRY_HEADER + codec::staged_len(append);
         let reserve = self.reserve();
         if let Err(error) = self.log.make_room(len, reserve) {
+            self.overflow.has_refused = true;
             self.consider();
             return Err(error);
         }
+        self.overflow = Overflow::default();
         codec::put_staged_head(self.log.begin(), append);
         let entry = self.log.finish_with(kind, len, append.records())?;
         self.log.grow_ahead(len, reserve);
@@ -309,10 +330,9 @@ impl<D: Device> Store<D> {
         let most = CHECKPOINT_META + lists + state.len();
         let (segments, piece) = self.split_checkpoint(most);
         let first = ENTRY_HEADER + PART_META + piece.min(most);
-        // One that fits behind what is there needs no other segment. Where the last but one went to entries, this is the
-        // only checkpoint that there can be, and without it nothing would ever move and make room.
-        let segments = if most <= piece && self.log.fits(first) { 0 } else { segments };
-        if !self.log.want_free(segments + self.log.keep)? {
+        // One that fits into the head needs no free segment. It may be the only way to free any.
+        let fits = self.log.fits(most + most.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
+        if !fits && !self.require_free(segments + self.log.keep)? {
             // Until something changes the next one would meet the same.
             self.wanted = false;
             return Err(self.log.full());
@@ -362,7 +382,8 @@ impl<D: Device> LogStore for Store<D> {
         }
         let before = self.log.head();
         let entry = self.put_append(Kind::Staged, append)?;
-        self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count() });
+        let bytes = (self.log.next_at() - entry) as u32;
+        self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count(), bytes });
         if codec::has_marks(append) {
             self.marked.insert(append.token(), append.marks().tags);
         }
@@ -418,6 +439,7 @@ impl<D: Device> LogStore for Store<D> {
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
         self.log.check()?;
         self.settle_gone();
+        self.relocate_staged(upto)?;
         // The last free segment is the next opening's, except for a checkpoint that gives others back: without it, an area
         // that is full to the brim could not make use of a trim.
         self.log.keep = usize::from(!self.would_free(upto));
@@ -459,7 +481,7 @@ impl<D: Device> LogStore for Store<D> {
         for token in tokens {
             self.marked.remove(token);
             if let Some(staged) = self.staged.remove(*token) {
-                self.log.segment_of(staged.entry).staged -= 1;
+                self.log.segment_of(staged.entry).staged_bytes -= staged.bytes;
                 self.since.trims += 1;
             }
         }
@@ -486,20 +508,26 @@ impl<D: Device> LogStore for Store<D> {
         self.log.check()?;
         self.settle_gone();
         self.told = true;
-        if commit > self.committed {
-            self.committing.get_or_insert((commit, self.log.end()));
-        }
         let durable = self.log.durable();
-        if let Some((upto, _)) = self.committing.take_if(|(_, address)| *address <= durable) {
-            self.committed = self.committed.max(upto);
-            if !self.wanted && self.is_tight() {
-                self.consider();
+        // A newer commit may be durable too, and no further call need come for it.
+        loop {
+            if commit > self.committed {
+                self.committing.get_or_insert((commit, self.log.end()));
             }
+            let Some((upto, _)) = self.committing.take_if(|(_, address)| *address <= durable) else { break };
+            self.committed = self.committed.max(upto);
+            self.is_considered = false;
+        }
+        // Without a look after space became short, a segment that is already empty would stay in use.
+        let is_tight = self.is_tight();
+        if !std::mem::replace(&mut self.is_considered, is_tight) && is_tight && !self.wanted {
+            self.consider();
         }
         if self.is_stuck_in_head() {
             self.log.roll()?;
             self.consider();
         }
+        self.overflow_if_blocked(now)?;
         let Some(offload) = &mut self.offload else { return Ok(None) };
         offload.settle(durable);
         if offload.busy() {
@@ -513,21 +541,19 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn background_at(&self) -> Option<Time> {
-        self.offload.as_ref().and_then(Offload::at)
+        self.offload.as_ref().and_then(Offload::at).into_iter().chain(self.overflow.due).min()
     }
 
     fn room(&self) -> Room {
         if !self.is_tight() {
             Room::Enough
-        } else if self.wanted
-            || self.wanted_later
-            || self.log.segments.leaving() > 0
-            || self.will_move()
-            || self.is_stuck_in_head()
-        {
+        } else if self.is_freeing_space() {
             Room::Soon
         } else if self.left_at_last() > 0 {
             Room::Enough
+        } else if self.may_move() && (self.staged.len() > 0 || self.may_overflow() && !self.log.is_medium_full()) {
+            // Staged appends move to SSD files once they are numbered.
+            Room::Soon
         } else {
             Room::None
         }

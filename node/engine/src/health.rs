@@ -2,7 +2,7 @@
 //! shown to the operator.
 
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
-use flexlog_protocol::media::LogStore;
+use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_sequencer::ShardLeader;
 
@@ -32,6 +32,13 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn is_in_view(&self, member: &Member<S>) -> bool {
         let view = self.cores.as_ref().and_then(|cores| cores.view(member.replica.shard()));
         view.is_none_or(|view| view.members.contains(&member.id))
+    }
+
+    /// A member of the view that cannot stage appends now, for lack of space or because too many wait for numbers.
+    #[must_use]
+    pub fn congested_member(&self) -> Option<ReplicaId> {
+        let mut members = self.members.iter().filter(|member| !member.replica.is_outside() && self.is_in_view(member));
+        members.find(|member| member.room() != Room::Enough || member.replica.is_at_staged_limit()).map(Member::id)
     }
 
     /// The reason why the shard is permanently unable to serve, if it is.

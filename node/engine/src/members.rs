@@ -408,20 +408,20 @@ impl<S: LogStore> Engine<S> {
             self.written.add(&write);
         }
         match (result, &write) {
-            // All members stage the same appends, so only the first one counts them.
-            (Ok(()), Persist::Stage(append)) if index == 0 => self.growth.count(append),
-            // If the copy fitted, a checkpoint may fit too.
+            // If an append or a copy fitted, a checkpoint may fit too.
+            (Ok(()), Persist::Stage(append)) => {
+                member.checkpoint_blocked = false;
+                // All members stage the same appends, so only the first one counts them.
+                if index == 0 {
+                    self.growth.count(append);
+                }
+            }
             (Ok(()), Persist::Copy { .. }) => {
                 member.copy_refused = false;
                 member.checkpoint_blocked = false;
             }
             (Ok(()), _) => {}
-            (Err(StoreError::Full { .. }), Persist::Stage(append)) => {
-                // The store may have less space than it assumed before the attempt.
-                let room = member.store.room().min(Room::Soon);
-                self.announce_space(room);
-                self.refuse(index, append);
-            }
+            (Err(StoreError::Full { .. }), Persist::Stage(append)) => self.refuse(index, append),
             (Err(error @ StoreError::Full { .. }), Persist::Copy { .. }) => {
                 if !mem::replace(&mut member.copy_refused, true) {
                     tracing::warn!(
@@ -447,6 +447,8 @@ impl<S: LogStore> Engine<S> {
 
     /// Refuses an append for lack of space.
     fn refuse(&mut self, index: usize, append: &Append) {
+        // The replica derives the reason from this. The store may have less space than it assumed before the attempt.
+        self.announce_space(self.members[index].store.room().min(Room::Soon));
         self.members[index].refusing.refused(append);
         self.queue.push_back(Message::Member(index, Input::StageRefused(append.token())));
     }

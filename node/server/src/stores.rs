@@ -10,7 +10,7 @@ use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{Recovered, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View};
+use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::AnyDevice;
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
@@ -160,11 +160,10 @@ pub(crate) async fn open(
     });
     let mut opened = Vec::new();
     for ((index, replica, path, opening), result) in recovered {
-        let staged_limit = options.area_limit / (2 * shards[index].members.max(1) as u64);
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
             let core = member(replica, shards[index].shard, path, &mut store, recovered, &fenced[index])?;
-            Ok((core.with_staged_limit(staged_limit), store))
+            Ok((core.with_staged_limit(staged_limit(options, &shards[index])), store))
         });
         match member {
             Ok((core, store)) => opened.push((index, replica, path, opening, core, store)),
@@ -195,6 +194,20 @@ pub(crate) async fn open(
         all[index].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
     Ok(all)
+}
+
+/// The most bytes of clients' appends that a replica keeps staged.
+fn staged_limit(options: &Options, shard: &LocalReplicas) -> u64 {
+    let members = shard.members.max(1) as u64;
+    let mut limit = options.area_limit / (2 * members);
+    if shard.here.len() < shard.members {
+        // Members in different processes may stage different appends, and each needs space for those of all.
+        let segments = options.area_limit.saturating_sub(limits::AREA_HEAD_BYTES) / options.segment_bytes;
+        let unreserved = segments.saturating_sub(limits::MIN_AREA_SEGMENTS - 1);
+        limit = limit.min(unreserved * options.segment_bytes / (members + 1));
+    }
+    // The largest append must fit, beside a few small ones.
+    limit.max(limits::MAX_TOKEN_BYTES as u64 / 8 * 9)
 }
 
 /// The free bytes of a folder's file system; `None` if it does not report them.

@@ -8,7 +8,7 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::media::{Background, Device, StoreError};
 use tracing::warn;
 
-use super::Store;
+use super::{Overflow, Store};
 use crate::offload::{Batch, Moved, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
@@ -35,8 +35,8 @@ impl<D: Device> Store<D> {
 
     /// Whether they do, or are going to once what numbers them is committed and durable.
     pub(super) fn will_move(&self) -> bool {
-        self.may_move()
-            && (self.offload.as_ref().is_some_and(Offload::busy) || self.log.segments.may_give_way(self.log.head()))
+        let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.own.is_empty());
+        self.may_move() && (self.offload.as_ref().is_some_and(Offload::busy) || has_records())
     }
 
     /// The records that the index has in a segment.
@@ -125,6 +125,7 @@ impl<D: Device> Store<D> {
                 self.log.segments.get_mut(slot).moving = false;
             }
         }
+        self.overflow = Overflow::default();
         self.since.trims += 1;
         self.consider();
     }

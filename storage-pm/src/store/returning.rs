@@ -85,7 +85,9 @@ impl<D: Device> Store<D> {
                 tags.extend(self.index.tags_of(assign.color, number).map(|tag| (i, tag)));
                 self.index.forget(assign.color, number, Loc::new(entry, i));
             }
-            self.note_staged(token, StagedAt { entry, color: assign.color, records: assign.records });
+            // An entry whose header is unreadable is never relocated, so its length does not matter.
+            let body_len = self.header_at(entry).map_or(0, |header| header.body_len.min(self.log.capacity() as u32));
+            self.note_staged(token, StagedAt::new(entry, assign.color, assign.records, body_len as usize));
             if !tags.is_empty() || self.is_marked_at(entry) {
                 self.marked.insert(token, tags);
             }
@@ -99,10 +101,11 @@ impl<D: Device> Store<D> {
 
     /// Whether this byte of the area is that of a record that was copied, or written again.
     fn is_repaired_at(&self, entry: u64) -> bool {
-        let header = self.bytes(entry, ENTRY_HEADER, ENTRY_HEADER).ok();
-        header
-            .and_then(|bytes| Header::peek(&bytes))
-            .is_none_or(|header| matches!(header.kind, Kind::Repaired | Kind::Copied))
+        self.header_at(entry).is_none_or(|header| matches!(header.kind, Kind::Repaired | Kind::Copied))
+    }
+
+    fn header_at(&self, entry: u64) -> Option<Header> {
+        Header::peek(&self.bytes(entry, ENTRY_HEADER, ENTRY_HEADER).ok()?)
     }
 
     /// Whether the append whose entry is at this byte of the area has a condition, or tags; as far as that can be read.

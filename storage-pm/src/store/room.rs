@@ -1,10 +1,9 @@
 //! How much room a store has for appends, and whether more will come.
 
-use flexlog_protocol::Color;
 use flexlog_protocol::media::Device;
 
 use super::{RESERVE, Store};
-use crate::segments::Span;
+use crate::segments::Segment;
 
 impl<D: Device> Store<D> {
     /// Bytes that can be staged; not counting what the medium refused to give.
@@ -30,16 +29,35 @@ impl<D: Device> Store<D> {
         self.left().saturating_sub(self.one_append())
     }
 
-    /// Whether all that could be given back is in the segment that is written: then another one is to be.
+    /// Whether a checkpoint or a move will free space, once the entries written so far are committed.
+    pub(super) fn is_freeing_space(&self) -> bool {
+        self.wanted
+            || self.wanted_later
+            || self.log.segments.leaving() > 0
+            || self.will_move()
+            || self.is_stuck_in_head()
+    }
+
+    /// Whether the only space that can be freed is in the head segment, which must then be closed.
     pub(super) fn is_stuck_in_head(&self) -> bool {
-        let (head, segments) = (self.log.head(), &self.log.segments);
-        let gives_way = || {
-            let here = |(color, span): (Color, Span)| self.index.any(color, span.low, span.high);
-            let segment = segments.get(head);
-            self.may_move() || segment.staged == 0 && !segment.own.iter().chain(segment.given.iter()).any(here)
-        };
+        let segments = &self.log.segments;
         // One free segment stays for the next opening.
-        let is_alone = || segments.free() > 1 && segments.leaving() == 0 && !segments.may_give_way(head);
-        self.is_tight() && is_alone() && gives_way()
+        if !self.is_tight() || segments.free() <= 1 || segments.leaving() > 0 {
+            return false;
+        }
+        let is_pinned = |segment: &Segment| segment.staged_bytes > 0 && !segment.moving && !self.has_records(segment);
+        let is_last_resort = self.left_at_last() == 0 && !self.wanted && !self.wanted_later;
+        if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
+            return false;
+        }
+        // Its staged appends and a checkpoint would only be written again.
+        let head = segments.get(self.log.head());
+        let gains_space = u64::from(head.end - head.staged_bytes) > self.relocation_margin();
+        gains_space && (self.may_move() || !self.has_records(head))
+    }
+
+    /// Whether records that are still needed hold the segment.
+    fn has_records(&self, segment: &Segment) -> bool {
+        segment.own.iter().chain(segment.given.iter()).any(|(color, span)| self.index.any(color, span.low, span.high))
     }
 }

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use flexlog_protocol::{Color, Token};
 use rustc_hash::FxHashMap;
 
+use crate::layout::{ENTRY_HEADER, padded};
+
 /// An append that waits for its numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StagedAt {
@@ -15,6 +17,14 @@ pub(crate) struct StagedAt {
     pub(crate) entry: u64,
     pub(crate) color: Color,
     pub(crate) records: u32,
+    /// The length of its entry, with header and padding.
+    pub(crate) bytes: u32,
+}
+
+impl StagedAt {
+    pub(crate) fn new(entry: u64, color: Color, records: u32, body_len: usize) -> Self {
+        Self { entry, color, records, bytes: padded(ENTRY_HEADER + body_len) as u32 }
+    }
 }
 
 /// The staged appends, which wait for their sequence numbers, by token.
@@ -87,6 +97,12 @@ impl StagedMap {
         self.run.iter().chain(self.rest.values())
     }
 
+    /// In no order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Token, &StagedAt)> {
+        let tokens = (0..).map(|nth| Token { seq: self.first.seq.wrapping_add(nth), ..self.first });
+        tokens.zip(&self.run).chain(self.rest.iter().map(|(token, staged)| (*token, staged)))
+    }
+
     /// Bytes of memory that it takes, about.
     pub(super) fn bytes(&self) -> usize {
         self.run.capacity() * size_of::<StagedAt>() + self.rest.capacity() * size_of::<(Token, StagedAt)>()
@@ -120,7 +136,7 @@ mod tests {
             for (step, (inserts, session, first, count)) in (0..).zip(steps) {
                 for seq in first..first + count {
                     let token = token(session, seq);
-                    let staged = StagedAt { entry: 16 * step + seq, color: Color(1), records: 1 };
+                    let staged = StagedAt { entry: 16 * step + seq, color: Color(1), records: 1, bytes: 16 };
                     if inserts {
                         prop_assert_eq!(map.insert(token, staged), model.insert(token, staged));
                     } else {
@@ -130,6 +146,7 @@ mod tests {
                 for token in (0..24).map(|nth| token(nth % 2, nth / 2)) {
                     prop_assert_eq!(map.get(token), model.get(&token));
                 }
+                prop_assert!(map.iter().all(|(token, staged)| model.get(&token) == Some(staged)));
                 prop_assert_eq!((map.len(), map.values().count()), (model.len(), model.len()));
             }
         }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all};
+use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, token};
 use crate::each::{assign, entry, fence_any, n};
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Time};
@@ -22,25 +22,27 @@ struct Member<D> {
     now: Time,
     lsn: u64,
     appends: u32,
+    state: Vec<u8>,
     /// It was given something since the last fence.
     written: bool,
 }
 
 impl<D: Device> Member<D> {
     fn new(store: Store<D>) -> Self {
-        Self { store, now: Time(0), lsn: 0, appends: 0, written: true }
+        Self { store, now: Time(0), lsn: 0, appends: 0, state: b"state".to_vec(), written: true }
     }
 
     /// Does what the store wants done, until there is nothing.
     fn rest(&mut self) {
-        loop {
+        for turn in 0.. {
+            assert!(turn < 1000, "the store does not come to rest: {:?}", self.store.usage());
             if std::mem::take(&mut self.written) {
                 fence_any(&mut self.store);
             }
             if let Some(work) = self.store.background(self.now, Lsn(self.lsn)).unwrap() {
                 work();
             } else if self.store.checkpoint_wanted() {
-                self.store.checkpoint(Lsn(self.lsn), b"state").unwrap();
+                self.store.checkpoint(Lsn(self.lsn), &self.state).unwrap();
                 self.written = true;
             } else {
                 return;
@@ -106,6 +108,74 @@ fn any_area_that_is_accepted_takes_what_its_ssd_can() {
         drop(member);
         let (store, _) = open_tiered(&media, &folder, options).unwrap();
         assert_eq!(read_all(&store, 1).len(), all, "{segments} segments");
+    }
+}
+
+/// The first seq of appends that other members lack, so that they get no numbers.
+const UNNUMBERED: u64 = 1 << 20;
+
+#[test]
+fn staged_appends_do_not_pin_segments() {
+    for segments in 3..=7 {
+        let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+        let options = options(SEGMENT, segments);
+        let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
+        let waiting: Vec<_> = (0..12).map(|nth| append(UNNUMBERED + nth, 2, &[vec![nth as u8; 100]])).collect();
+        for one in &waiting {
+            member.store.stage(one).unwrap();
+            for _ in 0..15 {
+                member.append(1000).unwrap();
+                member.rest();
+                assert_eq!(member.store.room(), Room::Enough, "{segments} segments: {:?}", member.store.usage());
+            }
+        }
+        assert!(member.store.usage().area_bytes <= options.limit_bytes);
+        drop(member);
+        let (store, recovered) = open_tiered(&media, &folder, options).unwrap();
+        assert_eq!((recovered.staged.len(), read_all(&store, 1).len()), (12, 180));
+        waiting.into_iter().for_each(|one| assert_eq!(store.read_staged(one.token()).unwrap(), Some(one)));
+    }
+}
+
+#[test]
+fn an_area_exceeds_its_limit_only_for_a_refused_write_and_by_four_segments_at_most() {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let options = options(SEGMENT, 3);
+    let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
+    let large = |nth| append(UNNUMBERED + nth, 2, &[vec![7; SEGMENT as usize / 2]]);
+    let extra_after_a_minute = |member: &mut Member<SimDevice>| {
+        for _ in 0..60 {
+            member.now = member.now.after(1_000_000);
+            member.written = true;
+            member.rest();
+        }
+        (member.store.usage().area_bytes - options.limit_bytes) / SEGMENT
+    };
+    for nth in 0..=4 {
+        member.store.stage(&large(nth)).unwrap();
+        assert_eq!((extra_after_a_minute(&mut member), member.store.room()), (nth, Room::Soon));
+        assert!(matches!(member.store.stage(&large(nth + 1)), Err(StoreError::Full { .. })));
+        assert_eq!(extra_after_a_minute(&mut member), (nth + 1).min(4));
+    }
+    drop(member);
+    let (store, _) = open_tiered(&media, &folder, options).unwrap();
+    assert_eq!(store.read_staged(token(UNNUMBERED + 4)).unwrap(), Some(large(4)));
+}
+
+#[test]
+fn the_smallest_area_takes_appends_beside_a_large_checkpoint() {
+    for tenths in 1..=9 {
+        let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+        let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+        member.state = vec![1; SEGMENT as usize * tenths / 10];
+        for _ in 0..100 {
+            member.append(1000).unwrap();
+            for _ in 0..3 {
+                member.now = member.now.after(2_000_000);
+                member.rest();
+            }
+            assert_eq!(member.store.room(), Room::Enough, "{tenths} tenths: {:?}", member.store.usage());
+        }
     }
 }
 

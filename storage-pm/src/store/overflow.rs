@@ -1,0 +1,85 @@
+//! The last resort of an area that cannot free space: it grows beyond its limit, by a few segments at most.
+//!
+//! Every member must store the staged appends of all others before any is numbered and can move to an SSD file, and a
+//! damaged record must be repaired before its segment can move. In the smallest areas these writes may not fit. No trim
+//! and no restart would help then.
+
+use flexlog_protocol::Time;
+use flexlog_protocol::media::{Device, StoreError};
+use tracing::warn;
+
+use super::Store;
+
+/// How long an area must be blocked before it grows, in microseconds.
+const DELAY_MICROS: u64 = 2_000_000;
+/// The most segments beyond the limit: enough for five members that each have another append of the largest size.
+const MAX_EXTRA_SEGMENTS: usize = 4;
+
+/// Tracks for how long the area has been blocked. It is reset whenever records are written or move.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Overflow {
+    /// A write of records was refused for lack of space.
+    pub(super) has_refused: bool,
+    /// When the area grows, if it is still blocked.
+    pub(super) due: Option<Time>,
+}
+
+impl<D: Device> Store<D> {
+    /// Whether the area may grow beyond its limit. One that is simply full of records does not.
+    pub(super) fn may_overflow(&self) -> bool {
+        let limit = self.log.max_segments();
+        (limit..limit + MAX_EXTRA_SEGMENTS).contains(&self.log.segments.len())
+            && (self.may_move() || self.index.records() == 0)
+    }
+
+    fn is_blocked(&self) -> bool {
+        // Many staged appends are normal while the shard waits for another member.
+        let is_waiting = || self.is_freeing_space() || self.log.segments.staged_bytes() > self.log.segment_bytes() / 8;
+        self.left_at_last() == 0 && self.may_overflow() && (self.overflow.has_refused || !is_waiting())
+    }
+
+    /// Whether the replica's state is so large that its checkpoint and the reserve for the next leave no whole segment.
+    fn is_outgrown(&self) -> bool {
+        let segment = self.log.segment_bytes() as usize;
+        let needed = || self.reserve() + self.checkpoint_bytes.div_ceil(segment) + 2;
+        self.checkpoint_bytes >= segment / 2 && self.log.segments.len() < needed()
+    }
+
+    /// Adds a segment to an area that has been blocked for [`DELAY_MICROS`], or that its checkpoints have outgrown.
+    pub(super) fn overflow_if_blocked(&mut self, now: Time) -> Result<(), StoreError> {
+        while self.is_outgrown() && self.may_move() && self.may_overflow() && self.add_extra_segment()? {}
+        if !self.is_blocked() {
+            self.overflow = Overflow::default();
+        } else if *self.overflow.due.get_or_insert(now.after(DELAY_MICROS)) <= now {
+            self.overflow = Overflow { has_refused: false, due: Some(now.after(DELAY_MICROS)) };
+            if self.add_extra_segment()? {
+                self.consider();
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries to have `count` free segments for a log entry or checkpoint, which cannot wait for records to move: a
+    /// refusal may stop the replica. Returns whether there are so many.
+    #[cold]
+    pub(super) fn require_free(&mut self, count: usize) -> Result<bool, StoreError> {
+        while !self.log.want_free(count)? {
+            if !(self.told && self.may_move() && self.may_overflow() && self.add_extra_segment()?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn add_extra_segment(&mut self) -> Result<bool, StoreError> {
+        let has_grown = self.log.add_segment()?;
+        if has_grown {
+            warn!(
+                area = self.log.what,
+                bytes = self.log.device.len(),
+                "the area has grown beyond its limit, because it could not free space: raise `area_limit`"
+            );
+        }
+        Ok(has_grown)
+    }
+}
