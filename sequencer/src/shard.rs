@@ -42,7 +42,7 @@ mod view_tests;
 use std::collections::VecDeque;
 
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeader, ToMember, ToParent};
-use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, View};
+use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
 
 use crate::checks::ensure;
 use context::Context;
@@ -270,6 +270,13 @@ impl ShardLeader {
     pub fn acked(&self, replica: ReplicaId) -> Option<Lsn> {
         let Role::Leading(leading) = &self.role else { return None };
         self.cx.views.slot_of(replica).map(|slot| leading.acked(slot))
+    }
+
+    /// The lowest append that waits for a member to stage it, or for a view change. It scans all pending appends.
+    #[must_use]
+    pub fn blocked_append(&self) -> Option<Token> {
+        let Role::Leading(leading) = &self.role else { return None };
+        leading.blocked_append(&self.cx)
     }
 
     /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what

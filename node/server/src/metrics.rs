@@ -17,6 +17,7 @@ pub(crate) mod recent;
 mod report;
 #[cfg(feature = "http")]
 mod routes;
+mod stalls;
 #[cfg(feature = "http")]
 mod system;
 
@@ -30,6 +31,7 @@ pub(crate) use self::meter::Meter;
 pub(crate) use self::report::{Link, Phase, PositionState, Report, ShardState, Snapshot};
 #[cfg(feature = "http")]
 pub use self::routes::router;
+pub(crate) use self::stalls::{Stalls, Wait};
 
 /// The reports of the servers in this process.
 static REPORTS: Mutex<Vec<Weak<Report>>> = Mutex::new(Vec::new());

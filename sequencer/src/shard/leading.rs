@@ -13,7 +13,7 @@ use std::sync::Arc;
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time};
+use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Token};
 use uuid::Uuid;
 
 use self::commands::Commands;
@@ -107,6 +107,10 @@ impl Leading {
         let phase = if self.serves() { LeaderPhase::Serving } else { LeaderPhase::Recovering };
         let (sessions, pending) = (self.tokens.sessions(), self.tokens.pending());
         Status { phase, last: self.log.last(), commit: self.log.commit(), sessions, pending, ..status }
+    }
+
+    pub(super) fn blocked_append(&self, cx: &Context) -> Option<Token> {
+        self.tokens.first_blocked(cx.views.writes_paused() || cx.views.is_changing())
     }
 
     pub(super) fn acked(&self, slot: usize) -> Lsn {

@@ -354,6 +354,17 @@ impl Tokens {
         !self.incomplete.is_empty()
     }
 
+    /// The lowest token that some members have and others lack; if `is_paused`, also one that all of them have.
+    pub(super) fn first_blocked(&self, is_paused: bool) -> Option<Token> {
+        let is_blocked =
+            |pending: &Pending| if pending.complete { is_paused } else { pending.may_complete(self.needed) };
+        let first_of = |(id, session): (&SessionId, &Session)| {
+            let seq = session.pending.iter().filter(|(_, pending)| is_blocked(pending)).map(|(seq, _)| *seq).min()?;
+            Some(Token { shard: self.shard, session: *id, seq })
+        };
+        self.sessions.iter().filter_map(first_of).min()
+    }
+
     /// The members that lack a token which they can pull from a member that is not `stalled`.
     pub(super) fn lacking(&self, stalled: MemberSet) -> MemberSet {
         let oldest = self.incomplete.iter().take(MAX_SCANNED).filter_map(|(_, token)| self.awaited(*token));

@@ -21,7 +21,7 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
 
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 16] = [
+pub(super) const REASONS: [&str; 17] = [
     "stuck",
     "starting",
     "stopping",
@@ -30,6 +30,7 @@ pub(super) const REASONS: [&str; 16] = [
     "full",
     "storage_failed",
     "sync_stuck",
+    "stalled",
     "peer_away",
     "degraded",
     "slow_replica",
@@ -132,6 +133,9 @@ impl Findings {
 
     fn shard(&mut self, snapshot: &Snapshot, shard: &ShardState) {
         let id = shard.status.shard;
+        if let Some(wait) = shard.stall {
+            self.add(Severity::Unready, "stalled", format!("shard {id} cannot append: {wait}"));
+        }
         if let Some(Slow { replica, micros, others_micros }) = shard.slow {
             let own = micros / 1000;
             let others = others_micros as f64 / 1e3;

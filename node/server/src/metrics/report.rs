@@ -211,6 +211,8 @@ pub(crate) struct ShardState {
     pub(crate) members: Vec<MemberState>,
     /// Only at the leader: the member that delays the others.
     pub(crate) slow: Option<Slow>,
+    /// What its appends have waited for too long.
+    pub(crate) stall: Option<super::Wait>,
     /// The local replicas whose storage is filling, each with the time until it is full at the current rate.
     pub(crate) full_in: Vec<(ReplicaId, Duration)>,
 }

@@ -19,7 +19,9 @@ use super::throttle::Throttle;
 use super::{Server, State};
 use crate::engine::Engine;
 use crate::logging;
-use crate::metrics::{self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
+use crate::metrics::{
+    self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, Stalls, Wait, findings,
+};
 
 /// Interval between snapshots.
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
@@ -36,6 +38,7 @@ pub(super) struct Monitor {
     /// replica.
     acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
     forecasts: RefCell<BTreeMap<ReplicaId, Forecast>>,
+    stalls: RefCell<BTreeMap<ShardId, Stalls>>,
     advisories: Throttle,
 }
 
@@ -50,6 +53,7 @@ impl Monitor {
             view_changes: RefCell::default(),
             acked: RefCell::default(),
             forecasts: RefCell::default(),
+            stalls: RefCell::default(),
             advisories: Throttle::default(),
         }
     }
@@ -86,6 +90,7 @@ impl Monitor {
             lags,
             view_changes: self.view_changes.borrow().get(&status.shard).copied().unwrap_or(0),
             members: Vec::new(),
+            stall: None,
             status,
         })
     }
@@ -144,7 +149,7 @@ impl Server {
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            if finding.is_advisory() && self.monitor.advisories.admits(reason) {
+            if (finding.is_advisory() || *reason == "stalled") && self.monitor.advisories.admits(reason) {
                 logging::warn!(process, reason, "a problem: {detail}");
             } else {
                 logging::info!(process, reason, "a problem: {detail}");
@@ -161,14 +166,65 @@ impl Server {
         findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_advisory).map(|finding| finding.detail)
     }
 
+    /// The status of each shard, whose state says so if it is stalled.
+    pub(super) fn shard_statuses(&self, engine: &Engine) -> Vec<ShardStatus> {
+        let mut shards = engine.shards();
+        for status in &mut shards {
+            if let Some(wait) = self.stall(engine, status) {
+                status.state = format!("stalled: {wait}");
+            }
+        }
+        shards
+    }
+
+    fn stall(&self, engine: &Engine, status: &ShardStatus) -> Option<Wait> {
+        let waits = self.waits(engine, status);
+        self.monitor.stalls.borrow_mut().entry(status.shard).or_default().sample(self.driver.now(), waits)
+    }
+
+    /// What a shard's appends wait for now, the most specific first. Omits what has a finding of its own: a missing
+    /// leader, a replica outside the view, and full storage.
+    fn waits(&self, engine: &Engine, status: &ShardStatus) -> Vec<Wait> {
+        let leader = engine.leader(status.shard);
+        let is_in_view = |replica| leader.is_none_or(|leader| leader.view().members.contains(&replica));
+        let members = engine.member_states(self.driver.now());
+        let members: Vec<_> = members.filter(|it| it.is_led && !it.is_outside && is_in_view(it.replica)).collect();
+        let is_active = if leader.is_some() { status.is_serving() } else { !members.is_empty() };
+        let mut waits = Vec::new();
+        if !is_active {
+            return waits;
+        }
+        for link in self.peers.iter().flat_map(|peers| peers.links.status()).filter(|link| link.down.is_some()) {
+            if let Peer::Replica(replica) = link.peer
+                && leader.is_some()
+                && is_in_view(replica)
+            {
+                waits.push(Wait::Link(replica));
+            }
+        }
+        let syncing = members.iter().filter(|member| member.fence_micros > 0);
+        waits.extend(syncing.map(|member| Wait::Sync { replica: member.replica, fences: member.fences }));
+        let is_full = |replica| status.replicas.iter().any(|it| it.replica == replica && it.full);
+        if let Some(replica) = engine.congested_member().filter(|replica| !is_full(*replica)) {
+            waits.push(Wait::Space { replica, appends: engine.written().appends });
+        }
+        if status.last > status.commit {
+            waits.push(Wait::Commit(status.commit));
+        }
+        waits.extend(leader.and_then(|leader| leader.blocked_append()).map(Wait::Append));
+        waits
+    }
+
     fn snapshot(&self) -> Snapshot {
         let engine = self.engine.borrow();
         let tree = self.catalog.tree();
         let now = self.driver.now();
         let members: Vec<_> = engine.member_states(now).collect();
         // All members of a server belong to one shard.
-        let shard =
-            |status| Some(ShardState { members: members.clone(), ..self.monitor.shard(&engine, &tree, status, now)? });
+        let shard = |status| {
+            let stall = self.stall(&engine, &status);
+            Some(ShardState { members: members.clone(), stall, ..self.monitor.shard(&engine, &tree, status, now)? })
+        };
         let link = |LinkStatus { peer, down, queued_bytes, .. }| Link {
             peer,
             name: name_of(&tree, peer),

@@ -65,7 +65,7 @@ impl Server {
             connections: self.connections.count() as u64,
             colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(unnamed)),
             appends: engine.appends(),
-            shards: engine.shards(),
+            shards: self.shard_statuses(&engine),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.advisories())

@@ -124,13 +124,19 @@ impl Report {
         })
     }
 
-    /// How a shard is: as its leaf says, or where that is away, the replica that is furthest.
+    /// How a shard is: as its leaf says, or where that is away, the replica that is furthest. A member may know of a
+    /// stall that the leaf does not see.
     pub(super) fn shard(&self, place: &ShardPlace) -> Option<&ShardStatus> {
         let found = self.statuses().filter_map(|status| {
             let leads = status.position.as_ref().is_some_and(|position| position.position == place.leaf);
             Some((leads, status.shards.iter().find(|shard| shard.shard == place.shard)?))
         });
-        found.max_by_key(|(leads, shard)| (*leads, shard.epoch, shard.commit)).map(|(_, shard)| shard)
+        let (_, best) = found.max_by_key(|(leads, shard)| (*leads, shard.epoch, shard.commit))?;
+        let is_stalled_member = |other: &&ShardStatus| {
+            other.state.starts_with("stalled")
+                && other.replicas.iter().any(|it| place.view.members.contains(&it.replica))
+        };
+        Some(self.shards().find(is_stalled_member).filter(|_| best.is_serving()).unwrap_or(best))
     }
 
     pub(super) fn replica(&self, replica: ReplicaId) -> Option<&ReplicaStatus> {

@@ -9,7 +9,7 @@ use flexlog_protocol::api::{Hello, Request};
 use flexlog_protocol::net::{Connect, tcp};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use flexlog_testkit::cluster::{ClusterFile, Plan};
-use flexlog_testkit::{On, binary, folder};
+use flexlog_testkit::{On, binary, folder, text};
 
 use super::scrape::{PATIENCE, Port, start, up};
 
@@ -99,6 +99,45 @@ fn each_process_of_a_cluster_says_what_it_lacks_as_others_come_and_go() {
     drop(root);
     first.port.until_probe("/ready", 200, &["metadata_away"]);
     first.port.until_metrics("both without metadata", |scrape| scrape.values("flexlog_metadata_up") == [0.0; 2]);
+}
+
+/// Opening a FIFO blocks, so the move to the first SSD file hangs as on a frozen disk. Nothing fails or is full.
+#[tokio::test]
+async fn a_shard_that_cannot_append_is_not_healthy() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let (server, port) = start(folder.path(), &["--shards", "1", "--replicas", "1", "--area-limit", "25MiB"]);
+    let file = folder.path().join("replica-1/ssd/0000000001.ssd.tmp");
+    assert!(Command::new("mkfifo").arg(file).status().unwrap().success());
+    let check = || Command::new(binary()).args(["status", "--check", "--cluster", &server.address]).output().unwrap();
+    assert!(check().status.success());
+    let client = Client::builder().append_timeout(Duration::from_secs(3)).connect(&server.address).await.unwrap();
+    let log = client.color("fill").await.unwrap();
+    for appended in 0.. {
+        assert!(appended < 50, "the area never ran out of space");
+        if log.append(vec![0; 512 << 10]).await.is_err() {
+            break;
+        }
+    }
+    port.until_probe("/ready", 503, &["stalled"]);
+    let scrape = port.scrape();
+    assert_eq!((scrape.sum("flexlog_problem{reason=stalled}"), scrape.values("flexlog_ready")), (1.0, vec![0.0]));
+    let checked = check();
+    assert!(!checked.status.success() && text(&checked.stdout).contains("stalled: replica 1"), "{checked:?}");
+}
+
+#[test]
+fn a_shard_is_stalled_while_it_waits_for_a_member_that_it_cannot_drop() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let sequencers = &[("leaf", None)];
+    let plan = Plan { sequencers, with_standby: &[], replicas: 2, is_quic: false, etcd: None, settings: "" };
+    let file = plan.write(folder.path());
+    let [leaf, _first, second] = ["sequencer leaf", "replica 1", "replica 2"].map(|words| Running::start(&file, words));
+    leaf.port.until_probe("/ready", 200, &[]);
+    drop(second);
+    leaf.port.until_probe("/ready", 503, &["stalled"]);
+    assert!(file.run("replica-1", &["status"], "").contains("stalled: its leader cannot reach replica 2"));
+    let _second = Running::start(&file, "replica 2");
+    leaf.port.until_probe("/ready", 200, &[]);
 }
 
 #[tokio::test]
