@@ -3,6 +3,7 @@
 mod follow;
 mod last;
 mod tail;
+mod waiting;
 
 use std::pin::pin;
 
@@ -159,7 +160,7 @@ impl Span {
                 (Some(None), None) => break,
                 (None, None) => {
                     visit(Event::Progress { upto: next })?;
-                    let Some(event) = subscription.next().await else { break };
+                    let Some(event) = stream.waiting_for(next, subscription.next()).await else { break };
                     event?
                 }
             };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flexlog_client::{Client, Cursor, Event, Log, SaveError};
 use flexlog_protocol::SeqNum;
+use futures::future::{join_all, pending};
 use futures::stream::{StreamExt as _, select_all};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -64,6 +65,7 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
                         never = presence.watch() => match never {},
                     },
                     next = events.next() => next,
+                    never = explain_silence(&colors) => match never {},
                     never = presence.watch() => match never {},
                 }
             }
@@ -77,6 +79,12 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
             color.stream.print(output, event)?;
         }
     }
+}
+
+async fn explain_silence(colors: &[Followed]) -> Infallible {
+    sleep(ASK_AFTER).await;
+    join_all(colors.iter().map(|color| color.stream.explain_silence(color.next))).await;
+    pending().await
 }
 
 /// A save that may succeed later is left to the next time.

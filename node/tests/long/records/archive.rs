@@ -1,10 +1,12 @@
 //! Old records in a real S3 server: through a kill, a time without the server, a replaced replica and a trim.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, SeqNum, Status};
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::s3::S3Server;
 use flexlog_testkit::{On, Server, binary, folder, run, text};
 
@@ -81,6 +83,17 @@ async fn old_records_live_in_a_bucket() {
     let hasty = Client::builder().request_timeout(Duration::from_secs(2)).connect(&server.address).await.unwrap();
     let error = hasty.existing_color("c").await.unwrap().read(numbers[0]).await.unwrap_err().to_string();
     assert!(error.contains("is archived") && error.contains(&s3.endpoint()), "{error}");
+    let readers = [&["read", "c"][..], &["tail", "c", "--follow", "--from", "0.0"]].map(|words| {
+        let mut command = Command::new(binary());
+        command.args(words).args(["--cluster", &server.address]);
+        Guard::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()))
+    });
+    for mut reader in readers {
+        let mut notes = BufReader::new(reader.stderr.take().unwrap()).lines();
+        let first = tokio::task::spawn_blocking(move || notes.next().unwrap().unwrap());
+        let note = tokio::time::timeout(Duration::from_secs(60), first).await.unwrap().unwrap();
+        assert!(note.contains("waiting for the next record of 'c'"), "{note}");
+    }
     fill(&log, &mut numbers).await;
     let stay = |status: &Status| replicas(status).all(|replica| replica.ssd_files > 1 && replica.ssd_bytes > 1 << 20);
     wait_for(&client, "files that stay, and a warning", |status| stay(status) && warns(status)).await;
