@@ -12,6 +12,7 @@
 //! that gets what all processes said when a test fails. `ci/chaos` runs this for long.
 
 mod backups;
+mod bulk;
 mod changes;
 
 use std::cell::{Cell, RefCell};
@@ -143,11 +144,15 @@ impl Chaos {
     }
 
     /// Faults of a shard's replicas, one after the other.
-    async fn replicas(self: Rc<Self>, shard: usize, mut seeded: Seeded) {
+    async fn replicas(self: Rc<Self>, shard: usize, has_small_areas: bool, mut seeded: Seeded) {
         let client = self.fleet.client(shard * REPLICAS, Duration::from_secs(2)).await;
         while !self.is_over() {
             sleep(between(&mut seeded, 100, 1500)).await;
             let at = self.fleet.replicas_of(shard)[seeded.below(REPLICAS as u64) as usize];
+            if has_small_areas {
+                self.bulk_load(shard, at, &mut seeded).await;
+                self.whole(&client, shard).await;
+            }
             match seeded.below(if self.fleet.released.is_some() { 15 } else { 12 }) {
                 0 | 1 => {
                     // A leaf that is cut off meanwhile may drop a good replica before it misses the one that is gone for
@@ -425,7 +430,11 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         lanes.push(spawn_local(Rc::clone(&backups).take(Rc::clone(&chaos), seeded(73))));
     }
     lanes.extend((0..SEQUENCERS_AT_ONCE).map(|lane| spawn_local(Rc::clone(&chaos).sequencers(seeded(lane)))));
-    lanes.extend((0..SHARDS).map(|shard| spawn_local(Rc::clone(&chaos).replicas(shard, seeded(50 + shard as u64)))));
+    lanes.extend(
+        (0..SHARDS).map(|shard| {
+            spawn_local(Rc::clone(&chaos).replicas(shard, plan.has_small_areas, seeded(50 + shard as u64)))
+        }),
+    );
     // A fault may last until the cluster has gone on, and that may need a process which has ended over an old file.
     let restart = async {
         loop {
@@ -513,28 +522,35 @@ fn chaos(plan: Plan, otherwise: u64) {
     }
 }
 
+const PLAIN: Plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false, has_small_areas: false };
+
+#[test]
+fn a_cluster_bears_chaos_with_the_smallest_areas() {
+    chaos(Plan { has_small_areas: true, ..PLAIN }, 6);
+}
+
 #[test]
 fn a_cluster_bears_chaos_over_tcp() {
-    chaos(Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false }, 12);
+    chaos(PLAIN, 12);
 }
 
 #[test]
 fn a_cluster_bears_chaos_over_quic() {
-    chaos(Plan { is_quic: true, metadata: Metadata::InRoot, is_released: false }, 6);
+    chaos(Plan { is_quic: true, ..PLAIN }, 6);
 }
 
 #[test]
 fn a_cluster_bears_chaos_with_the_metadata_replicated() {
-    chaos(Plan { is_quic: false, metadata: Metadata::Replicated, is_released: false }, 12);
+    chaos(Plan { metadata: Metadata::Replicated, ..PLAIN }, 12);
 }
 
 #[test]
 fn a_cluster_bears_chaos_while_it_is_changed() {
-    chaos(Plan { is_quic: false, metadata: Metadata::Replicated, is_released: true }, 6);
+    chaos(Plan { metadata: Metadata::Replicated, is_released: true, ..PLAIN }, 6);
 }
 
 #[cfg(feature = "etcd")]
 #[test]
 fn a_cluster_bears_chaos_with_the_metadata_in_etcd() {
-    chaos(Plan { is_quic: false, metadata: Metadata::InEtcd, is_released: false }, 12);
+    chaos(Plan { metadata: Metadata::InEtcd, ..PLAIN }, 12);
 }

@@ -54,6 +54,8 @@ pub struct Plan {
     pub metadata: Metadata,
     /// Whether it starts on the first release, with the metadata in the root, and has spare slots to grow into.
     pub is_released: bool,
+    /// Whether the areas have three segments, the minimum, rather than seven.
+    pub has_small_areas: bool,
 }
 
 /// The location of the metadata.
@@ -77,6 +79,9 @@ struct Slot {
     is_released: bool,
     address: String,
     child: Option<Guard>,
+    /// The topology file and the length of the log when its process was last started.
+    topology: String,
+    log_start: usize,
     /// The id of its replica.
     replica: Option<u32>,
     on_disk: bool,
@@ -140,6 +145,8 @@ impl Fleet {
                 is_released: plan.is_released && at < count && name != "root-standby-1",
                 address: address.clone(),
                 child: None,
+                topology: String::new(),
+                log_start: 0,
                 replica,
                 // The last replica of each shard.
                 on_disk: replica.is_some_and(|replica| (replica as usize).is_multiple_of(REPLICAS)),
@@ -212,6 +219,11 @@ impl Fleet {
 
     /// Writes the current topology to a file.
     fn write(&self, file: &Path) {
+        fs::write(file, self.topology()).unwrap();
+    }
+
+    /// The current topology, including a change that is in progress.
+    fn topology(&self) -> String {
         let mut text = String::from("cluster = \"chaos\"\ndata = \"data\"\n");
         if self.plan.is_quic {
             text += "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n";
@@ -233,7 +245,8 @@ impl Fleet {
         // On a busy machine, a process that waits for the processor must not be declared dead all the time.
         let (detect, timeout) = (500 * self.slowness, 1000 * self.slowness);
         writeln!(text, "[failover]\ndetect_ms = {detect}\nreplica_timeout_ms = {timeout}").unwrap();
-        text += "[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\n";
+        let area_limit = if self.plan.has_small_areas { "32MiB" } else { "64MiB" };
+        writeln!(text, "[storage]\narea_limit = \"{area_limit}\"\nsegment = \"8MiB\"").unwrap();
         let slots = self.slots.borrow();
         let address = |name: &str| slots.iter().find(|slot| slot.name == name).map(|slot| &slot.address);
         for (name, parent) in SEQUENCERS {
@@ -254,7 +267,7 @@ impl Fleet {
             }
             text += &self.guest_of(shard);
         }
-        fs::write(file, text + &self.guest_shard()).unwrap();
+        text + &self.guest_shard()
     }
 
     /// The folder of a replica's store.
@@ -292,6 +305,8 @@ impl Fleet {
     pub fn run(&self, at: usize) {
         let log = File::options().create(true).append(true).open(self.log_file(&self.name(at))).unwrap();
         let file = if at < self.count() { self.file.clone() } else { self.file.with_extension("grown") };
+        self.slots.borrow_mut()[at].topology = fs::read_to_string(&file).unwrap();
+        self.slots.borrow_mut()[at].log_start = log.metadata().unwrap().len() as usize;
         let mut command = if self.is_released(at) { self.as_released(at) } else { self.command(at, binary()) };
         if !self.is_released(at) {
             command.args(words(&self.name(at))).arg(file);
@@ -303,19 +318,23 @@ impl Fleet {
 
     /// Asserts that a started process has not exited, whatever happened to the others. There is one exception: a
     /// process whose topology file became outdated while it waited for the metadata exits, and is restarted here.
+    /// Its word is not enough for that: the topology must have changed, and the process must not have been ready.
     pub fn assert_runs(&self, at: usize) {
         let ended = match &mut self.slots.borrow_mut()[at].child {
             Some(child) => child.try_wait().unwrap(),
             None => return,
         };
         let Some(status) = ended else { return };
-        let log = fs::read_to_string(self.log_file(&self.name(at))).unwrap();
+        let name = self.name(at);
+        let log = fs::read_to_string(self.log_file(&name)).unwrap().split_off(self.slots.borrow()[at].log_start);
         let last = log.rsplit("flexlog: ").next().unwrap();
         assert!(
             last.lines().next().is_some_and(|line| line.ends_with("is not the cluster that the metadata holds:")),
-            "{} ended by itself: {status}",
-            self.name(at)
+            "{name} ended by itself: {status}"
         );
+        assert_eq!(status.code(), Some(1), "{name} crashed after it refused its topology file");
+        assert!(!log.contains(&format!("ready {name} ")), "{name} refused its topology file after it was ready");
+        assert!(self.slots.borrow()[at].topology != self.topology(), "{name} refused the current topology: {last}");
         self.run(at);
     }
 

@@ -130,4 +130,10 @@ pub enum Bug {
     CutWithoutHold,
     /// A store hears of trims while there is a snapshot.
     TrimsNotDeferred,
+    /// A store that is short of space frees none while it has staged appends.
+    StagedAppendsPinSegments,
+    /// A member refuses appends as `Full` while its store is freeing space.
+    FullWhileFreeingSpace,
+    /// A member with a working medium stops when another member's store has failed.
+    StopsWithAnotherStore,
 }

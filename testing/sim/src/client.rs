@@ -33,6 +33,8 @@ pub(crate) struct Outside<'a> {
     pub(crate) shape: &'a Shape,
     /// The most bytes of a record's payload.
     pub(crate) payload: u64,
+    /// Most records are large.
+    pub(crate) is_bulk: bool,
     /// One in so many appends has a condition; none where it is 0.
     pub(crate) conditions: u64,
 }
@@ -366,7 +368,7 @@ impl Client {
     }
 
     /// Takes an answer of a member.
-    pub(crate) fn answer(&mut self, answer: Answer, broken_stores: bool, history: &mut History) -> Checked {
+    pub(crate) fn answer(&mut self, answer: Answer, history: &mut History) -> Checked {
         match answer {
             Answer::SessionOpened { id: of, session } => {
                 if let Session::Opening { nonce, id } = self.session
@@ -380,7 +382,7 @@ impl Client {
                 }
             }
             Answer::Appended(appended) => self.appended(&appended, history)?,
-            Answer::AppendRefused { token, why, .. } => self.refused(token, why, broken_stores, history)?,
+            Answer::AppendRefused { token, why, .. } => self.refused(token, why, history)?,
             Answer::Failed { why: Failure::TooManySessions | Failure::NotReady(_), .. } => {}
             other => {
                 return Err(i12_bounds::wrong_refusal(format!("a client that only appends is answered {other:?}")));
@@ -422,7 +424,7 @@ impl Client {
         Ok(())
     }
 
-    fn refused(&mut self, token: Token, why: AppendRefusal, broken_stores: bool, history: &History) -> Checked {
+    fn refused(&mut self, token: Token, why: AppendRefusal, history: &History) -> Checked {
         if !self.is_at(token) {
             return Ok(());
         }
@@ -431,7 +433,8 @@ impl Client {
             AppendRefusal::Full => (self.met_full, self.refusals) = (true, self.refusals + 1),
             // The member has no room for it, or catches up with its shard.
             AppendRefusal::Busy | AppendRefusal::NotReady => self.refusals += 1,
-            AppendRefusal::StorageFailed if broken_stores => {}
+            // Checked against its member's store when it was sent.
+            AppendRefusal::StorageFailed => {}
             AppendRefusal::TooOld | AppendRefusal::Conflict => match self.open.get(&token.seq) {
                 // Members do not agree on it, and pass over it.
                 Some(open) if open.lie => _ = self.open.remove(&token.seq),
@@ -528,6 +531,7 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
         let len = match world.chooser.below(8) {
             0 => 0,
             1 => world.payload,
+            _ if world.is_bulk => world.chooser.between(world.payload / 2, world.payload),
             _ => world.chooser.below(64),
         };
         let mut payload = Vec::with_capacity(len as usize + 8);

@@ -88,16 +88,13 @@ impl World {
             return self.application_hears(*at, conn, answer);
         }
         // The others ask another member then, as they do where one is not ready.
-        if let Answer::Failed { why: why @ Failure::StorageFailed(_), .. } = &mut answer
-            && self.ever_broken
-        {
+        if let Answer::Failed { why: why @ Failure::StorageFailed(_), .. } = &mut answer {
             *why = Failure::NotReady(why.to_string());
         }
         match self.conns.get(&conn) {
             Some(Owner::Client(at)) => {
                 let before = self.history.acknowledged;
-                let broken = self.ever_broken;
-                self.clients[*at].answer(answer, broken, &mut self.history)?;
+                self.clients[*at].answer(answer, &mut self.history)?;
                 if self.history.acknowledged > before && self.is_bug(Bug::ReportedAgain) {
                     self.report_again()?;
                 }

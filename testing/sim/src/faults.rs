@@ -78,6 +78,8 @@ pub(crate) struct Kind {
     pub(crate) wants_durable: bool,
     /// Colors are moved, and cuts taken.
     pub(crate) transfers: bool,
+    /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
+    pub(crate) small_areas: bool,
     /// Before the faults end.
     pub(crate) events: u64,
     /// How often stores are read through, beside the other things that happen: 0 for never before the end.
@@ -151,8 +153,10 @@ impl Kind {
             is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
         let is_plain = config.bug.is_none() && config.scenario.is_none();
         let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
+        let of_space = is_any(&[Bug::FullWhileFreeingSpace, Bug::StagedAppendsPinSegments]);
+        let small_areas = of_space || config.small_areas || is_plain && !transfers && chooser.fork().below(16) == 1;
         // A move or a cut takes many round trips, with every member there.
-        let stretch = if transfers { 3 } else { 1 };
+        let stretch = if transfers || small_areas { 3 } else { 1 };
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
@@ -166,12 +170,13 @@ impl Kind {
             fences,
             numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),
             colors: chooser.between(1, 4),
-            payload: chooser.pick(&[64, 200, 600]),
+            payload: chooser.pick(if small_areas { &[1000, 2000, 3000] } else { &[64, 200, 600] }),
             conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
             applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
             wants_durable: of_durable || is_plain,
             transfers,
+            small_areas,
             events: config.events.saturating_mul(stretch),
             // So many in a run, however long it is: a longer run is to go further in between.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),
@@ -351,7 +356,6 @@ impl World {
         } else {
             self.cut_power(at);
         }
-        self.broken_stores = self.machines.iter().any(|m| m.up().is_some_and(|member| member.has_failed()));
         self.lose_process(at);
         Ok(())
     }
@@ -366,7 +370,6 @@ impl World {
 
     fn end_cluster(&mut self) {
         self.counts.crashes += 1;
-        self.broken_stores = false;
         self.links.clear();
         (0..self.sequencers.len()).for_each(|at| self.stop(at));
         // What metadata was asked for may still be done.

@@ -8,7 +8,7 @@ use crate::faults;
 use crate::initiator::Initiator;
 use crate::invariants::{
     Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
-    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, liveness,
+    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, i18_space_is_reclaimed as i18, liveness,
 };
 use crate::machine::{Machine, replica_id};
 use crate::positions::Sequencer;
@@ -40,7 +40,7 @@ impl World {
         }
         self.sequencers.iter_mut().for_each(|process| (process.down_until, process.still_until) = (0, 0));
         // A folder that failed in the background may not have been noticed yet.
-        if self.broken_stores || self.machines.iter().any(|machine| machine.armed) {
+        if self.machines.iter().any(|machine| machine.armed) {
             self.power_cut();
         }
         self.machines.iter_mut().for_each(|machine| machine.disarm());
@@ -119,8 +119,10 @@ impl World {
     /// Has clients and readers stay until each has its answers.
     fn resolve(&mut self) -> Checked {
         self.rest()?;
+        self.reclaim_space()?;
         self.join()?;
         for _ in 0..ROUNDS {
+            self.reclaim_space()?;
             let pending = self.sequencers.iter().flat_map(Sequencer::statuses).any(|status| status.pending > 0);
             if !pending && self.unresolved().is_none() {
                 return Ok(());
@@ -140,6 +142,20 @@ impl World {
         }
         // A token that members have different records for stays pending until its session ends.
         self.unresolved().map_or(Ok(()), |what| Err(liveness::stuck(what)))
+    }
+
+    /// In a run with small areas, lets time pass until all of them accept appends again (I18).
+    fn reclaim_space(&mut self) -> Checked {
+        if !self.kind.small_areas {
+            return Ok(());
+        }
+        for _ in 0..JOIN_ROUNDS {
+            if i18::all_have_space(&self.machines).is_ok() {
+                break;
+            }
+            self.wait(JOIN_MICROS)?;
+        }
+        i18::all_have_space(&self.machines)
     }
 
     /// Lets time pass until what was called durable has its number. No client helps with that.
@@ -198,7 +214,7 @@ impl World {
 
     /// In every tenth round of waiting: a store may have no room for what it is to write.
     pub(crate) fn make_room(&mut self, round: usize) {
-        if round % 10 == 9 {
+        if round % 10 == 9 && !self.kind.small_areas {
             self.trim_everything();
         }
     }

@@ -60,7 +60,7 @@ pub struct Config {
     /// Members of the first view of a lone shard; in a tree that is drawn. Some runs have replicas besides, which are taken
     /// in.
     pub members: usize,
-    /// Events before the faults end; three times as many in a run with moves and cuts.
+    /// Events before the faults end; three times as many in a run with moves and cuts, or with small areas.
     pub events: u64,
     /// Whether there are faults.
     pub faults: bool,
@@ -70,6 +70,8 @@ pub struct Config {
     pub tree: bool,
     /// Whether colors are moved and cuts taken in every run; else in a share of them.
     pub transfers: bool,
+    /// Whether every run has the smallest areas and a bulk load; else a share of them.
+    pub small_areas: bool,
     /// Keeps the last events in words, and hashes all of them: slower.
     pub record: bool,
     /// A planted fault.
@@ -89,6 +91,7 @@ impl Default for Config {
             views: true,
             tree: true,
             transfers: false,
+            small_areas: false,
             record: false,
             bug: None,
             left_out: 0,

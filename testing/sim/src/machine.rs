@@ -23,6 +23,8 @@ use crate::store::{Engine, Observed, Store};
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// Events of a medium after which nothing is broken any more.
 const NEVER: u64 = 1 << 60;
+/// Segments that a medium has beyond the limit of its area.
+const SPARE_SEGMENTS: u64 = 8;
 
 pub(crate) fn replica_id(member: usize) -> ReplicaId {
     ReplicaId(member as u32 + 1)
@@ -48,6 +50,8 @@ pub(crate) struct Member {
     /// that.
     pub(crate) outside: Option<u64>,
     pub(crate) damage: Found,
+    /// The first error of its store after an injected fault: the only reason for which it may stop.
+    pub(crate) store_failure: Option<String>,
 }
 
 impl Member {
@@ -131,7 +135,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new(member: usize, shard: ShardId, fences: Fences, options: Options, ssd: Option<SimFolder>) -> Self {
-        let media = SimMedia::new(options.limit_bytes);
+        let media = SimMedia::new(options.limit_bytes + SPARE_SEGMENTS * options.segment_bytes);
         media.set_fences(fences);
         Self {
             member,
@@ -300,6 +304,7 @@ impl Machine {
             follows: None,
             outside: None,
             damage: Found::default(),
+            store_failure: None,
         }));
         Ok(())
     }

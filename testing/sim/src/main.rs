@@ -32,6 +32,9 @@ struct Arguments {
     /// Move colors and take cuts in every run, not only in a share of them.
     #[arg(long)]
     transfers: bool,
+    /// Use the smallest areas and a bulk load in every run, not only in a share of them.
+    #[arg(long, conflicts_with_all = ["scenario", "transfers"])]
+    small_areas: bool,
     /// Members of the shard.
     #[arg(long, default_value_t = Config::default().members)]
     members: usize,
@@ -97,6 +100,7 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
         flags.push_str(if given { word } else { "" });
     }
     flags.push_str(if small.transfers { " --transfers" } else { "" });
+    flags.push_str(if small.small_areas { " --small-areas" } else { "" });
     if small.members != Config::default().members {
         flags.push_str(&format!(" --members {}", small.members));
     }
@@ -120,6 +124,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         views: !arguments.fixed,
         tree: !arguments.one,
         transfers: arguments.transfers,
+        small_areas: arguments.small_areas,
         bug: arguments.bug,
         scenario: arguments.scenario,
         left_out: arguments.without.iter().fold(0, |left_out, number| left_out | 1 << number),

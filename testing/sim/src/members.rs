@@ -3,7 +3,7 @@
 use std::mem;
 
 use flexlog_engine::Message;
-use flexlog_protocol::api::{Answer, AppendRefusal, StagedReport};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation};
@@ -12,7 +12,8 @@ use flexlog_replica::{ConnId, Input};
 use crate::bug::Bug;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
-    i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, outside,
+    i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, i18_space_is_reclaimed as i18,
+    liveness, outside,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -208,8 +209,8 @@ impl World {
         if inner.lost() > 0 {
             return Err(i05::unreadable(&format!("member {at} finds no replica that has a damaged record whole")));
         }
-        if let Some(why) = inner.failure().map(str::to_owned).filter(|_| !self.power_fails) {
-            self.stopped(&format!("member {at}"), &why)?;
+        if let Some(why) = inner.failure().filter(|why| member.store_failure.as_deref() != Some(why)) {
+            return Err(liveness::stopped(&format!("member {at}"), why));
         }
         Ok(said)
     }
@@ -243,6 +244,9 @@ impl World {
                 }
                 Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
                 Call::DropStaged(tokens) => self.history.ledgers[at].dropped.extend(tokens),
+                Call::ReserveExhausted => {
+                    return Err(liveness::stopped(&format!("the store of member {at}"), "no space for a log entry"));
+                }
                 Call::Failed(why) => self.store_failed(at, &why)?,
             }
         }
@@ -254,14 +258,13 @@ impl World {
 
     fn store_failed(&mut self, at: usize, why: &str) -> Checked {
         if !self.machines[at].armed {
-            return self.stopped(&format!("the store of member {at}"), why);
+            return Err(liveness::stopped(&format!("the store of member {at}"), why));
         }
-        if self.chooser.one_in(4) {
-            // Only the medium is broken.
-            (self.broken_stores, self.ever_broken) = (true, true);
-        } else {
-            self.power_fails = true;
+        if let Some(member) = self.machines[at].up_mut() {
+            member.store_failure.get_or_insert_with(|| why.to_owned());
         }
+        // Sometimes only the medium is broken.
+        self.power_fails |= !self.chooser.one_in(4);
         Ok(())
     }
 
@@ -291,6 +294,15 @@ impl World {
     /// One that is outside serves nobody, and no member denies a session that is open.
     fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
         let Some(member) = self.machines[at].up() else { return Ok(()) };
+        if self.kind.small_areas {
+            i18::is_not_full(at, answer)?;
+        }
+        if let Answer::AppendRefused { why: AppendRefusal::StorageFailed, .. }
+        | Answer::Failed { why: Failure::StorageFailed(_), .. } = answer
+            && member.store_failure.is_none()
+        {
+            return Err(i12_bounds::wrong_refusal(format!("member {at} has a working store, and answers {answer:?}")));
+        }
         let (copied, upto) = (member.outside, member.replica().commit().0);
         let log = &self.history.ledgers[at].log;
         let views = log.iter().rev().skip_while(|entry| entry.lsn.0 > upto).filter_map(|entry| match &entry.body {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::media::{LogStore, Query};
+use flexlog_protocol::media::{LogStore, Query, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Body, Note, Record};
@@ -28,6 +28,10 @@ impl World {
             }
             (Bug::FenceCoversLaterWrites, Input::Durable { upto }) => {
                 Some(Input::Durable { upto: upto + member.observed().written - member.observed().covered })
+            }
+            (Bug::FullWhileFreeingSpace, Input::Room(Room::Soon)) => Some(Input::Room(Room::None)),
+            (Bug::StopsWithAnotherStore, _) if self.has_broken_store() && member.store_failure.is_none() => {
+                Some(Input::StoreFailed("another member's store has failed".to_owned()))
             }
             (Bug::RotNotLookedFor, Input::Damaged { .. }) => None,
             (Bug::EarlyDamageForgotten, Input::Damaged { .. }) if !member.replica().is_led() => None,

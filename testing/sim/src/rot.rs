@@ -134,6 +134,10 @@ pub(crate) struct Found {
 impl World {
     /// Bits of some records change on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
+        // A damaged record holds its segment until it is found and repaired, so many of them rightly fill a small area.
+        if self.kind.small_areas && self.counts.rotten >= 2 {
+            return;
+        }
         let at = self.chooser.index(self.machines.len());
         // What lies in the place of a medium is not what it was written to.
         if self.machines[at].aside.is_some() {

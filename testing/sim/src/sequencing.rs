@@ -9,7 +9,7 @@ use flexlog_protocol::{Epoch, SeqNum};
 use flexlog_sequencer::{Input, Sequencer, tree};
 
 use crate::bug::Bug;
-use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09};
+use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09, liveness};
 use crate::net::{Node, Packet, Stream};
 use crate::shape::{place_of, shard_id, shard_of};
 use crate::store::Engine;
@@ -50,7 +50,7 @@ impl World {
         let process = &self.sequencers[at];
         // Also one that is replaced: a process that is still starting would end with it.
         match process.engine.stopped() {
-            Some(why) => self.stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why),
+            Some(why) => Err(liveness::stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why)),
             None => Ok(()),
         }
     }

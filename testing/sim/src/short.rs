@@ -50,7 +50,7 @@ impl World {
             })
             // One that is silent for long is taken for lost, too.
             && self.net.is_calm(self.history.event)
-            && !(machine.armed || machine.aside.is_some() || self.broken_stores);
+            && !(machine.armed || machine.aside.is_some() || self.has_broken_store());
         if !may || self.machines[at].up().is_none() {
             return Ok(());
         }

@@ -35,6 +35,8 @@ pub(crate) enum Call {
     Trim(Color, SeqNum),
     DropStaged(Vec<Token>),
     Failed(String),
+    /// A write that must not be refused found no space. No injected fault explains that.
+    ReserveExhausted,
 }
 
 /// See the module.
@@ -79,7 +81,10 @@ impl Observed {
     }
 
     fn noted<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
-        result.inspect_err(|error| self.calls.push(Call::Failed(error.to_string())))
+        result.inspect_err(|error| {
+            let is_full = matches!(error, StoreError::Full { .. });
+            self.calls.push(if is_full { Call::ReserveExhausted } else { Call::Failed(error.to_string()) });
+        })
     }
 }
 
@@ -146,6 +151,9 @@ impl LogStore for Observed {
     }
 
     fn checkpoint_wanted(&self) -> bool {
+        if self.bug == Some(Bug::StagedAppendsPinSegments) && self.store.usage().staged_tokens > 0 {
+            return false;
+        }
         self.wants_checkpoint.unwrap_or_else(|| self.store.checkpoint_wanted())
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_engine::standby;
 use flexlog_protocol::peer::Peer;
-use flexlog_protocol::{Color, SeqNum, Time, View, ViewNumber};
+use flexlog_protocol::{Color, SeqNum, Time, View, ViewNumber, limits};
 use flexlog_replica::ConnId;
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::ssd::SimFolder;
@@ -20,7 +20,7 @@ use crate::client::{Client, Outside, Wish};
 use crate::faults::{Fault, Kind};
 use crate::history::History;
 use crate::initiator::Initiator;
-use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds, liveness};
+use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds};
 use crate::links::Links;
 use crate::machine::{Machine, Member, OpenFailure, replica_id};
 use crate::metadata::Metadata;
@@ -35,6 +35,8 @@ use crate::{Config, Counts, Happened, Report};
 
 /// Bytes of an area before its segments, at most.
 const HEAD: u64 = 64 << 10;
+/// The segment size in runs with small areas. As with the smallest real segment, an append may fill half of one.
+const BULK_SEGMENT: u64 = 32 << 10;
 /// Lines of the end of a run that are kept.
 const LINES: usize = 20_000;
 
@@ -115,10 +117,6 @@ pub(crate) struct World {
     next_conn: u64,
     /// A medium failed as it was told to: the power goes before anything else happens.
     pub(crate) power_fails: bool,
-    /// A medium failed and the power stays.
-    pub(crate) broken_stores: bool,
-    /// That was so at some time.
-    pub(crate) ever_broken: bool,
     pub(crate) counts: Counts,
     pub(crate) faults: Vec<Happened>,
     /// Those that happened and those that were left out.
@@ -146,15 +144,19 @@ impl World {
         // Small enough to be full at times; more of it where more is to come.
         let segments = chooser.pick(&[6, 8, 12, 64]) * (config.events / 3000).max(1);
         let segments = if script.is_some() { 512 } else { segments };
-        let options = Options {
+        let mut options = Options {
             segment_bytes,
             limit_bytes: HEAD + segments * segment_bytes,
             cache_bytes: 0,
             high_mark: chooser.pick(&[10, 25, 50, 75]),
             ..Options::default()
         };
-        let tiered = !chooser.one_in(3);
-        let small = tiered && chooser.one_in(4) && script.is_none();
+        if kind.small_areas {
+            options.segment_bytes = BULK_SEGMENT;
+            options.limit_bytes = limits::AREA_HEAD_BYTES + chooser.pick(&[3, 3, 4]) * BULK_SEGMENT;
+        }
+        let tiered = kind.small_areas || !chooser.one_in(3);
+        let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas;
         let ssd = || {
             let folder = SimFolder::new();
             if small {
@@ -164,6 +166,7 @@ impl World {
         };
         // Room for one append of any size, and not for all that clients may have open.
         let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
+        let staged_limit = if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit };
         let machine = |member| {
             let shard = shard_id(shape.shard_at(member));
             let mut machine = Machine::new(member, shard, kind.fences, options, tiered.then(ssd));
@@ -213,8 +216,6 @@ impl World {
             next_conn: 0,
             shape,
             power_fails: false,
-            broken_stores: false,
-            ever_broken: false,
             counts: Counts::default(),
             faults: Vec::new(),
             drawn_faults: 0,
@@ -288,7 +289,7 @@ impl World {
         if self.kind.transfers {
             self.tool_options(&mut options);
         }
-        if self.broken_stores {
+        if self.has_broken_store() {
             options.push((Action::Fault(Fault::PowerCut), 1));
         }
         self.leave_held(&mut options);
@@ -387,7 +388,8 @@ impl World {
     /// What those outside the cluster act with, and they.
     pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
         let Self { chooser, history, net, shape, kind, .. } = self;
-        let outside = Outside { chooser, history, net, shape, payload: kind.payload, conditions: kind.conditions };
+        let Kind { payload, conditions, small_areas: is_bulk, .. } = *kind;
+        let outside = Outside { chooser, history, net, shape, payload, is_bulk, conditions };
         (outside, &mut self.clients, &mut self.readers, &mut self.initiators)
     }
 
@@ -525,8 +527,8 @@ impl World {
         self.member(at).map_or(SeqNum::MIN, |member| member.replica().stable(color))
     }
 
-    /// A core stopped: only a broken medium explains that.
-    pub(crate) fn stopped(&self, who: &str, why: &str) -> Checked {
-        if self.broken_stores { Ok(()) } else { Err(liveness::stuck(format!("{who} stopped: {why}"))) }
+    /// Whether a running member's medium has failed.
+    pub(crate) fn has_broken_store(&self) -> bool {
+        self.machines.iter().filter_map(Machine::up).any(|member| member.store_failure.is_some())
     }
 }

@@ -129,7 +129,7 @@ fn a_cluster_is_updated_under_load_and_then_refuses_the_release() {
     // A thread of its own: it stays in the client's namespace.
     let test = std::thread::spawn(|| {
         let Some(backup) = folder(On::Disk) else { return };
-        let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: true };
+        let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: true, has_small_areas: false };
         let Some(fleet) = Fleet::start(plan) else { return };
         if let Some(net) = &fleet.net {
             net.enter_client();

@@ -7,3 +7,8 @@ use super::{Invariant, Violation};
 pub(crate) fn stuck(what: impl Into<String>) -> Violation {
     Violation { invariant: Invariant::Liveness, what: what.into() }
 }
+
+/// A core or store stopped without a fault of its own medium.
+pub(crate) fn stopped(who: &str, why: &str) -> Violation {
+    stuck(format!("{who} stopped: {why}"))
+}

@@ -86,6 +86,14 @@ fn moves_and_cuts_keep_everything() {
     assert!(often(counts.switched_early, 60) && often(counts.cancelled, 30) && often(counts.cuts, 150), "{counts:?}");
 }
 
+#[test]
+fn the_smallest_areas_take_a_bulk_load() {
+    let config = Config { small_areas: true, tree: false, ..Config::default() };
+    let mut counts = Counts::default();
+    seeds(1, 200).for_each(|seed| counts += survives(seed, config).counts);
+    assert!(often(counts.moves, 2000) && often(counts.refusals, 1000), "{counts:?}");
+}
+
 /// The shard keeps its first view, whatever happens.
 #[test]
 fn nothing_is_lost_while_the_view_stays() {

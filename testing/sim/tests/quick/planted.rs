@@ -35,6 +35,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::OneAnswerIsEnough | Bug::RepeatsWhatIsUnknown => &[I::ClientTellsTheTruth],
         // What was lost with the connection is overtaken, or never sent again.
         Bug::LostConnectionNotTold => &[I::ClientTellsTheTruth, I::InTheirOrder, I::Liveness],
+        Bug::StagedAppendsPinSegments | Bug::FullWhileFreeingSpace => &[I::SpaceIsReclaimed],
+        Bug::StopsWithAnotherStore => &[I::Liveness],
         Bug::SilentRefusal => &[I::Bounds],
         // The member sees the gap in its log, and stops.
         Bug::LosesStream => &[I::Liveness],
