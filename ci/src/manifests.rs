@@ -71,7 +71,7 @@ const RULES: &[Rule] = &[
     Rule { member: "text", may_use: &[], runtime: Runtime::Never },
     Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
-    Rule { member: "objects", may_use: &["protocol", "service"], runtime: Runtime::Yes },
+    Rule { member: "objects", may_use: &["protocol"], runtime: Runtime::Yes },
     Rule { member: "sequencer", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
     Rule { member: "replica", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
     Rule { member: "engine", may_use: &["protocol", "tree-config", "sequencer", "replica"], runtime: Runtime::Never },

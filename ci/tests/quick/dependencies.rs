@@ -70,7 +70,7 @@ fn dependency_tree(package: &str, options: &[&str]) -> Vec<String> {
 
 #[test]
 fn embedding_a_log_pulls_in_neither_the_command_nor_optional_backends() {
-    let heavy = ["flexlog-node", "flexlog-http", "clap_mangen", "openraft", "tonic", "rusty-s3"];
+    let heavy = ["flexlog-node", "flexlog-http", "clap_mangen", "openraft", "tonic", "object_store", "reqwest"];
     let server_only = ["axum", "clap", "hyper", "quinn", "rustls"];
     let present = |tree: &[String], names: &[&'static str]| -> Vec<&'static str> {
         names.iter().copied().filter(|name| tree.iter().any(|package| package == name)).collect()

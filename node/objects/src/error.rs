@@ -65,7 +65,8 @@ impl From<Error> for io::Error {
 }
 
 /// An error that does not name its object yet.
-#[derive(Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{why}")]
 pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,
     why: String,

@@ -7,13 +7,11 @@
 //! A name is one or more parts joined by `/`. A part has ASCII letters, digits, `.`, `_`, `-` and `=`, and does not begin with
 //! a dot. In a folder, one name cannot be both an object and the beginning (up to a `/`) of another.
 
+#[cfg(feature = "s3")]
+mod bucket;
 mod error;
 mod folder;
-#[cfg(feature = "s3")]
-mod http;
 mod location;
-#[cfg(feature = "s3")]
-mod s3;
 mod settings;
 
 use std::fmt::Debug;
@@ -26,7 +24,7 @@ use std::sync::Arc;
 use error::Failure;
 pub use error::{Error, ErrorKind};
 pub use location::Location;
-pub use settings::{Credentials, Settings};
+pub use settings::{Credentials, Environment, Settings};
 
 /// An object in a list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -49,14 +47,13 @@ trait Backend: Send + Sync + Debug {
 }
 
 #[cfg(feature = "s3")]
-fn open_bucket(bucket: &str, prefix: &str, settings: &Settings) -> Result<Arc<dyn Backend>, Failure> {
-    Ok(Arc::new(s3::S3::new(bucket, prefix, settings)?))
+fn open_bucket(name: &str, prefix: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Backend>, Failure> {
+    Ok(Arc::new(bucket::Bucket::new(name, prefix, settings, env)?))
 }
 
 #[cfg(not(feature = "s3"))]
-fn open_bucket(_: &str, _: &str, _: &Settings) -> Result<Arc<dyn Backend>, Failure> {
-    let next = "Build it with the feature s3, or use a folder";
-    Err(Failure::new(ErrorKind::Invalid, "this program was built without S3", next))
+fn open_bucket(name: &str, _: &str, _: &Settings, _: &Environment) -> Result<Arc<dyn Backend>, Failure> {
+    Err(location::Provider::of_bucket(name).0.not_built())
 }
 
 /// The objects at a [`Location`]. Clones share their connections.
@@ -75,7 +72,7 @@ impl Objects {
     /// # Errors
     /// `Invalid`: a bucket needs the feature `s3`, credentials, and an endpoint that is a URL.
     pub fn open(location: &Location) -> Result<Self, Error> {
-        Self::open_with(location, &Settings::from_env())
+        Self::open_in(location, &Settings::from_env(), &Environment::of_process())
     }
 
     /// Opens `location` without a look at the `AWS_` variables.
@@ -83,10 +80,18 @@ impl Objects {
     /// # Errors
     /// As [`Objects::open`].
     pub fn open_with(location: &Location, settings: &Settings) -> Result<Self, Error> {
+        Self::open_in(location, settings, &Environment::default())
+    }
+
+    /// Opens `location` with `settings`, and takes roles, proxies and the other providers' credentials from `env`.
+    ///
+    /// # Errors
+    /// As [`Objects::open`].
+    pub fn open_in(location: &Location, settings: &Settings, env: &Environment) -> Result<Self, Error> {
         let backend: Arc<dyn Backend> = match location {
             Location::Folder(path) => Arc::new(folder::Folder::new(path.clone())),
             Location::S3 { bucket, prefix } => {
-                open_bucket(bucket, prefix, settings).map_err(|failure| failure.of("use", location))?
+                open_bucket(bucket, prefix, settings, env).map_err(|failure| failure.of("use", location))?
             }
         };
         Ok(Self { location: Arc::new(location.clone()), backend })
@@ -141,6 +146,27 @@ impl Objects {
     /// `Exists`.
     pub fn put_new(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         self.with("create", name, || self.backend.put_new(name, bytes))
+    }
+
+    /// Tests whether [`Objects::put_new`] works here: some services ignore or refuse its condition. In a bucket this
+    /// writes a small object `probe-RANDOM`, and deletes it if it may.
+    ///
+    /// # Errors
+    /// See [`Objects`].
+    pub fn probe_conditional_writes(&self) -> Result<bool, Error> {
+        if matches!(*self.location, Location::Folder(_)) {
+            return Ok(true);
+        }
+        let name = format!("probe-{}", uuid::Uuid::new_v4());
+        let is_supported = match self.put_new(&name, b"first").and_then(|()| self.put_new(&name, b"second")) {
+            Ok(()) => false,
+            Err(error) if error.kind() == ErrorKind::Exists => true,
+            Err(error) if error.kind() == ErrorKind::Refused => self.put(&name, b"plain").map(|()| false)?,
+            Err(error) => return Err(error),
+        };
+        // Credentials for backups often lack the right to delete.
+        let _ = self.delete(&name);
+        Ok(is_supported)
     }
 
     /// All bytes of an object. Read large ones in ranges.

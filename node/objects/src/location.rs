@@ -13,31 +13,73 @@ pub enum Location {
     Folder(PathBuf),
     /// Keys in a bucket, which must exist.
     S3 {
-        /// The bucket's name.
+        /// The bucket's name. Outside S3 it includes the scheme: `gs://NAME` or `az://NAME`.
         bucket: String,
         /// What all keys begin with, without a `/` at either end; may be empty.
         prefix: String,
     },
 }
 
+/// The API through which a bucket is reached.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Provider {
+    S3,
+    Gcs,
+    Azure,
+}
+
+impl Provider {
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3://",
+            Self::Gcs => "gs://",
+            Self::Azure => "az://",
+        }
+    }
+
+    /// Splits a URL into its provider and the text after the scheme.
+    fn of_url(url: &str) -> Option<(Self, &str)> {
+        let all = [Self::S3, Self::Gcs, Self::Azure];
+        all.into_iter().find_map(|provider| Some((provider, url.strip_prefix(provider.scheme())?)))
+    }
+
+    /// Decodes the `bucket` of a [`Location`], a released enum that cannot gain variants.
+    pub(crate) fn of_bucket(bucket: &str) -> (Self, &str) {
+        Self::of_url(bucket).unwrap_or((Self::S3, bucket))
+    }
+
+    #[cfg(not(all(feature = "gcs", feature = "azure")))]
+    pub(crate) fn not_built(self) -> Failure {
+        let name = match self {
+            Self::S3 => "S3",
+            Self::Gcs => "GCS",
+            Self::Azure => "Azure",
+        };
+        let next = format!("Build it with the feature {}, or use a folder", name.to_ascii_lowercase());
+        Failure::new(ErrorKind::Invalid, format_args!("this program was built without {name}"), &next)
+    }
+}
+
 impl Location {
-    /// From `s3://BUCKET`, `s3://BUCKET/PREFIX` or the path of a folder.
+    /// Parses `s3://BUCKET[/PREFIX]`, the same with `gs://` or `az://`, or the path of a folder.
     ///
     /// # Errors
     /// `Invalid`.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let invalid = |why| Failure::new(ErrorKind::Invalid, why, "Write s3://BUCKET/PREFIX or the path of a folder");
-        let Some(rest) = text.strip_prefix("s3://") else {
+        let Some((provider, rest)) = Provider::of_url(text) else {
             let is_url = text.contains("://") || text.to_ascii_lowercase().starts_with("s3:");
             return match text {
                 "" => Err(invalid("it is empty").of("use", "the address")),
                 // It is not repeated: a URL may have a password in it.
-                _ if is_url => Err(invalid("it is a URL that does not begin with s3://").of("use", "the address")),
+                _ if is_url => {
+                    Err(invalid("it is a URL that does not begin with s3://, gs:// or az://").of("use", "the address"))
+                }
                 _ => Ok(Self::Folder(text.into())),
             };
         };
         if rest.contains(['@', ':', '?']) {
-            let why = "credentials and the endpoint belong into the AWS_ variables of the environment";
+            let why = "credentials and the endpoint belong in the AWS_, GOOGLE_ or AZURE_ environment variables";
             return Err(invalid(why).of("use", "the address"));
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -48,7 +90,8 @@ impl Location {
         if !prefix.is_empty() {
             check_name(prefix).map_err(|failure| failure.of("use", text))?;
         }
-        Ok(Self::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+        let scheme = if provider == Provider::S3 { "" } else { provider.scheme() };
+        Ok(Self::S3 { bucket: format!("{scheme}{bucket}"), prefix: prefix.to_owned() })
     }
 }
 
@@ -64,8 +107,11 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Folder(path) => path.display().fmt(f),
-            Self::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
-            Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Self::S3 { bucket, prefix } => {
+                let (provider, bucket) = Provider::of_bucket(bucket);
+                let slash = if prefix.is_empty() { "" } else { "/" };
+                write!(f, "{}{bucket}{slash}{prefix}", provider.scheme())
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
-//! How a bucket is reached. Nothing is looked up elsewhere: no profile files, and no instance metadata.
+//! Settings for reaching a bucket.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ impl fmt::Debug for Credentials {
 /// How a bucket is reached. A folder needs none of it.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// A bucket is not opened without them.
+    /// Fixed keys for S3. Without them, the [`Environment`] must name a role.
     pub credentials: Option<Credentials>,
     /// The bucket's region.
     pub region: String,
@@ -31,7 +32,8 @@ pub struct Settings {
     pub endpoint: Option<String>,
     /// How long a request may go without an answer or a further byte of it. One that sends has a second more for each 128 KiB.
     pub timeout: Duration,
-    /// How often a request is tried while it fails as [`Transient`](crate::ErrorKind::Transient).
+    /// How often a request is tried while it fails as [`Transient`](crate::ErrorKind::Transient). Retries end after
+    /// 3 minutes in any case, and after 12 s if the service has never responded.
     pub attempts: u32,
 }
 
@@ -57,5 +59,35 @@ impl Settings {
             endpoint: var("AWS_ENDPOINT_URL_S3").or_else(|| var("AWS_ENDPOINT_URL")),
             ..defaults
         }
+    }
+}
+
+/// The variables that select roles, proxies, checksums, and the credentials of GCS and Azure. Empty by default.
+#[derive(Clone, Default)]
+pub struct Environment(BTreeMap<String, String>);
+
+impl Environment {
+    /// The variables of this process.
+    #[must_use]
+    pub fn of_process() -> Self {
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())).collect()
+    }
+
+    /// The value of a variable, unless it is unset or empty.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+}
+
+impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Environment {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(variables: I) -> Self {
+        Self(variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+    }
+}
+
+impl fmt::Debug for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Environment").finish_non_exhaustive()
     }
 }

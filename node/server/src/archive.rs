@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flexlog_objects::{Error, Location, Objects, Settings};
+use flexlog_objects::{Environment, Error, Location, Objects, Settings};
 use flexlog_protocol::{ReplicaId, StoreId};
 use flexlog_storage_pm::Owner;
 use flexlog_storage_pm::ssd::{Archive, Archiver, Archiving};
@@ -23,16 +23,32 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 const WARN_EVERY: Duration = Duration::from_secs(600);
 /// Short, because a blocked read occupies a thread that also reads local files, and the client can ask another replica.
 const TIMEOUT: Duration = Duration::from_secs(4);
-const ATTEMPTS: u32 = 2;
+const READ_ATTEMPTS: u32 = 2;
+/// Enough for an upload to survive throttled parts. A longer outage fails the round, which warns and is repeated.
+const WRITE_ATTEMPTS: u32 = 6;
 
 /// The archive of all stores of a process.
-pub struct Archives(Objects);
+pub struct Archives {
+    objects: Objects,
+    /// The same objects, with the retry policy for reads.
+    reader: Objects,
+}
+
+fn open_objects(address: &str, attempts: u32) -> Result<Objects, Error> {
+    let settings = Settings { timeout: TIMEOUT, attempts, ..Settings::from_env() };
+    Objects::open_in(&Location::parse(address)?, &settings, &Environment::of_process())
+}
 
 impl Archives {
-    /// Sends no request, so an unreachable archive does not prevent a start.
+    /// Opens an archive for an offline command, whose requests are retried for minutes. Sends no request.
     pub fn open(address: &str) -> Result<Self, Error> {
-        let settings = Settings { timeout: TIMEOUT, attempts: ATTEMPTS, ..Settings::from_env() };
-        Objects::open_with(&Location::parse(address)?, &settings).map(Self)
+        let objects = open_objects(address, u32::MAX)?;
+        Ok(Self { reader: objects.clone(), objects })
+    }
+
+    /// Sends no request, so an unreachable archive does not prevent a start.
+    fn open_for_server(address: &str) -> Result<Self, Error> {
+        Ok(Self { objects: open_objects(address, WRITE_ATTEMPTS)?, reader: open_objects(address, READ_ATTEMPTS)? })
     }
 
     /// Opens the archive that `options` name, if any.
@@ -43,13 +59,14 @@ impl Archives {
                 "only SSD files move to an archive, and they are turned off: leave out `--ssd none` or `--archive`";
             return Err(StartError::Archive(why.to_owned()));
         }
-        Self::open(address).map(Some).map_err(|error| StartError::Archive(format!("the archive: {error}")))
+        Self::open_for_server(address).map(Some).map_err(|error| StartError::Archive(format!("the archive: {error}")))
     }
 
     /// The part of the archive that belongs to one store.
     pub fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
         Arc::new(StoreArchive {
-            objects: self.0.clone(),
+            objects: self.objects.clone(),
+            reader: self.reader.clone(),
             prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0),
         })
     }
@@ -62,6 +79,7 @@ impl Archives {
 #[derive(Debug)]
 struct StoreArchive {
     objects: Objects,
+    reader: Objects,
     prefix: String,
 }
 
@@ -77,7 +95,7 @@ impl Archive for StoreArchive {
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
-        Ok(self.objects.get_range(&self.key(name), range)?)
+        Ok(self.reader.get_range(&self.key(name), range)?)
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {

@@ -1,5 +1,7 @@
 //! A real S3 server: MinIO on a free loopback port, with one bucket and checked credentials.
 
+mod minimal;
+
 use std::fs;
 use std::process::Command;
 
@@ -8,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 use crate::{free_port, skipped, tool, until};
+pub use minimal::MinimalS3;
 
 /// The name of the bucket.
 pub const BUCKET: &str = "flexlog";
@@ -89,15 +92,20 @@ impl S3Server {
     /// For `Command::envs`: overrides every variable that `Settings::from_env` reads, so that a process reaches only
     /// this server.
     pub fn env(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("AWS_ACCESS_KEY_ID", KEY_ID.to_owned()),
-            ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
-            ("AWS_SESSION_TOKEN", String::new()),
-            ("AWS_REGION", REGION.to_owned()),
-            ("AWS_ENDPOINT_URL", self.endpoint()),
-            ("AWS_ENDPOINT_URL_S3", self.endpoint()),
-        ]
+        env(&self.endpoint())
     }
+}
+
+fn env(endpoint: &str) -> Vec<(&'static str, String)> {
+    vec![
+        ("AWS_ACCESS_KEY_ID", KEY_ID.to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
+        ("AWS_SESSION_TOKEN", String::new()),
+        ("AWS_REGION", REGION.to_owned()),
+        ("AWS_ENDPOINT_URL", endpoint.to_owned()),
+        ("AWS_ENDPOINT_URL_S3", endpoint.to_owned()),
+        ("no_proxy", "*".to_owned()),
+    ]
 }
 
 /// The command, with its web console, update checks and telemetry turned off.

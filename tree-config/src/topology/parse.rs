@@ -255,7 +255,7 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
     }
     let (ssd, archive) = (section.flag("ssd"), section.text("archive", ARCHIVE));
     // Not relative to the file, as `data` is: the file may move, and what is archived must be found again.
-    if archive.is_some_and(|archive| !archive.starts_with("s3://") && !archive.starts_with('/')) {
+    if archive.is_some_and(|archive| !["s3://", "gs://", "az://", "/"].iter().any(|start| archive.starts_with(start))) {
         section.report("archive", format!("archive must be a bucket or an absolute path: write archive = {ARCHIVE}"));
     } else if archive.is_some() && ssd == Some(false) {
         section.report("archive", "only SSD files move to an archive: write ssd = true, or remove archive");

@@ -22,6 +22,7 @@ impl Read for Broken {
 }
 
 pub fn conforms(objects: &Objects) {
+    assert!(objects.probe_conditional_writes().unwrap());
     assert_eq!(objects.list("").unwrap(), []);
     let missing = objects.get("a/b").unwrap_err();
     assert!(missing.is_missing() && missing.to_string().contains(&objects.describe("a/b")), "{missing}");

@@ -10,7 +10,7 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
-use flexlog_objects::{Credentials, ErrorKind, Location, Objects, Settings};
+use flexlog_objects::{Credentials, Environment, ErrorKind, Location, Objects, Settings};
 use suite::{conforms, kind, names};
 
 #[test]
@@ -19,29 +19,42 @@ fn a_folder_conforms() {
     conforms(&Objects::open(&Location::Folder(folder.path().join("new/objects"))).unwrap());
 }
 
-/// A service that gives these answers, one to a connection, and is silent where there is none. It returns the requests.
-fn scripted(answers: Vec<Option<(u16, String)>>) -> (Objects, thread::JoinHandle<Vec<String>>) {
+/// A service that sends these responses, one per connection, and stays silent for `None`. Returns its URL, and a thread
+/// that ends with the heads of the requests.
+fn service(answers: Vec<Option<(u16, String)>>) -> (String, thread::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = Settings {
-        credentials: Some(Credentials { key_id: "a".to_owned(), secret: "b".to_owned(), session_token: None }),
-        endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
-        timeout: Duration::from_secs(1),
-        ..Settings::default()
-    };
+    let url = format!("http://{}", listener.local_addr().unwrap());
     let serve = move |answer: Option<(u16, String)>| {
         let mut stream = BufReader::new(listener.accept().unwrap().0);
         let mut request = String::new();
         while stream.read_line(&mut request).unwrap() > 2 {}
         if let Some((status, body)) = answer {
             let head = format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}", body.len());
-            write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
+            write!(stream.get_mut(), "{head}\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n{body}").unwrap();
         }
         // Until the client hangs up.
         let _ = io::copy(&mut stream, &mut io::sink());
         request
     };
-    let objects = Objects::open_with(&Location::parse("s3://bucket").unwrap(), &settings).unwrap();
-    (objects, thread::spawn(move || answers.into_iter().map(serve).collect()))
+    (url, thread::spawn(move || answers.into_iter().map(serve).collect()))
+}
+
+fn settings(endpoint: &str) -> Settings {
+    Settings {
+        credentials: Some(Credentials { key_id: "a".to_owned(), secret: "b".to_owned(), session_token: None }),
+        endpoint: Some(endpoint.to_owned()),
+        timeout: Duration::from_secs(1),
+        ..Settings::default()
+    }
+}
+
+fn open(address: &str, settings: &Settings, env: &[(&str, &str)]) -> Result<Objects, flexlog_objects::Error> {
+    Objects::open_in(&Location::parse(address).unwrap(), settings, &Environment::from_iter(env.iter().copied()))
+}
+
+fn scripted(answers: Vec<Option<(u16, String)>>) -> (Objects, thread::JoinHandle<Vec<String>>) {
+    let (url, requests) = service(answers);
+    (open("s3://bucket", &settings(&url), &[]).unwrap(), requests)
 }
 
 fn says(status: u16, body: &str) -> Option<(u16, String)> {
@@ -67,8 +80,9 @@ fn requests_are_tried_again_a_few_times() {
 #[test]
 fn a_list_has_all_pages() {
     let page = |key: &str, more: &str| {
+        let details = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
         let head = "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">";
-        says(200, &format!("{head}{more}<Contents><Key>{key}</Key><Size>1</Size></Contents></ListBucketResult>"))
+        says(200, &format!("{head}{more}<Contents><Key>{key}</Key>{details}</Contents></ListBucketResult>"))
     };
     let more = "<IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>";
     let (objects, service) = scripted(vec![page("a", more), page("b", "<IsTruncated>false</IsTruncated>")]);
@@ -78,16 +92,110 @@ fn a_list_has_all_pages() {
 
 #[test]
 fn addresses_and_settings_are_checked() {
-    for (text, shown) in [("s3://b/p/q/", "s3://b/p/q"), ("s3://b/", "s3://b"), ("./a folder", "./a folder")] {
+    for (text, shown) in
+        [("s3://b/p/q/", "s3://b/p/q"), ("s3://b/", "s3://b"), ("gs://b/p", "gs://b/p"), ("./a folder", "./a folder")]
+    {
         assert_eq!(Location::parse(text).unwrap().to_string(), shown);
     }
-    for text in ["", "s3://", "s3:/b", "S3://b", "s3://b//p", "s3://b/../p", "gs://b", "s3://key:hidden@b"] {
+    for text in ["", "s3://", "s3:/b", "S3://b", "s3://b//p", "s3://b/../p", "ftp://b", "s3://key:hidden@b"] {
         let error = Location::parse(text).unwrap_err();
         assert!(error.kind() == ErrorKind::Invalid && !error.to_string().contains("hidden"), "{text}: {error}");
     }
-    let bucket = Location::parse("s3://b").unwrap();
-    assert_eq!(kind(Objects::open_with(&bucket, &Settings::default())), ErrorKind::Invalid);
-    let credentials = Some(Credentials { key_id: "a".to_owned(), secret: "b".to_owned(), session_token: None });
-    let settings = Settings { credentials, endpoint: Some("localhost:1".to_owned()), ..Settings::default() };
-    assert_eq!(kind(Objects::open_with(&bucket, &settings)), ErrorKind::Invalid);
+    assert_eq!(kind(open("s3://b", &settings("localhost:1"), &[])), ErrorKind::Invalid);
+}
+
+/// Opening sends no request, so this contacts nothing even if it fails.
+#[test]
+fn incomplete_credentials_are_refused_at_once() {
+    let (url, _) = service(Vec::new());
+    let keyless = Settings { credentials: None, ..settings(&url) };
+    let env = [
+        ("AWS_ROLE_ARN", "role"),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url),
+        ("GOOGLE_BASE_URL", &url),
+        ("AZURE_STORAGE_ENDPOINT", &url),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_CLIENT_ID", "client"),
+    ];
+    for address in ["s3://b", "gs://b", "az://b"] {
+        let error = open(address, &keyless, &env).unwrap_err();
+        assert!(error.kind() == ErrorKind::Invalid && error.to_string().contains("no credentials"), "{error}");
+    }
+}
+
+#[test]
+fn expired_role_credentials_are_renewed() {
+    let keys = |id: &str, year: u32| {
+        let expiry = format!(r#""Expiration": "{year}-01-01T00:00:00Z""#);
+        says(200, &format!(r#"{{"AccessKeyId": "{id}", "SecretAccessKey": "s", "Token": "t", {expiry}}}"#))
+    };
+    let (issuer, _) = service(vec![keys("first", 2000), keys("second", 2200)]);
+    let (url, requests) = service(vec![says(200, ""); 3]);
+    let token = tempfile::NamedTempFile::new().unwrap();
+    let env = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*issuer),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &issuer),
+    ];
+    let objects = open("s3://b", &Settings { credentials: None, ..settings(&url) }, &env).unwrap();
+    for _ in 0..3 {
+        objects.get("a").unwrap();
+    }
+    for (request, id) in requests.join().unwrap().iter().zip(["first", "second", "second"]) {
+        assert!(request.contains(&format!("Credential={id}/")), "{request}");
+    }
+}
+
+#[test]
+fn uploads_have_a_checksum_and_use_the_proxy_unless_told_otherwise() {
+    let (proxy, proxied) = service(vec![says(200, "")]);
+    let (url, direct) = service(vec![says(200, "")]);
+    let env =
+        [("HTTP_PROXY", &*proxy), ("no_proxy", "127.0.0.1"), ("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")];
+    for env in [&env[..1], &env] {
+        open("s3://b", &settings(&url), env).unwrap().put("a", b"x").unwrap();
+    }
+    let request = proxied.join().unwrap().remove(0);
+    assert!(request.starts_with(&format!("PUT {url}/b/a ")) && request.contains("x-amz-checksum-sha256"), "{request}");
+    assert!(!direct.join().unwrap()[0].contains("x-amz-checksum"));
+}
+
+#[test]
+fn the_probe_detects_ignored_and_refused_conditions() {
+    for (first, second, is_supported) in [(200, 412, true), (200, 200, false), (501, 200, false)] {
+        let (objects, _) = scripted(vec![says(first, ""), says(second, ""), says(403, "")]);
+        assert_eq!(objects.probe_conditional_writes().unwrap(), is_supported);
+    }
+}
+
+#[test]
+fn an_ignored_range_is_cut_out_and_a_web_page_is_not_a_list() {
+    let (objects, _) = scripted(vec![says(200, "<html></html>"); 2]);
+    assert_eq!(objects.get_range("a", 1..5).unwrap(), b"html");
+    assert_eq!(kind(objects.list("")), ErrorKind::Refused);
+}
+
+#[test]
+fn gcs_and_azure_use_their_own_conditions_and_error_codes() {
+    let error = |status, code: &str| says(status, &format!("<Error><Code>{code}</Code></Error>"));
+    let key = r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
+    for (address, exists, missing, header) in [
+        ("gs://b/p", error(412, "PreconditionFailed"), "NoSuchKey", "x-goog-if-generation-match: 0"),
+        ("az://b/p", error(409, "BlobAlreadyExists"), "BlobNotFound", "authorization: SharedKey account:"),
+    ] {
+        let (url, requests) = service(vec![exists, error(404, missing), says(503, ""), says(206, "bc")]);
+        let env = [
+            ("GOOGLE_BASE_URL", &*url),
+            ("GOOGLE_SERVICE_ACCOUNT_KEY", key),
+            ("AZURE_STORAGE_ENDPOINT", &url),
+            ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+            ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+        ];
+        let objects = open(address, &settings(&url), &env).unwrap();
+        assert_eq!(kind(objects.put_new("a", b"x")), ErrorKind::Exists);
+        assert_eq!(kind(objects.get("a")), ErrorKind::Missing);
+        assert_eq!(objects.get_range("a", 1..3).unwrap(), b"bc");
+        assert!(requests.join().unwrap()[0].contains(header), "{address}");
+    }
 }
