@@ -3,23 +3,30 @@
 //! A backup is a *manifest*, which describes a [cut](crate::cut), and the *packs* that have its records. Objects never change, and the
 //! manifest is written last, so a backup is there whole or not at all. Later backups share the packs of earlier ones.
 
+mod base;
+mod checkpoint;
+mod commit;
 mod error;
 mod format;
 mod keep;
+mod lost;
 mod manifest;
+mod packer;
 mod repository;
 mod restore;
+mod select;
 mod take;
 mod verify;
 
 use std::time::Duration;
 
 pub use error::Error;
-pub use keep::{Kept, keep};
+pub use keep::{Kept, keep, keep_of};
 pub use manifest::Summary;
 pub use repository::{Repository, Repository as Store};
-pub use restore::{Restored, restore};
-pub use take::take;
+pub use restore::{RestoreOptions, Restored, restore, restore_with};
+pub use select::newest;
+pub use take::{Taken, take, take_available};
 pub use verify::{Verified, verify};
 
 /// How long attempts may fail without copying anything, and the pause after each.

@@ -2,10 +2,13 @@
 //! parts or none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use flexlog_client::ColorInfo;
 use flexlog_protocol::transfer::{ColorImage, Phase, Scope};
 use flexlog_protocol::{Color, ShardId};
+use futures::future::try_join_all;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::shards_of;
 use crate::operation::Operation;
@@ -14,6 +17,7 @@ use crate::{Cluster, Error};
 
 /// How often a cut is tried: each try may pause appends.
 const TRIES: usize = 5;
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 /// See the module.
 #[derive(Debug)]
@@ -33,6 +37,15 @@ pub struct CutColor {
     pub image: ColorImage,
 }
 
+/// What a cut lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    /// The unavailable shards.
+    pub shards: BTreeSet<ShardId>,
+    /// The colors on those shards, and the colors with an atomic append whose decision is there.
+    pub colors: BTreeSet<String>,
+}
+
 /// Why a try has given no cut.
 enum Again {
     Because(Error),
@@ -46,10 +59,19 @@ impl Cut {
     /// # Errors
     /// Those of the requests; [`Error::NoCut`].
     pub async fn take(cluster: &Cluster, names: Option<&[String]>) -> Result<Self, Error> {
+        Ok(Self::take_available(cluster, names, None).await?.0)
+    }
+
+    /// Like [`Cut::take`]. With `wait`, it leaves out the shards that stay unavailable for that long.
+    pub(crate) async fn take_available(
+        cluster: &Cluster,
+        names: Option<&[String]>,
+        wait: Option<Duration>,
+    ) -> Result<(Self, Gaps), Error> {
         cluster.operate::<()>(&Operation::Prepare).await?;
         let (mut deciders, mut tries) = (BTreeSet::new(), 1..);
         loop {
-            let error = match Self::try_take(cluster, names, &deciders).await {
+            let error = match Self::try_take(cluster, names, &deciders, wait).await {
                 Ok(cut) => return Ok(cut),
                 Err(Again::With(shards)) => {
                     deciders.extend(shards);
@@ -64,13 +86,24 @@ impl Cut {
         }
     }
 
-    async fn try_take(cluster: &Cluster, names: Option<&[String]>, more: &BTreeSet<ShardId>) -> Result<Self, Again> {
+    async fn try_take(
+        cluster: &Cluster,
+        names: Option<&[String]>,
+        more: &BTreeSet<ShardId>,
+        wait: Option<Duration>,
+    ) -> Result<(Self, Gaps), Again> {
         // A color may be created, moved or deleted at any time, so which id had a name at the cut only the images can say.
         let before = list(cluster, names).await?;
         let all = cluster.client().find_shards().await.map_err(Error::from)?;
         let served = cluster.operate::<crate::operation::Survey>(&Operation::Survey).await?.shards;
         let mut shards: BTreeSet<ShardId> = before.iter().flat_map(shards_of).collect();
         shards.extend(more.iter().copied().chain(served.iter().filter(|_| names.is_none()).map(|(shard, _)| *shard)));
+        let mut gaps = Gaps::default();
+        if let Some(wait) = wait {
+            let answers = try_join_all(shards.iter().map(|shard| is_available(cluster, *shard, wait))).await?;
+            gaps.shards = shards.iter().zip(answers).filter(|(_, is_up)| !is_up).map(|(shard, _)| *shard).collect();
+            shards.retain(|shard| !gaps.shards.contains(shard));
+        }
         let snapshot = Snapshot::take(cluster, &Vec::from_iter(shards.iter().copied()), Scope::All, true).await?;
         let after = list(cluster, names).await?;
 
@@ -80,6 +113,10 @@ impl Cut {
         before.into_iter().chain(after).for_each(|info| by_name.entry(info.name.clone()).or_default().push(info));
         let (mut colors, mut deciders) = (Vec::new(), BTreeSet::new());
         for (name, infos) in by_name {
+            if infos.last().is_some_and(|info| shards_of(info).iter().any(|shard| gaps.shards.contains(shard))) {
+                gaps.colors.insert(name);
+                continue;
+            }
             let image_of = |info: &ColorInfo| snapshot.color(info.color);
             // Of equals the last, which is the newer one.
             let rank = |image: &Option<ColorImage>| match image.as_ref().map(|image| image.phase) {
@@ -99,6 +136,10 @@ impl Cut {
             for (numbers, decision) in std::mem::take(&mut image.undecided) {
                 match snapshot.is_commit(decision) {
                     Some(true) => {}
+                    None if gaps.shards.contains(&decision.shard) => {
+                        gaps.colors.insert(name.clone());
+                        image.holes.push(numbers);
+                    }
                     None if all.contains(&decision.shard) => _ = deciders.insert(decision.shard),
                     // A shard is removed only once its commits are noted everywhere.
                     Some(false) | None => image.holes.push(numbers),
@@ -120,7 +161,7 @@ impl Cut {
                 return Err(changed(&info.name).into());
             }
         }
-        Ok(Self { snapshot, colors })
+        Ok((Self { snapshot, colors }, gaps))
     }
 }
 
@@ -128,6 +169,19 @@ impl From<Error> for Again {
     fn from(error: Error) -> Self {
         Self::Because(error)
     }
+}
+
+/// Whether a shard commits a command within `wait`. The probe is an empty snapshot, which pauses no appends.
+async fn is_available(cluster: &Cluster, shard: ShardId, wait: Duration) -> Result<bool, Error> {
+    let probe = async {
+        loop {
+            match Snapshot::take(cluster, &[shard], Scope::Color(Color(u64::MAX)), false).await {
+                Err(error) if error.is_transient() => sleep(PROBE_PAUSE).await,
+                taken => return taken.map(|_| true),
+            }
+        }
+    };
+    timeout(wait, probe).await.unwrap_or(Ok(false))
 }
 
 async fn list(cluster: &Cluster, names: Option<&[String]>) -> Result<Vec<ColorInfo>, Error> {

@@ -3,18 +3,26 @@
 use std::num::NonZeroUsize;
 use std::time::{Duration, SystemTime};
 
-use clap::Args;
-use flexlog_admin::backup::{self, Kept, Restored, Store, Summary, Verified};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, FromArgMatches};
+use flexlog_admin::backup::{self, Kept, RestoreOptions, Restored, Store, Summary, Taken, Verified};
 use flexlog_objects::Location;
+use flexlog_protocol::ClusterId;
 use serde_json::{Value, json};
 
 use super::{Common, Stop, amount, count, moment, note};
 
+/// How long `--keep` and `--verify`, which work without a cluster, wait for one to identify itself.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of omitted colors that an error names.
+const NAMES_SHOWN: usize = 10;
+
 /// Arguments of `flexlog backup`.
 #[derive(Args)]
 #[command(group(clap::ArgGroup::new("job").args(["color", "list", "verify", "keep"])))]
+#[command(group(clap::ArgGroup::new("offline").args(["list", "verify", "keep"])))]
 pub(crate) struct BackupArgs {
-    /// Where the backups are: a folder, or s3://BUCKET/PREFIX.
+    /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "DEST")]
     destination: String,
     /// Only this color and its cursors; may be repeated.
@@ -33,6 +41,18 @@ pub(crate) struct BackupArgs {
     /// Take none, and drop all but the newest N.
     #[arg(long, value_name = "N", value_parser = amount::within::<usize>(1, u32::MAX.into()))]
     keep: Option<usize>,
+    /// With --list, --verify or --keep: only the backups of the cluster whose id starts like this.
+    #[arg(long, value_name = "ID", requires = "offline", conflicts_with_all = ["id", "color"])]
+    of: Option<String>,
+    /// How long to wait for an unavailable shard before backing up the other colors without it.
+    #[arg(long, value_name = "TIME", default_value = "15s", conflicts_with = "offline",
+          value_parser = |text: &str| amount::wait(text, 86_400))]
+    wait: Duration,
+    /// Exit with 0 even if the colors of an unavailable shard were left out.
+    #[arg(long, conflicts_with = "offline")]
+    allow_partial: bool,
+    #[command(flatten)]
+    cluster_is_named: ClusterIsNamed,
     #[command(flatten)]
     common: Common,
 }
@@ -40,7 +60,7 @@ pub(crate) struct BackupArgs {
 /// Arguments of `flexlog restore`.
 #[derive(Args)]
 pub(crate) struct RestoreArgs {
-    /// Where the backups are: a folder, or s3://BUCKET/PREFIX.
+    /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "SRC")]
     source: String,
     /// This backup, and not the newest.
@@ -49,8 +69,64 @@ pub(crate) struct RestoreArgs {
     /// Only this color and its cursors; may be repeated.
     #[arg(long, value_name = "NAME")]
     color: Vec<String>,
+    /// With one --color: restore it under this name.
+    #[arg(long = "rename", value_name = "NAME", requires = "color")]
+    new_name: Option<String>,
+    /// The newest backup of the cluster whose id starts like this.
+    #[arg(long, value_name = "ID", conflicts_with = "id")]
+    of: Option<String>,
     #[command(flatten)]
     common: Common,
+}
+
+/// Whether `--cluster` or its variable was given. Whatever runs at the default address may be an unrelated cluster.
+struct ClusterIsNamed(bool);
+
+impl FromArgMatches for ClusterIsNamed {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(matches.value_source("cluster") != Some(ValueSource::DefaultValue)))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for ClusterIsNamed {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
+impl BackupArgs {
+    /// The cluster whose backups are meant: that of `--of`, or the one that answers at `--cluster`.
+    async fn owner(&self, store: &Store) -> Result<Option<ClusterId>, Stop> {
+        if self.of.is_some() || !self.cluster_is_named.0 {
+            return find_cluster(store, self.of.as_deref()).await;
+        }
+        let connected = tokio::time::timeout(IDENTIFY_TIMEOUT, self.common.connect()).await;
+        Ok(connected.ok().and_then(Result::ok).map(|client| client.cluster()))
+    }
+}
+
+/// Resolves the value of `--of`.
+async fn find_cluster(store: &Store, prefix: Option<&str>) -> Result<Option<ClusterId>, Stop> {
+    let Some(prefix) = prefix else { return Ok(None) };
+    let clusters = store.clusters().await?;
+    let matching: Vec<_> =
+        clusters.iter().filter(|id| !prefix.is_empty() && id.to_string().starts_with(prefix)).collect();
+    match matching[..] {
+        [cluster] => Ok(Some(*cluster)),
+        _ => Err(Stop::Failed(format!(
+            "--of '{prefix}' matches {} with backups here: `flexlog backup DEST --list --json` shows the ids",
+            count(matching.len(), "cluster")
+        ))),
+    }
 }
 
 /// Not by the parser of the arguments, which would repeat an address with a password in it.
@@ -64,19 +140,38 @@ pub(super) async fn run(args: BackupArgs) -> Result<(), Stop> {
         return list(&store, &args).await;
     }
     if args.verify {
-        return verify(&store, args.id, common).await;
+        return verify(&store, &args).await;
     }
     if let Some(newest) = args.keep.and_then(NonZeroUsize::new) {
-        return keep(&store, newest, common).await;
+        return keep(&store, args.owner(&store).await?, newest, common).await;
     }
-    let summary = backup::take(&common.operator().await?, &store, &args.color, &note).await?;
-    common.output().result(&as_json(&summary), [as_text(&summary)])
+    let taken = backup::take_available(&common.operator().await?, &store, &args.color, args.wait, &note).await?;
+    common.output().result(&as_json(&taken), [as_text(&taken)])?;
+    let Some(lack) = describe_omitted(&taken) else { return Ok(()) };
+    if args.allow_partial {
+        note(&lack);
+        return Ok(());
+    }
+    Err(Stop::Failed(format!("{lack}. Recover the shard and run this again, or accept that with --allow-partial")))
+}
+
+fn describe_omitted(Taken { summary, omitted, .. }: &Taken) -> Option<String> {
+    let names = omitted.chunks(NAMES_SHOWN).next()?.join("', '");
+    let more = if omitted.len() > NAMES_SHOWN { " and more (see --list --json)" } else { "" };
+    Some(format!("backup {} is stored, but lacks '{names}'{more}, as a shard was unavailable", summary.id))
 }
 
 pub(super) async fn run_restore(args: RestoreArgs) -> Result<(), Stop> {
-    let (store, cluster) = (open(&args.source)?, args.common.operator().await?);
-    let Restored { id, colors, records, skipped } =
-        backup::restore(&cluster, &store, args.id, &args.color, &note).await?;
+    let store = open(&args.source)?;
+    let cluster = args.common.operator().await?;
+    let mut options = RestoreOptions::default();
+    options.id = match find_cluster(&store, args.of.as_deref()).await? {
+        None => args.id,
+        owner => Some(backup::newest(&store, owner, &|_| {}).await?),
+    };
+    options.names = args.color;
+    options.new_name = args.new_name;
+    let Restored { id, colors, records, skipped } = backup::restore_with(&cluster, &store, &options, &note).await?;
     let mut text = format!("restored {} with {} from backup {id}", count(colors, "color"), count(records, "record"));
     if skipped > 0 {
         text += &format!("; skipped {} restored before", count(skipped, "color"));
@@ -89,20 +184,25 @@ fn time_of(summary: &Summary) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(summary.time_ms)
 }
 
-fn as_json(summary: &Summary) -> Value {
+fn as_json(Taken { summary, omitted, .. }: &Taken) -> Value {
     let Summary { id, cluster, is_whole, colors, bytes, new_records, new_bytes, .. } = summary;
-    json!({
+    let mut object = json!({
         "backup": id, "time": moment::exact(time_of(summary)), "cluster": cluster.to_string(), "whole": is_whole,
         "colors": colors, "bytes": bytes, "new_records": new_records, "new_bytes": new_bytes,
-    })
+    });
+    if !omitted.is_empty() {
+        object["omitted"] = json!(omitted);
+    }
+    object
 }
 
-fn as_text(summary: &Summary) -> String {
+fn as_text(Taken { summary, omitted, .. }: &Taken) -> String {
+    let lack = if omitted.is_empty() { String::new() } else { format!("; lacks {}", count(omitted.len(), "color")) };
     format!(
-        "backup {} of {}: {}, {}; new: {}, {}",
+        "backup {} of {}: {}, {}; new: {}, {}{lack}",
         summary.id,
         moment::short(time_of(summary)),
-        count(summary.colors, if summary.is_whole { "color" } else { "chosen color" }),
+        count(summary.colors, if summary.is_whole || !omitted.is_empty() { "color" } else { "chosen color" }),
         count(summary.bytes, "byte"),
         count(summary.new_records, "record"),
         count(summary.new_bytes, "byte"),
@@ -114,9 +214,15 @@ async fn list(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
     if ids.is_empty() {
         note(&format!("{} has no backup", args.destination));
     }
+    let owner = find_cluster(store, args.of.as_deref()).await?;
+    let is_shared = store.clusters().await?.len() > 1;
     for id in ids {
-        match store.summary(id).await {
-            Ok(summary) => args.common.output().result(&as_json(&summary), [as_text(&summary)])?,
+        match store.details(id).await {
+            Ok(taken) if owner.is_some_and(|owner| owner != taken.summary.cluster) => {}
+            Ok(taken) => {
+                let cluster = if is_shared { format!("; cluster {}", taken.summary.cluster) } else { String::new() };
+                args.common.output().result(&as_json(&taken), [as_text(&taken) + &cluster])?;
+            }
             Err(error) => {
                 note(&error.to_string());
                 outcome = Err(Stop::Told);
@@ -126,8 +232,22 @@ async fn list(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
     outcome
 }
 
-async fn verify(store: &Store, id: Option<u64>, common: &Common) -> Result<(), Stop> {
-    let Verified { summary: Summary { id, .. }, packs, records, faults } = backup::verify(store, id).await?;
+async fn verify(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
+    let common = &args.common;
+    let (id, owner) = match args.id {
+        Some(id) => (id, None),
+        None => {
+            let owner = args.owner(store).await?;
+            (backup::newest(store, owner, &note).await?, owner)
+        }
+    };
+    let Verified { summary, packs, records, faults } = backup::verify(store, Some(id)).await?;
+    if let Some(owner) = owner.filter(|owner| *owner != summary.cluster) {
+        note(&format!("cluster {owner} has no backup here: backup {id} is of cluster {}", summary.cluster));
+    }
+    if let Some(lack) = describe_omitted(&store.details(id).await?) {
+        note(&lack);
+    }
     let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
     let object = json!({ "backup": id, "packs": packs, "records": records, "faults": faults });
     if faults.is_empty() {
@@ -138,11 +258,8 @@ async fn verify(store: &Store, id: Option<u64>, common: &Common) -> Result<(), S
     Err(Stop::Failed(format!("backup {id} is not intact: delete the damaged packs, and take a new backup")))
 }
 
-async fn keep(store: &Store, newest: NonZeroUsize, common: &Common) -> Result<(), Stop> {
-    let Kept { kept, dropped, freed_bytes } = backup::keep(store, newest).await?;
-    for id in kept.iter().rev().skip(newest.get()) {
-        note(&format!("backup {id} stays too: later ones are of chosen colors only"));
-    }
+async fn keep(store: &Store, owner: Option<ClusterId>, newest: NonZeroUsize, common: &Common) -> Result<(), Stop> {
+    let Kept { kept, dropped, freed_bytes } = backup::keep_of(store, owner, newest, &note).await?;
     let (stay, went) = (count(kept.len(), "backup"), dropped.len());
     let text = format!("kept {stay}, dropped {went}, freed {}", count(freed_bytes, "byte"));
     common.output().result(&json!({ "kept": kept, "dropped": dropped, "freed_bytes": freed_bytes }), [text])

@@ -1,20 +1,20 @@
 //! What a backup has, and where its records are.
 //!
 //! ```text
-//! body    length 4 | JSON: the summary and the entries | an `Image` as on the wire, with a color for each entry
+//! body    length 4 | JSON: the header and the entries | an `Image` as on the wire, with a color for each entry
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Retention, cursors_of};
+use flexlog_protocol::api::Retention;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::transfer::{ColorImage, Image};
-use flexlog_protocol::{ClusterId, SeqNum};
-use flexlog_tree_config::access::composed;
+use flexlog_protocol::{ClusterId, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::lost::LostColor;
 use super::{Error, format};
 use crate::snapshot::Records;
 
@@ -44,14 +44,31 @@ pub(super) struct Manifest {
     pub summary: Summary,
     /// In the order of their names.
     pub entries: Vec<Entry>,
+    /// The colors that were left out because a shard was unavailable.
+    pub omitted: Vec<String>,
+    pub lost: Vec<LostColor>,
+}
+
+/// Earlier releases read this as a [`Summary`], and ignore the rest.
+#[derive(Serialize, Deserialize)]
+struct Header {
+    #[serde(flatten)]
+    summary: Summary,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    omitted: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<LostColor>,
 }
 
 /// A color in a backup.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub name: String,
     pub owner: String,
     pub width: u32,
+    /// Empty in backups of earlier releases.
+    #[serde(default)]
+    pub shards: Vec<ShardId>,
     pub retention: Retention,
     /// What the chunks have below this number holds for later cuts too. No chunk has records on both sides.
     #[serde(with = "raw")]
@@ -81,6 +98,11 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    /// Whether its pack is among `packs`, with a sufficient length.
+    pub fn is_in(&self, packs: &BTreeMap<Pack, u64>) -> bool {
+        packs.get(&self.pack).is_some_and(|len| *len >= self.range().end + format::TAIL as u64)
+    }
+
     pub fn range(&self) -> Range<u64> {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
@@ -93,9 +115,23 @@ impl Chunk {
 }
 
 impl Manifest {
+    /// The cluster's id is within this many bytes of the start of the object.
+    pub const PREFIX_BYTES: u64 = 128;
+
+    pub fn new(summary: Summary, entries: Vec<Entry>) -> Self {
+        Self { summary, entries, omitted: Vec::new(), lost: Vec::new() }
+    }
+
+    /// The cluster that the start of an object names. No checksum is verified.
+    pub fn peek_cluster(prefix: &[u8]) -> Option<ClusterId> {
+        let text = String::from_utf8_lossy(prefix);
+        text.split_once(r#""cluster":""#)?.1.split_once('"')?.0.parse().ok().map(ClusterId)
+    }
+
     pub fn to_object(&self) -> Result<Vec<u8>, Error> {
         let too_large = || Error::Impossible("the manifest is too large: back up fewer colors at a time".to_owned());
-        let json = serde_json::to_vec(&(&self.summary, &self.entries)).map_err(|_| too_large())?;
+        let header = Header { summary: self.summary.clone(), omitted: self.omitted.clone(), lost: self.lost.clone() };
+        let json = serde_json::to_vec(&(header, &self.entries)).map_err(|_| too_large())?;
         let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
         let mut object = format::begin();
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
@@ -105,10 +141,10 @@ impl Manifest {
     }
 
     pub fn from_body(mut body: Bytes) -> Option<Self> {
-        let (summary, mut entries): (Summary, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
+        let (header, mut entries): (Header, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
         let images = Image::from_bytes(body).ok().filter(|image| image.colors.len() == entries.len())?.colors;
         entries.iter_mut().zip(images).for_each(|(entry, image)| entry.image = image);
-        Some(Self { summary, entries })
+        Some(Self { summary: header.summary, entries, omitted: header.omitted, lost: header.lost })
     }
 
     /// The chunks of each pack that it needs.
@@ -119,20 +155,6 @@ impl Manifest {
         }
         packs
     }
-}
-
-/// The names of chosen colors and of their cursors, [`composed`].
-pub(super) fn with_cursors(names: &[String]) -> BTreeSet<String> {
-    names.iter().flat_map(|name| [composed(name).to_string(), composed(&cursors_of(name)).to_string()]).collect()
-}
-
-/// The first of the chosen names that is not among `known`.
-pub(super) fn first_unknown<'a, 'b>(
-    names: &'a [String],
-    known: impl Iterator<Item = &'b String>,
-) -> Option<&'a String> {
-    let known: BTreeSet<_> = known.map(|name| composed(name)).collect();
-    names.iter().find(|name| !known.contains(&composed(name)))
 }
 
 mod raw {

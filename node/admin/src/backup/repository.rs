@@ -1,13 +1,27 @@
 //! A backup repository: `backups/ID` are the manifests, and `packs/ID-RUN-COUNT` the packs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flexlog_objects::{Location, Objects};
+use flexlog_objects::{Environment, ErrorKind, Listed, Location, Objects, Settings};
+use flexlog_protocol::ClusterId;
+use futures::{StreamExt, stream};
 
 use super::manifest::{Chunk, Manifest, Pack, Summary};
-use super::{Error, format};
+use super::{Error, Taken, format};
 use crate::snapshot::Records;
+
+/// Small reads in flight at once.
+const READS: usize = 16;
+
+/// How new objects are written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum WriteMode {
+    /// The service refuses to overwrite an object.
+    Conditional,
+    /// It cannot do that, so the writer must own the name.
+    Plain,
+}
 
 /// The folder or bucket prefix that holds backups.
 #[derive(Clone, Debug)]
@@ -17,24 +31,29 @@ pub(super) fn manifest_name(id: u64) -> String {
     format!("backups/{id:08}")
 }
 
-pub(super) fn pack_name(Pack(id, run, count): Pack) -> String {
-    format!("packs/{id:08}-{run:016x}-{count:06}")
+pub(super) fn pack_name(pack: Pack) -> String {
+    format!("packs/{}", pack_key(pack))
 }
 
-fn pack_named(name: &str) -> Option<Pack> {
-    let mut parts = name.strip_prefix("packs/")?.split('-');
+pub(super) fn pack_key(Pack(id, run, count): Pack) -> String {
+    format!("{id:08}-{run:016x}-{count:06}")
+}
+
+pub(super) fn pack_from_key(key: &str) -> Option<Pack> {
+    let mut parts = key.split('-');
     let pack =
         Pack(parts.next()?.parse().ok()?, u64::from_str_radix(parts.next()?, 16).ok()?, parts.next()?.parse().ok()?);
-    (pack_name(pack) == name).then_some(pack)
+    (pack_key(pack) == key).then_some(pack)
 }
 
 impl Repository {
-    /// Nothing is read or made yet.
+    /// Opens a repository without reading or creating anything. Requests to a bucket are retried for minutes.
     ///
     /// # Errors
     /// A bucket's settings are not in the environment.
     pub fn open(location: &Location) -> Result<Self, Error> {
-        Ok(Self(Objects::open(location)?))
+        let settings = Settings { attempts: u32::MAX, ..Settings::from_env() };
+        Ok(Self(Objects::open_in(location, &settings, &Environment::of_process())?))
     }
 
     pub(super) fn location(&self) -> &Location {
@@ -51,13 +70,49 @@ impl Repository {
         async { task.await.map_err(|error| Error::Impossible(format!("a thread has failed, so try again: {error}")))? }
     }
 
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
+        let prefix = prefix.to_owned();
+        self.call(move |objects| Ok(objects.list(&prefix)?)).await
+    }
+
+    pub(super) async fn probe_write_mode(&self) -> Result<WriteMode, Error> {
+        let is_conditional = self.call(|objects| Ok(objects.probe_conditional_writes()?)).await?;
+        Ok(if is_conditional { WriteMode::Conditional } else { WriteMode::Plain })
+    }
+
+    /// The clusters that have backups here. Reads only the start of each manifest, so it does not detect damage.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn clusters(&self) -> Result<BTreeSet<ClusterId>, Error> {
+        let read = |id| self.call(move |objects| Ok(objects.get_range(&manifest_name(id), 0..Manifest::PREFIX_BYTES)?));
+        let mut prefixes = stream::iter(self.ids().await?).map(read).buffer_unordered(READS);
+        let mut clusters = BTreeSet::new();
+        while let Some(prefix) = prefixes.next().await {
+            match prefix {
+                Err(error) if error.is_fault() => {}
+                prefix => clusters.extend(Manifest::peek_cluster(&prefix?)),
+            }
+        }
+        Ok(clusters)
+    }
+
+    /// A backup's summary, and the colors that it lacks because a shard was unavailable.
+    ///
+    /// # Errors
+    /// As [`Repository::summary`].
+    pub async fn details(&self, id: u64) -> Result<Taken, Error> {
+        let Manifest { summary, omitted, .. } = self.manifest(id).await?;
+        Ok(Taken { summary, omitted })
+    }
+
     /// The ids of the backups, ascending.
     ///
     /// # Errors
     /// They cannot be listed.
     pub async fn ids(&self) -> Result<Vec<u64>, Error> {
         let id = |name: &str| name.strip_prefix("backups/")?.parse().ok().filter(|id| manifest_name(*id) == name);
-        let listed = self.call(|objects| Ok(objects.list("backups/")?)).await?;
+        let listed = self.list("backups/").await?;
         let mut ids: Vec<u64> = listed.iter().filter_map(|object| id(&object.name)).collect();
         ids.sort_unstable();
         Ok(ids)
@@ -86,8 +141,13 @@ impl Repository {
     }
 
     pub(super) async fn manifest(&self, id: u64) -> Result<Manifest, Error> {
+        self.read_manifest(manifest_name(id), id).await
+    }
+
+    /// Reads the object `name`, a manifest or a checkpoint of backup `id`.
+    pub(super) async fn read_manifest(&self, name: String, id: u64) -> Result<Manifest, Error> {
         self.call(move |objects| {
-            let (name, why) = (manifest_name(id), "it is not the manifest of this backup");
+            let why = "it is not the manifest of this backup";
             let object = objects.describe(&name);
             let manifest = Manifest::from_body(format::open(&object, &objects.get(&name)?.into())?);
             manifest.filter(|manifest| manifest.summary.id == id).ok_or(Error::Damaged { object, why })
@@ -97,8 +157,11 @@ impl Repository {
 
     /// The packs that are there, with their lengths.
     pub(super) async fn packs(&self) -> Result<BTreeMap<Pack, u64>, Error> {
-        let listed = self.call(|objects| Ok(objects.list("packs/")?)).await?;
-        Ok(listed.iter().filter_map(|object| Some((pack_named(&object.name)?, object.len))).collect())
+        let listed = self.list("packs/").await?;
+        Ok(listed
+            .iter()
+            .filter_map(|object| Some((pack_from_key(object.name.strip_prefix("packs/")?)?, object.len)))
+            .collect())
     }
 
     pub(super) fn describe(&self, pack: Pack) -> String {
@@ -112,21 +175,45 @@ impl Repository {
         })
     }
 
-    /// Writes a new object, and reads it back.
-    pub(super) fn create(&self, name: String, bytes: Vec<u8>) -> impl Future<Output = Result<(), Error>> + use<> {
+    /// Writes a new object, and reads it back. Returns `false` if another writer's object has the name.
+    pub(super) fn create(
+        &self,
+        name: String,
+        bytes: Vec<u8>,
+        mode: WriteMode,
+    ) -> impl Future<Output = Result<bool, Error>> + use<> {
         self.call(move |objects| {
-            objects.put_new(&name, &bytes)?;
-            if objects.get(&name)? == bytes {
-                return Ok(());
+            let written = match mode {
+                WriteMode::Conditional => objects.put_new(&name, &bytes),
+                WriteMode::Plain => objects.put(&name, &bytes),
+            };
+            match written {
+                Err(error) if error.kind() == ErrorKind::Exists => return Ok(false),
+                written => written?,
+            }
+            let stored = objects.get(&name)?;
+            if stored == bytes {
+                return Ok(true);
+            }
+            let object = objects.describe(&name);
+            // Other bytes with a valid checksum are another writer's, not a damaged copy of these.
+            if !matches!(format::open(&object, &stored.into()), Err(Error::Damaged { .. })) {
+                return Ok(false);
             }
             objects.delete(&name)?;
-            let object = objects.describe(&name);
             Err(Error::Impossible(format!("{object} was not read back as it was written: check its disk or service")))
         })
     }
 
     pub(super) async fn delete(&self, name: String) -> Result<(), Error> {
         self.call(move |objects| Ok(objects.delete(&name)?)).await
+    }
+
+    /// Deletes a temporary object if possible. Credentials for backups often lack that right.
+    pub(super) async fn discard(&self, name: String) {
+        if let Err(error) = self.delete(name).await {
+            tracing::debug!(%error, "a temporary object stays");
+        }
     }
 
     /// Reads all of a pack, and checks it and these chunks of it. Gives how many records they have.

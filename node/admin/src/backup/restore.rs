@@ -16,8 +16,8 @@ use flexlog_tree_config::operations::MAX_TRANSFERS;
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use tokio::time::sleep;
 
-use super::manifest::{Entry, Manifest, first_unknown, with_cursors};
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository};
+use super::manifest::Entry;
+use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, select};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::import::Import;
@@ -43,6 +43,18 @@ pub struct Restored {
     pub skipped: u64,
 }
 
+/// What to restore. The default is all colors of the [newest](super::newest) backup, preferably the cluster's own.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the backup.
+    pub id: Option<u64>,
+    /// Only these colors and their cursors.
+    pub names: Vec<String>,
+    /// Another name for the single color in `names`.
+    pub new_name: Option<String>,
+}
+
 /// Restores the colors of these names with their cursors, or without a name all, from the backup of this id or the newest.
 ///
 /// # Errors
@@ -54,24 +66,40 @@ pub async fn restore(
     names: &[String],
     remark: Remarks<'_>,
 ) -> Result<Restored, Error> {
-    let Manifest { summary, mut entries } = repository.chosen(id).await?;
-    let (id, chosen) = (summary.id, with_cursors(names));
-    if let Some(name) = first_unknown(names, entries.iter().map(|entry| &entry.name)) {
-        return Err(Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`")));
-    }
-    entries.retain(|entry| names.is_empty() || chosen.contains(&*composed(&entry.name)));
+    restore_with(cluster, repository, &RestoreOptions { id, names: names.to_vec(), new_name: None }, remark).await
+}
+
+/// Like [`restore`], with more options.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_with(
+    cluster: &Cluster,
+    repository: &Repository,
+    options: &RestoreOptions,
+    remark: Remarks<'_>,
+) -> Result<Restored, Error> {
+    let id = match options.id {
+        Some(id) => id,
+        None => select::newest(repository, Some(cluster.client().cluster()), remark).await?,
+    };
+    let manifest = repository.chosen(Some(id)).await?;
+    let is_origin = manifest.summary.cluster == cluster.client().cluster();
+    let mut entries = select::entries(repository, manifest, options, remark).await?;
+    let twins = select::remove_twins(&mut entries);
     let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
     let colors = cluster.client().colors().await?;
-    let existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
+    let mut existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
+    // An exact name takes precedence over another normalization form.
+    existing.extend(colors.iter().map(|info| (info.name.clone(), info)));
     let (mut there, mut missing) = (Vec::new(), Vec::new());
     for entry in &entries {
-        match existing.get(&composed(&entry.name)) {
+        match existing.get(&entry.name).or_else(|| existing.get(&composed(&entry.name))) {
             Some(info) => there.push((entry, *info)),
             None => missing.push(entry),
         }
     }
     let run = Run { cluster, repository, shards, remark };
-    let is_origin = summary.cluster == cluster.client().cluster();
     let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
         let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
         let is_original = now.is_some_and(|now| now.color == info.color);
@@ -79,8 +107,8 @@ pub async fn restore(
             return Ok(());
         }
         Err(Error::Impossible(format!(
-            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, or choose \
-             others with --color",
+            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, choose \
+             others with --color, or restore it under another name with --color and --rename",
             entry.name
         )))
     };
@@ -108,6 +136,13 @@ pub async fn restore(
             Err(error) if has_failed.replace(true) => remark(&error.to_string()),
             Err(error) => failure = Some(error),
         }
+    }
+    if failure.is_none() && !twins.is_empty() {
+        return Err(Error::Impossible(format!(
+            "all colors were restored except '{}': another name differs only in how its accents are encoded. Restore \
+             each with --color NAME --rename NEW",
+            twins.join("', '")
+        )));
     }
     failure.map_or(Ok(done), Err)
 }

@@ -4,28 +4,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use flexlog_objects::ErrorKind;
-use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
-use flexlog_protocol::{ClusterId, Color, SeqNum};
-use futures::future::LocalBoxFuture;
+use flexlog_protocol::{Color, SeqNum};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::manifest::{Chunk, Entry, Manifest, Pack, Summary, first_unknown, with_cursors};
-use super::repository::{manifest_name, pack_name};
+use super::base::Base;
+use super::commit::commit;
+use super::lost::{self, LostColor};
+use super::manifest::{Entry, Manifest, Pack, Summary};
+use super::packer::{Packer, Piece};
 use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, format};
 use crate::Cluster;
-use crate::cut::{Cut, CutColor};
+use crate::cluster::shards_of;
+use crate::cut::{Cut, CutColor, Gaps};
 use crate::snapshot::Snapshot;
 
-/// Bytes at which a chunk is long enough, and a pack.
+/// The size at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 20;
-const PACK_BYTES: usize = 8 << 20;
 /// Colors that are read at once. A replica takes 16 reads, and moves need some.
 const READERS: usize = 8;
 const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
+
+/// A finished backup.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Taken {
+    /// Its id, time and size.
+    pub summary: Summary,
+    /// The colors that it lacks, wholly or in part, because a shard was unavailable.
+    pub omitted: Vec<String>,
+}
 
 /// Backs up the colors of these names with their cursors, or without a name all.
 ///
@@ -37,111 +48,80 @@ pub async fn take(
     names: &[String],
     remark: Remarks<'_>,
 ) -> Result<Summary, Error> {
-    // Before the cut, which pauses appends and bars earlier releases.
-    for name in names {
-        cluster.client().color_info(name).await?;
-    }
-    let (ids, of) = (repository.ids().await?, cluster.client().cluster());
-    let id = ids.last().map_or(1, |last| last.saturating_add(1));
-    let (entries, pack) = (earlier(repository, &ids, of, remark).await?, Pack(id, Uuid::new_v4().as_u64_pair().1, 0));
-    let packer = Packer { repository, pack, object: format::begin(), upload: None, records: 0, bytes: 0 };
-    let mut run = Run { cluster, entries, packer, goals: BTreeMap::new(), steps: 0 };
-    let mut progress = (Instant::now(), 0);
-    let time = loop {
-        match run.copy_cut(names).await {
-            Ok(time) => break time,
-            Err(error) => {
-                if run.steps > progress.1 {
-                    progress = (Instant::now(), run.steps);
-                }
-                if !error.is_transient() || progress.0.elapsed() > GIVE_UP_AFTER {
-                    return Err(error);
-                }
-                tracing::warn!(%error, "the backup goes on with a new cut");
-                sleep(RETRY_AFTER).await;
-            }
-        }
-    };
-    let Run { entries, mut packer, .. } = run;
-    packer.send().await?;
-    packer.wait().await?;
-    let summary = Summary {
-        id,
-        cluster: of,
-        time_ms: time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64),
-        is_whole: names.is_empty(),
-        colors: entries.len() as u64,
-        bytes: entries.values().flat_map(|entry| &entry.chunks).map(|chunk| u64::from(chunk.len)).sum(),
-        new_records: packer.records,
-        new_bytes: packer.bytes,
-    };
-    commit(repository, Manifest { summary, entries: entries.into_values().collect() }).await
+    Ok(back_up(cluster, repository, names, None, remark).await?.summary)
 }
 
-/// Each color as the newest backup has it, if that is of this cluster and its packs are there. `keep` relies on this choice.
-async fn earlier(
+/// Like [`take`], but leaves out the colors of shards that stay unavailable for `wait`.
+///
+/// # Errors
+/// As [`take`], also if that leaves no color.
+pub async fn take_available(
+    cluster: &Cluster,
     repository: &Repository,
-    ids: &[u64],
-    cluster: ClusterId,
+    names: &[String],
+    wait: Duration,
     remark: Remarks<'_>,
-) -> Result<BTreeMap<String, Entry>, Error> {
-    let (packs, mut newest, mut lost) = (repository.packs().await?, BTreeMap::new(), BTreeSet::new());
-    for id in ids.iter().rev() {
-        let Manifest { summary, entries } = match repository.manifest(*id).await {
-            Err(error) if error.is_fault() => {
-                remark(&format!("backup {id} is passed over: {error}"));
-                continue;
-            }
-            manifest => manifest?,
-        };
-        for entry in entries {
-            newest.entry(entry.name.clone()).or_insert((summary.cluster == cluster).then_some(entry));
-        }
-        if summary.is_whole {
-            break;
-        }
-    }
-    let mut entries: BTreeMap<_, _> = newest.into_iter().filter_map(|(name, entry)| Some((name, entry?))).collect();
-    for entry in entries.values_mut() {
-        if let Some(at) = entry.chunks.iter().position(|chunk| !is_there(&packs, chunk)) {
-            lost.extend(entry.chunks.drain(at..).filter(|chunk| !is_there(&packs, chunk)).map(|chunk| chunk.pack));
-            entry.settled = entry.settled.min(entry.chunks.last().map_or(SeqNum::MIN, |chunk| chunk.last.above()));
-        }
-    }
-    for pack in lost {
-        remark(&format!("{} is missing or cut short: its records are uploaded again", repository.describe(pack)));
-    }
-    Ok(entries)
+) -> Result<Taken, Error> {
+    back_up(cluster, repository, names, Some(wait), remark).await
 }
 
-fn is_there(packs: &BTreeMap<Pack, u64>, chunk: &Chunk) -> bool {
-    packs.get(&chunk.pack).is_some_and(|len| *len >= chunk.range().end + format::TAIL as u64)
+async fn back_up(
+    cluster: &Cluster,
+    repository: &Repository,
+    typed_names: &[String],
+    wait: Option<Duration>,
+    remark: Remarks<'_>,
+) -> Result<Taken, Error> {
+    // Checked before the cut, which pauses appends and locks out earlier releases.
+    let mut names = Vec::new();
+    for name in typed_names {
+        names.push(cluster.client().color_info(name).await?.name);
+    }
+    let mut base = Base::load(repository, cluster.client().cluster(), remark).await?;
+    let mode = repository.probe_write_mode().await?;
+    let id = base.last_id.saturating_add(1);
+    let empty = Summary {
+        id,
+        cluster: cluster.client().cluster(),
+        time_ms: 0,
+        is_whole: false,
+        colors: 0,
+        bytes: 0,
+        new_records: 0,
+        new_bytes: 0,
+    };
+    let packer = Packer::new(repository, mode, empty, Pack(id, Uuid::new_v4().as_u64_pair().1, base.next_pack));
+    let entries = std::mem::take(&mut base.entries);
+    let mut run = Run { cluster, base: &base, wait, entries, packer, goals: BTreeMap::new(), steps: 0 };
+    let Copied { time, colors, gaps, lost } = run.copy_with_retries(&names).await?;
+
+    let mut summary = run.packer.finish(&run.entries).await?;
+    let entries: Vec<Entry> = run.entries.into_values().filter(|entry| colors.contains(&entry.name)).collect();
+    for shard in &gaps.shards {
+        remark(&format!("shard {shard} is unavailable, and was left out: see `flexlog status`"));
+    }
+    let omitted = Vec::from_iter(gaps.colors);
+    summary.time_ms = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    summary.is_whole = names.is_empty() && omitted.is_empty();
+    summary.colors = entries.len() as u64;
+    summary.bytes = entries.iter().flat_map(|entry| &entry.chunks).map(|chunk| u64::from(chunk.len)).sum();
+    let manifest = Manifest { summary, entries, omitted: omitted.clone(), lost };
+    Ok(Taken { summary: commit(repository, mode, base.last_id, manifest).await?, omitted })
 }
 
-/// Writes the manifest, unless another backup has ended since this one began: then `keep` may have deleted packs of this one.
-async fn commit(repository: &Repository, manifest: Manifest) -> Result<Summary, Error> {
-    let (id, at) = (manifest.summary.id, repository.location());
-    let overtaken = || Error::Impossible(format!("another backup to {at} has ended meanwhile: run this one again"));
-    if repository.ids().await?.last() >= Some(&id) {
-        return Err(overtaken());
-    }
-    match repository.create(manifest_name(id), manifest.to_object()?).await {
-        Err(Error::Objects(error)) if error.kind() == ErrorKind::Exists => return Err(overtaken()),
-        created => created?,
-    }
-    let packs = repository.packs().await?;
-    if let Some(chunk) = manifest.entries.iter().flat_map(|it| &it.chunks).find(|chunk| !is_there(&packs, chunk)) {
-        repository.delete(manifest_name(id)).await?;
-        return Err(Error::Impossible(format!(
-            "{} was deleted meanwhile: run this again",
-            repository.describe(chunk.pack)
-        )));
-    }
-    Ok(manifest.summary)
+/// A cut whose records are all in packs.
+struct Copied {
+    time: SystemTime,
+    colors: BTreeSet<String>,
+    gaps: Gaps,
+    lost: Vec<LostColor>,
 }
 
 struct Run<'a> {
     cluster: &'a Cluster,
+    base: &'a Base,
+    /// How long to wait for a shard before leaving it out. `None`: all are required.
+    wait: Option<Duration>,
     /// What is stored of each color: by earlier backups, and from earlier cuts of this one.
     entries: BTreeMap<String, Entry>,
     packer: Packer<'a>,
@@ -157,24 +137,38 @@ struct Wanted<'a> {
     settled: Range<SeqNum>,
 }
 
-/// A chunk that is in no pack yet.
-#[derive(Default)]
-struct Piece {
-    bytes: Vec<u8>,
-    records: u64,
-    last: SeqNum,
-    last_crc: u32,
-}
-
 impl Run<'_> {
-    /// Takes a cut, and makes the entries those of it. Gives its time.
-    async fn copy_cut(&mut self, names: &[String]) -> Result<SystemTime, Error> {
-        let chosen = Vec::from_iter(with_cursors(names));
-        let cut = Cut::take(self.cluster, (!names.is_empty()).then_some(&chosen)).await?;
+    async fn copy_with_retries(&mut self, names: &[String]) -> Result<Copied, Error> {
+        let mut last_progress = Instant::now();
+        loop {
+            let steps_before = self.steps;
+            let outcome = self.copy_cut(names).await;
+            if self.steps > steps_before {
+                last_progress = Instant::now();
+            }
+            match outcome {
+                Err(error) if error.is_transient() && last_progress.elapsed() <= GIVE_UP_AFTER => {
+                    tracing::warn!(%error, "the backup continues with a new cut");
+                    sleep(RETRY_AFTER).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Takes a cut, and updates the entries of its colors.
+    async fn copy_cut(&mut self, names: &[String]) -> Result<Copied, Error> {
+        let chosen: Vec<String> = names.iter().flat_map(|name| [name.clone(), cursors_of(name)]).collect();
+        let (cut, gaps) = Cut::take_available(self.cluster, (!names.is_empty()).then_some(&chosen), self.wait).await?;
         let time = SystemTime::now();
-        if let Some(name) = first_unknown(names, cut.colors.iter().map(|color| &color.info.name)) {
+        let colors: BTreeSet<String> = cut.colors.iter().map(|color| color.info.name.clone()).collect();
+        if let Some(shard) = gaps.shards.first().filter(|_| colors.is_empty() && !gaps.colors.is_empty()) {
+            return Err(crate::Error::NoCut(*shard).into());
+        }
+        if let Some(name) = names.iter().find(|name| !colors.contains(*name) && !gaps.colors.contains(*name)) {
             return Err(Error::Impossible(format!("color '{name}' was deleted just now: leave it out")));
         }
+        let lost = lost::find(self.cluster, self.base, &cut, &gaps).await?;
         let keep_alive = async {
             loop {
                 sleep(KEEP_ALIVE).await;
@@ -185,7 +179,7 @@ impl Run<'_> {
             }
         };
         tokio::select! {
-            copied = self.copy(&cut) => copied.map(|()| time),
+            copied = self.copy(&cut) => copied.map(|()| Copied { time, colors, gaps, lost }),
             never = keep_alive => never,
         }
     }
@@ -193,17 +187,25 @@ impl Run<'_> {
     async fn copy(&mut self, cut: &Cut) -> Result<(), Error> {
         let checks = stream::iter(&cut.colors).map(|color| self.is_continued(&cut.snapshot, color));
         let continued: Vec<bool> = checks.buffered(READERS).try_collect().await?;
-        let (mut earlier, mut wanted) = (std::mem::take(&mut self.entries), Vec::new());
+        let mut wanted = Vec::new();
         for (CutColor { info, image }, is_continued) in cut.colors.iter().zip(continued) {
-            let known = earlier.remove(&info.name).filter(|_| is_continued);
+            let known = self.entries.remove(&info.name).filter(|_| is_continued);
             let (from, mut chunks) = known.map(|entry| (entry.settled, entry.chunks)).unwrap_or_default();
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
-            let (name, owner, width) = (info.name.clone(), info.owner.clone(), info.shards.len() as u32);
-            let (retention, image) = (info.retention, image.clone());
-            self.goals.entry(name.clone()).or_insert(image.end);
-            let settled = from..from.max(settled(&cut.snapshot, &image));
+            self.goals.entry(info.name.clone()).or_insert(image.end);
+            let settled = from..from.max(settled(&cut.snapshot, image));
             wanted.push(Wanted { name: &info.name, color: info.color, settled });
-            self.entries.insert(name.clone(), Entry { name, owner, width, retention, settled: from, chunks, image });
+            let entry = Entry {
+                name: info.name.clone(),
+                owner: info.owner.clone(),
+                width: info.shards.len() as u32,
+                shards: shards_of(info),
+                retention: info.retention,
+                settled: from,
+                chunks,
+                image: image.clone(),
+            };
+            self.entries.insert(info.name.clone(), entry);
         }
         let mut pieces = stream::iter(&wanted)
             .map(|wanted| {
@@ -213,15 +215,18 @@ impl Run<'_> {
             })
             .flatten_unordered(READERS);
         while let Some((wanted, piece)) = pieces.try_next().await? {
-            let chunk = self.packer.add(&piece).await?;
+            let chunk = self.packer.add(&piece, &self.entries).await?;
             if let Some(entry) = self.entries.get_mut(wanted.name) {
                 entry.chunks.push(chunk);
                 let before = std::mem::replace(&mut entry.settled, wanted.settled.end.min(chunk.last.above()));
                 self.steps += u64::from(before < entry.settled && Some(&before) < self.goals.get(wanted.name));
             }
         }
-        // Both are in the order of the names.
-        self.entries.values_mut().zip(&wanted).for_each(|(entry, wanted)| entry.settled = wanted.settled.end);
+        for wanted in &wanted {
+            if let Some(entry) = self.entries.get_mut(wanted.name) {
+                entry.settled = wanted.settled.end;
+            }
+        }
         Ok(())
     }
 
@@ -271,42 +276,4 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
         }
         Ok((piece.records > 0).then_some((piece, reader)))
     })
-}
-
-/// Fills one pack while the one before it is written.
-struct Packer<'a> {
-    repository: &'a Repository,
-    pack: Pack,
-    object: Vec<u8>,
-    upload: Option<LocalBoxFuture<'a, Result<(), Error>>>,
-    /// Of all that was added.
-    records: u64,
-    bytes: u64,
-}
-
-impl Packer<'_> {
-    async fn add(&mut self, Piece { bytes, records, last, last_crc }: &Piece) -> Result<Chunk, Error> {
-        if self.object.len() + bytes.len() > PACK_BYTES {
-            self.send().await?;
-        }
-        let (offset, len) = (self.object.len() as u32, bytes.len() as u32);
-        self.object.extend_from_slice(bytes);
-        (self.records, self.bytes) = (self.records + records, self.bytes + u64::from(len));
-        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last: *last, last_crc: *last_crc })
-    }
-
-    async fn send(&mut self) -> Result<(), Error> {
-        if self.object.len() > format::HEAD {
-            self.wait().await?;
-            let object = format::seal(std::mem::replace(&mut self.object, format::begin()));
-            self.upload = Some(Box::pin(self.repository.create(pack_name(self.pack), object)));
-            self.pack.2 += 1;
-        }
-        Ok(())
-    }
-
-    async fn wait(&mut self) -> Result<(), Error> {
-        let Some(upload) = self.upload.take() else { return Ok(()) };
-        upload.await
-    }
 }

@@ -1,20 +1,22 @@
 //! Backups amid the faults, each on top of the one before, and what they hold when they are restored.
+//!
+//! The destination is pruned after every attempt, and also has two backups of another cluster, which must stay.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::rc::Rc;
 use std::time::Instant;
 
 use flexlog_client::{Client, SeqNum};
 use flexlog_testkit::history::read_all;
-use flexlog_testkit::{On, Seeded, Server, binary, copy_folder, folder, run, text};
+use flexlog_testkit::{On, Seeded, Server, copy_folder, folder, json_lines};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::{COLORS, Chaos, between};
 
 pub const TAKEN: &str = "backed up";
+const SMALL: [&str; 8] = ["--shards", "2", "--replicas", "1", "--area-limit", "256MiB", "--segment", "8MiB"];
 
 /// A destination as it was at some time.
 struct Backup {
@@ -31,7 +33,10 @@ impl Backups {
     /// Takes them until the faults have ended and two have succeeded. Some are killed on their way.
     pub async fn take(self: Rc<Self>, chaos: Rc<Chaos>, mut seeded: Seeded) {
         let destination = folder(On::Disk).unwrap();
-        let words = ["backup", destination.path().to_str().unwrap()];
+        let address = destination.path().to_str().unwrap().to_owned();
+        let words = ["backup", &address, "--json"];
+        let shared = address.clone();
+        tokio::task::spawn_blocking(move || back_up_another_cluster(&shared)).await.unwrap();
         let (mut due, mut taken, begun) = (Default::default(), 0, Instant::now());
         while !chaos.is_over() || taken < 2 {
             let acknowledged = COLORS.map(|(name, ..)| chaos.load.numbers(name));
@@ -40,7 +45,8 @@ impl Backups {
                 _ => Ok(chaos.fleet.ask(&words).await),
             };
             match outcome {
-                Ok(Ok(_)) => {
+                Ok(Ok(printed)) => {
+                    assert!(!printed.contains("omitted"), "a partial backup reported success: {printed}");
                     chaos.note(TAKEN, "the cluster", "");
                     (due, taken) = (acknowledged, taken + 1);
                     if taken == 1 {
@@ -55,6 +61,7 @@ impl Backups {
                 }
                 Err(_) => chaos.note("interrupted", "a backup", ""),
             }
+            chaos.fleet.ask(&["backup", &address, "--keep", "2"]).await.unwrap();
             sleep(between(&mut seeded, 200, 2500)).await;
         }
         self.0.borrow_mut().push(Backup { folder: destination, due });
@@ -68,13 +75,14 @@ impl Backups {
         }
         for Backup { folder: backup, due } in self.0.take() {
             let data = folder(On::Tmpfs).unwrap();
-            let small = ["--shards", "2", "--replicas", "1", "--area-limit", "256MiB", "--segment", "8MiB"];
-            let server = Server::start_at(data.path(), "127.0.0.1:0", &small);
-            let mut verify = Command::new(binary());
-            verify.arg("backup").arg(backup.path()).args(["--verify", "--cluster", &server.address]);
-            let verified = run(verify, b"");
-            assert!(verified.status.success(), "{}{}", text(&verified.stdout), text(&verified.stderr));
-            server.run(&["restore", backup.path().to_str().unwrap()]);
+            let server = Server::start_at(data.path(), "127.0.0.1:0", &SMALL);
+            let address = backup.path().to_str().unwrap();
+            let listed = json_lines(&server.run(&["backup", address, "--list", "--json"]));
+            assert!(listed[0]["backup"] == 1 && listed[1]["backup"] == 2, "another cluster's backup is gone");
+            for backup in listed {
+                server.run(&["backup", address, "--verify", "--id", &backup["backup"].to_string()]);
+            }
+            server.run(&["restore", address, "--of", &client.cluster().to_string()]);
             let reader = Client::connect(&server.address).await.unwrap();
             for (((name, ..), history), due) in COLORS.into_iter().zip(&histories).zip(due) {
                 let restored = read_all(&reader, name).await;
@@ -86,5 +94,15 @@ impl Backups {
                 assert!(!due.is_empty());
             }
         }
+    }
+}
+
+/// Takes backups 1 and 2, of a cluster whose color has the name of one under test.
+fn back_up_another_cluster(destination: &str) {
+    let data = folder(On::Tmpfs).unwrap();
+    let server = Server::start_at(data.path(), "127.0.0.1:0", &SMALL);
+    for _ in 0..2 {
+        server.run_with(&["append", COLORS[0].0], b"foreign\n");
+        server.run(&["backup", destination]);
     }
 }

@@ -1,5 +1,7 @@
 //! Backups and restores: what comes back, the cut under load, damage, kills, and where it all works.
 
+mod destination;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,0 +1,126 @@
+//! Selects the backup that a command means, and the colors to restore from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::cursors_of;
+use flexlog_tree_config::ColorName;
+use flexlog_tree_config::access::composed;
+
+use super::manifest::{Entry, Manifest};
+use super::{Error, Remarks, Repository, RestoreOptions};
+
+/// The id of the newest backup of `preferred`, or of any cluster if that has none. Says which it chose if the
+/// repository has backups of several clusters.
+///
+/// # Errors
+/// There is no backup, or a manifest that may be the newest cannot be read.
+pub async fn newest(repository: &Repository, preferred: Option<ClusterId>, remark: Remarks<'_>) -> Result<u64, Error> {
+    let clusters = repository.clusters().await?;
+    let wanted = preferred.filter(|cluster| clusters.contains(cluster));
+    for id in repository.ids().await?.into_iter().rev() {
+        if clusters.len() <= 1 {
+            return Ok(id);
+        }
+        let cluster = repository.summary(id).await?.cluster;
+        if wanted.is_none_or(|wanted| wanted == cluster) {
+            remark(&format!(
+                "{} has backups of {} clusters: using backup {id}, of cluster {cluster}. Choose another with --of or --id",
+                repository.location(),
+                clusters.len()
+            ));
+            return Ok(id);
+        }
+    }
+    Err(repository.is_empty())
+}
+
+/// Finds `name` as typed, or else in another Unicode normalization form.
+fn resolve(known: &BTreeSet<String>, name: &str) -> Option<String> {
+    let normal = composed(name);
+    known.get(name).or_else(|| known.iter().find(|other| composed(other) == normal)).cloned()
+}
+
+/// The entries to restore, under the names that they are to get.
+pub(super) async fn entries(
+    repository: &Repository,
+    manifest: Manifest,
+    options: &RestoreOptions,
+    remark: Remarks<'_>,
+) -> Result<Vec<Entry>, Error> {
+    let Manifest { summary, mut entries, lost, omitted } = manifest;
+    let id = summary.id;
+    let present: BTreeSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
+    // Of two lost colors with one name, the later one wins.
+    let older: BTreeMap<String, u64> = lost.into_iter().map(|lost| (lost.name, lost.backup)).collect();
+    let known: BTreeSet<String> = present.iter().chain(older.keys()).cloned().collect();
+
+    let mut wanted = BTreeSet::new();
+    for name in &options.names {
+        let unknown = || Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`"));
+        let name = resolve(&known, name).ok_or_else(unknown)?;
+        wanted.extend(resolve(&known, &cursors_of(&name)));
+        wanted.insert(name);
+    }
+    if options.names.is_empty() {
+        wanted.extend(present.iter().cloned().chain(omitted));
+    }
+    entries.retain(|entry| wanted.contains(&entry.name));
+
+    let mut sources = BTreeMap::<u64, BTreeSet<&String>>::new();
+    for (name, backup) in &older {
+        if wanted.contains(name) && !present.contains(name) {
+            remark(&format!("color '{name}' comes from the older backup {backup}: its shard was lost at backup {id}"));
+            sources.entry(*backup).or_default().insert(name);
+        } else if wanted.contains(name) || options.names.is_empty() {
+            remark(&format!("a color '{name}' that was lost with its shard is not restored: it is in `--id {backup}`"));
+        }
+    }
+    for name in wanted.difference(&known) {
+        remark(&format!("color '{name}' is in no backup: its shard was unavailable"));
+    }
+    for (backup, names) in sources {
+        let found = repository.chosen(Some(backup)).await?.entries;
+        entries.extend(found.into_iter().filter(|entry| names.contains(&entry.name)));
+    }
+
+    if let Some(new_name) = &options.new_name {
+        let [name] = &options.names[..] else {
+            return Err(Error::Impossible("--rename applies to one color: give exactly one --color".to_owned()));
+        };
+        for entry in &mut entries {
+            entry.name = if composed(&entry.name) == composed(name) { new_name.clone() } else { cursors_of(new_name) };
+            ColorName::new(entry.name.clone()).map_err(|error| Error::Impossible(format!("--rename: {error}")))?;
+        }
+    }
+    Ok(entries)
+}
+
+/// Removes the entries whose names differ from another's only in their normalization form, and returns those names. An
+/// old cluster can have such colors, but new ones are created under the composed name, whose entry therefore stays.
+pub(super) fn remove_twins(entries: &mut Vec<Entry>) -> Vec<String> {
+    let mut taken: BTreeSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
+    let is_twin = |entry: &mut Entry| {
+        let normal = composed(&entry.name);
+        normal != entry.name && !taken.insert(normal)
+    };
+    entries.extract_if(.., is_twin).map(|entry| entry.name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_differ_only_in_their_form_stay_apart() {
+        let names = ["e\u{301}", "u\u{308}", "\u{e9}"].map(str::to_owned);
+        let known = BTreeSet::from(names.clone());
+        for name in &names {
+            assert_eq!(resolve(&known, name).as_ref(), Some(name));
+        }
+        assert_eq!(resolve(&known, "\u{fc}").as_deref(), Some("u\u{308}"));
+        let mut entries = Vec::from(names.map(|name| Entry { name, ..Entry::default() }));
+        assert_eq!(remove_twins(&mut entries), ["e\u{301}"]);
+        assert_eq!(entries.len(), 2);
+    }
+}
