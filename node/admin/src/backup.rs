@@ -1,7 +1,8 @@
 //! Backups of a running cluster in a folder or a bucket, and restores from them.
 //!
-//! A backup is a *manifest*, which describes a [cut](crate::cut), and the *packs* that have its records. Objects never change, and the
-//! manifest is written last, so a backup is there whole or not at all. Later backups share the packs of earlier ones.
+//! A backup is a *manifest*, which describes a [cut](crate::cut), and the *packs* that hold its records. Objects are
+//! immutable and the manifest is written last, so a backup is complete or absent. Later backups of a cluster share the
+//! packs of its earlier ones.
 
 mod base;
 mod checkpoint;
@@ -33,5 +34,5 @@ pub use verify::{Verified, verify};
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Hears what went otherwise than the operator may expect.
+/// A callback for warnings to the operator.
 pub type Remarks<'a> = &'a dyn Fn(&str);

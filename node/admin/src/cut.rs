@@ -1,5 +1,5 @@
-//! A consistent cut over colors: it has everything that was acknowledged before anything in it was sent, and of an atomic append all
-//! parts or none.
+//! A consistent cut over colors. If it has an append, it has every append that was acknowledged before that one was
+//! sent. It has all parts of an atomic append or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,25 +15,25 @@ use crate::operation::Operation;
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error};
 
-/// How often a cut is tried: each try may pause appends.
+/// The limit on attempts, each of which may pause appends.
 const TRIES: usize = 5;
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The state of some colors at one moment.
 #[derive(Debug)]
 pub struct Cut {
-    /// Has the records. What it reads is to be held against [`CutColor::image`].
+    /// The source of the records, which must be filtered by [`CutColor::image`].
     pub snapshot: Snapshot,
-    /// In the order of their names.
+    /// Sorted by name.
     pub colors: Vec<CutColor>,
 }
 
 /// A color in a cut.
 #[derive(Clone, Debug)]
 pub struct CutColor {
-    /// Its name, place and retention.
+    /// Its name, placement and retention.
     pub info: ColorInfo,
-    /// Nothing in it waits for a decision: what was not committed is among its holes, though a later cut may have it.
+    /// Its state. Undecided atomic appends are listed as holes, though a later cut may have them.
     pub image: ColorImage,
 }
 
@@ -46,11 +46,11 @@ pub(crate) struct Gaps {
     pub colors: BTreeSet<String>,
 }
 
-/// Why a try has given no cut.
-enum Again {
-    Because(Error),
-    /// These shards have decisions that its colors wait for.
-    With(BTreeSet<ShardId>),
+/// Why an attempt must be repeated.
+enum Retry {
+    Failed(Error),
+    /// These shards must be included, because they decide atomic appends to the colors.
+    WithShards(BTreeSet<ShardId>),
 }
 
 impl Cut {
@@ -73,12 +73,12 @@ impl Cut {
         loop {
             let error = match Self::try_take(cluster, names, &deciders, wait).await {
                 Ok(cut) => return Ok(cut),
-                Err(Again::With(shards)) => {
+                Err(Retry::WithShards(shards)) => {
                     deciders.extend(shards);
                     continue;
                 }
-                Err(Again::Because(Error::Refused(shard))) => Error::NoCut(shard),
-                Err(Again::Because(error)) => error,
+                Err(Retry::Failed(Error::Refused(shard))) => Error::NoCut(shard),
+                Err(Retry::Failed(error)) => error,
             };
             if !error.is_transient() || tries.next() >= Some(TRIES) {
                 return Err(error);
@@ -91,8 +91,8 @@ impl Cut {
         names: Option<&[String]>,
         more: &BTreeSet<ShardId>,
         wait: Option<Duration>,
-    ) -> Result<(Self, Gaps), Again> {
-        // A color may be created, moved or deleted at any time, so which id had a name at the cut only the images can say.
+    ) -> Result<(Self, Gaps), Retry> {
+        // Colors can be created, moved or deleted at any time, so only the images show a name's id at the cut.
         let before = list(cluster, names).await?;
         let all = cluster.client().find_shards().await.map_err(Error::from)?;
         let served = cluster.operate::<crate::operation::Survey>(&Operation::Survey).await?.shards;
@@ -118,17 +118,18 @@ impl Cut {
                 continue;
             }
             let image_of = |info: &ColorInfo| snapshot.color(info.color);
-            // Of equals the last, which is the newer one.
+            // In a tie the last one wins, which is the newer.
             let rank = |image: &Option<ColorImage>| match image.as_ref().map(|image| image.phase) {
                 Some(Phase::Open) => 4,
                 Some(Phase::Closing | Phase::Closed) => 3,
                 Some(Phase::Importing | Phase::Dropped) => 2,
                 None => 1,
             };
-            let is_blind = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
+            let lacks_shard = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
             let best = infos.into_iter().map(|info| (image_of(&info), info)).max_by_key(|(image, _)| rank(image));
             let is_seen = |info: &ColorInfo| shards_of(info).iter().all(|shard| shards.contains(shard));
-            let best = best.filter(|(image, info)| rank(image) == 4 && is_seen(info) || rank(image) != 2 && !is_blind);
+            let best =
+                best.filter(|(image, info)| rank(image) == 4 && is_seen(info) || rank(image) != 2 && !lacks_shard);
             let Some((image, info)) = best else {
                 return Err(changed(&name).into());
             };
@@ -149,9 +150,9 @@ impl Cut {
             colors.push(CutColor { info, image });
         }
         if !deciders.is_empty() {
-            return Err(Again::With(deciders));
+            return Err(Retry::WithShards(deciders));
         }
-        // One that was both created and moved between the lists.
+        // Detect a color that was both created and moved between the two listings.
         let images = snapshot.images().flat_map(|(_, image)| &image.colors).filter(|_| names.is_none());
         let has_records = |image: &&ColorImage| image.phase != Phase::Importing && image.end.below() > image.trim;
         for image in images.filter(has_records).filter(|image| !known.contains(&image.color)) {
@@ -165,9 +166,9 @@ impl Cut {
     }
 }
 
-impl From<Error> for Again {
+impl From<Error> for Retry {
     fn from(error: Error) -> Self {
-        Self::Because(error)
+        Self::Failed(error)
     }
 }
 

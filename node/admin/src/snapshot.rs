@@ -1,7 +1,7 @@
 //! Snapshots of some shards, and the records of their colors.
 //!
-//! A snapshot is at one member of each shard. Reading fails if that member is lost; what was read before stays true, since a number
-//! names one record for good.
+//! A snapshot is held by one member of each shard. Reading fails if that member is lost. What was read before stays
+//! valid, since a number always identifies the same record.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use crate::{Cluster, Error};
 /// Records in the order of their numbers.
 pub type Records = Vec<(SeqNum, Record)>;
 
-/// See the module. The members keep trimmed records for it until it is dropped.
+/// A point-in-time view of some shards. The members retain trimmed records for it until it is dropped.
 #[derive(Debug)]
 pub struct Snapshot {
     cluster: Cluster,
@@ -27,23 +27,24 @@ pub struct Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        // The request is under way without being awaited. If it is lost, the member lets the snapshot expire.
+        // The request is sent without being awaited. If it is lost, the snapshot expires.
         self.images.keys().for_each(|shard| drop(self.cluster.client().ask_shard(*shard, Ask::Release(self.id))));
     }
 }
 
 impl Snapshot {
-    /// Takes one of each shard, whose places are known. With `is_held` they are of one moment.
+    /// Takes a snapshot of each shard; the client must know their addresses. With `is_held`, appends pause so that all
+    /// snapshots are of one moment.
     ///
     /// # Errors
-    /// Those of the requests; [`Error::Refused`] where a shard was not held until all were.
+    /// A request fails, or [`Error::Refused`] if a shard resumed before all were paused.
     pub async fn take(cluster: &Cluster, shards: &[ShardId], scope: Scope, is_held: bool) -> Result<Self, Error> {
         let (id, images) = (Uuid::new_v4().as_u64_pair().1, shards.iter().map(|shard| (*shard, Image::default())));
         let mut snapshot = Self { cluster: cluster.clone(), id, images: images.collect() };
         let everywhere =
             |command: Command| join_all(shards.iter().map(move |it| cluster.command(*it, command.clone())));
         let held = if is_held { everywhere(Command::Hold(id)).await } else { Vec::new() };
-        // Also after a failure: it ends the holds.
+        // Sent after a failure too, because it resumes the shards.
         let taken = everywhere(Command::Snapshot { id, scope, is_held }).await;
         held.into_iter().chain(taken).collect::<Result<(), Error>>()?;
         let images = try_join_all(shards.iter().map(|shard| snapshot.fetch_image(*shard))).await?;
@@ -61,10 +62,10 @@ impl Snapshot {
         }
     }
 
-    /// Keeps the members from releasing it, which they do after some minutes without a read.
+    /// Keeps the snapshot from expiring, which it does after some minutes without a read.
     ///
     /// # Errors
-    /// One has released it, or does not answer.
+    /// A member has released it, or does not answer.
     pub async fn keep_alive(&self) -> Result<(), Error> {
         let touch =
             |shard: &ShardId| self.cluster.client().ask_shard(*shard, Ask::Image { id: self.id, offset: u64::MAX });
@@ -76,21 +77,22 @@ impl Snapshot {
         self.images.iter().map(|(shard, image)| (*shard, image))
     }
 
-    /// A color at each shard that knows it.
+    /// A color's image on each shard that has it.
     pub fn parts(&self, color: Color) -> impl Iterator<Item = (ShardId, &ColorImage)> {
         self.images().filter_map(move |(shard, Image { colors, .. })| {
             Some((shard, colors.get(colors.binary_search_by_key(&color, |image| image.color).ok()?)?))
         })
     }
 
-    /// A color over all of its shards; `None` if none knows it.
+    /// A color's image, merged over its shards; `None` if no shard has it.
     #[must_use]
     pub fn color(&self, color: Color) -> Option<ColorImage> {
         self.parts(color).map(|(_, image)| image.clone()).reduce(|mut whole, part| {
             // An import ends, and a drop begins, at one shard after the other.
             let is_importing = [whole.phase, part.phase].contains(&Phase::Importing);
             whole.phase = if is_importing { Phase::Importing } else { whole.phase.max(part.phase) };
-            (whole.end, whole.stable) = (whole.end.max(part.end), whole.stable.min(part.stable));
+            whole.end = whole.end.max(part.end);
+            whole.stable = whole.stable.min(part.stable);
             whole.trim = whole.trim.max(part.trim);
             whole.holes.extend(part.holes);
             whole.holes.sort_unstable();
@@ -104,7 +106,7 @@ impl Snapshot {
         Some(self.images.get(&decision.shard)?.commits.contains(&decision))
     }
 
-    /// Reads the records of a color in `from..upto` that its image [`shows`], those that wait for a decision too.
+    /// Reads the records of a color in `from..upto` that its image [`shows`], including undecided ones.
     #[must_use]
     pub fn read(&self, color: Color, from: SeqNum, upto: SeqNum) -> Reader<'_> {
         let trim = self.parts(color).map(|(_, image)| image.trim).max().flatten();
@@ -119,7 +121,7 @@ impl Snapshot {
     }
 }
 
-/// Whether a reader of the image would get this record: it is neither trimmed, nor void, nor gone under all of its tags.
+/// Whether a record is visible in the image: not trimmed, not void, and not trimmed under all of its tags.
 #[must_use]
 pub fn shows(image: &ColorImage, number: SeqNum, record: &Record) -> bool {
     let is_trimmed = |tag: &Tag| {
@@ -130,7 +132,7 @@ pub fn shows(image: &ColorImage, number: SeqNum, record: &Record) -> bool {
     Some(number) > image.trim && !is_gone && range_of(&image.holes, |range| *range, number).is_none()
 }
 
-/// The range that has this number, among ascending ones.
+/// Finds the range that contains `number` in a sorted list.
 fn range_of<T>(all: &[T], range: impl Fn(&T) -> Range, number: SeqNum) -> Option<Range> {
     let at = all.partition_point(|it| range(it).end() <= number);
     all.get(at).map(range).filter(|range| range.first <= number)
@@ -150,7 +152,7 @@ struct Part<'a> {
     /// Everything below was read.
     next: SeqNum,
     upto: SeqNum,
-    /// Up to here a record may be gone under its tags.
+    /// Records up to this number may have been trimmed by their tags.
     may_lack: Option<SeqNum>,
     read: VecDeque<(SeqNum, Record)>,
 }
@@ -163,9 +165,9 @@ impl Reader<'_> {
     pub async fn next(&mut self) -> Result<Option<Records>, Error> {
         let snapshot = self.snapshot;
         loop {
-            let hungry = self.parts.iter_mut().filter(|part| part.read.is_empty() && part.next < part.upto);
-            try_join_all(hungry.map(|part| part.fill(snapshot))).await?;
-            // A part that is not through may have any number from its next on.
+            let drained = self.parts.iter_mut().filter(|part| part.read.is_empty() && part.next < part.upto);
+            try_join_all(drained.map(|part| part.fill(snapshot))).await?;
+            // An unfinished part may still yield any number from its `next` on.
             let bound = self.parts.iter().filter(|part| part.next < part.upto).map(|part| part.next).min();
             let mut records = Records::new();
             for Part { read, .. } in &mut self.parts {
@@ -194,7 +196,7 @@ impl Part<'_> {
         self.pass(upto)
     }
 
-    /// Goes on to `upto`, and checks that no record is left out. Only of a narrow color does the image say which there are.
+    /// Advances to `upto`, and checks that no record is skipped. Only a narrow color's image lists its numbers.
     fn pass(&mut self, upto: SeqNum) -> Result<(), Error> {
         let (image, mut number) = (self.image, self.may_lack.map_or(self.next, |gone| self.next.max(gone.above())));
         while number < upto

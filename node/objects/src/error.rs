@@ -1,4 +1,4 @@
-//! What can go wrong: a kind for programs, and for people the object, the cause and the next step.
+//! Errors: a kind for programs, and a message with the object, the cause and the next step.
 
 use std::fmt::Display;
 use std::io;
@@ -9,17 +9,17 @@ use std::io;
 pub enum ErrorKind {
     /// There is no such object.
     Missing,
-    /// There is an object of this name already.
+    /// An object with this name already exists.
     Exists,
     /// The object ends before the range that was asked for.
     Short,
-    /// The service is away, slow or overloaded. The same call may succeed later.
+    /// The service is unreachable, slow or overloaded. The same call may succeed later.
     Transient,
-    /// Somebody has to act first: on credentials, rights, the bucket or the disk.
+    /// An operator must first repair the credentials, rights, bucket or disk.
     Refused,
     /// An address, a name or a setting is not valid.
     Invalid,
-    /// What was to be written could not be read.
+    /// The data to write could not be read.
     Source,
 }
 
@@ -78,15 +78,19 @@ impl Failure {
     }
 
     pub(crate) fn missing() -> Self {
-        Self::new(ErrorKind::Missing, "there is no such object", "Check the address, or bring the object back")
+        Self::new(ErrorKind::Missing, "there is no such object", "Check the address, or restore the object from a copy")
     }
 
     pub(crate) fn exists() -> Self {
-        Self::new(ErrorKind::Exists, "it exists already", "Choose another name, or delete it first")
+        Self::new(ErrorKind::Exists, "it already exists", "Choose another name, or delete it first")
     }
 
     pub(crate) fn short(end: u64) -> Self {
-        Self::new(ErrorKind::Short, format_args!("it has fewer than {end} bytes"), "Bring the whole object back")
+        Self::new(
+            ErrorKind::Short,
+            format_args!("it has fewer than {end} bytes"),
+            "Restore the whole object from a copy",
+        )
     }
 
     pub(crate) fn source(error: &io::Error) -> Self {

@@ -24,19 +24,19 @@ impl Folder {
         Self { root }
     }
 
-    /// `name_it` gives the finished file its name.
+    /// Writes a temporary file, which `publish` moves to its final path.
     fn write(
         &self,
         name: &str,
         from: &mut dyn Read,
-        name_it: impl FnOnce(&Path, &Path) -> Result<(), Failure>,
+        publish: impl FnOnce(&Path, &Path) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         let path = self.root.join(name);
         let folder = path.parent().unwrap_or(&self.root);
         disk::make_folder(folder).map_err(refused)?;
         let temporary = folder.join(format!(".{}.tmp", Uuid::new_v4()));
-        let written = fill(&temporary, from).and_then(|len| name_it(&temporary, &path).map(|()| len));
-        // After a rename it is gone already; where it stays it is in no list.
+        let written = fill(&temporary, from).and_then(|len| publish(&temporary, &path).map(|()| len));
+        // A rename has already removed it. A leftover is hidden from listings.
         let _ = fs::remove_file(&temporary);
         let len = written?;
         disk::sync_folder(folder).map_err(refused)?;
@@ -45,12 +45,12 @@ impl Folder {
 
     /// An object's file and its length.
     fn open(&self, name: &str) -> Result<(File, u64), Failure> {
-        let file = File::open(self.root.join(name)).map_err(unread)?;
-        let found = file.metadata().map_err(unread)?;
+        let file = File::open(self.root.join(name)).map_err(read_failure)?;
+        let found = file.metadata().map_err(read_failure)?;
         if found.is_file() { Ok((file, found.len())) } else { Err(Failure::missing()) }
     }
 
-    /// Adds what is below `folder`, which is empty or ends with `/`, and may begin with `prefix`.
+    /// Collects the files below `folder` whose names start with `prefix`. `folder` is empty or ends with `/`.
     fn walk(&self, folder: &str, prefix: &str, into: &mut Vec<Listed>) -> io::Result<()> {
         let entries = match fs::read_dir(self.root.join(folder)) {
             Err(error) if is_absent(&error) && (!folder.is_empty() || !self.root.exists()) => return Ok(()),
@@ -66,7 +66,7 @@ impl Folder {
                 Ok(found) if found.is_dir() => self.walk(&format!("{name}/"), prefix, into)?,
                 Ok(found) if found.is_file() => into.push(Listed { name, len: found.len() }),
                 Err(error) if !is_absent(&error) => return Err(error),
-                // A link or the like, or deleted just now.
+                // Not a regular file, or deleted concurrently.
                 _ => {}
             }
         }
@@ -80,7 +80,7 @@ impl Backend for Folder {
     }
 
     fn put_new(&self, name: &str, mut bytes: &[u8]) -> Result<(), Failure> {
-        let name_it = |from: &Path, to: &Path| {
+        let publish = |from: &Path, to: &Path| {
             let named = match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
                 // NFS has no such rename, but has links.
                 Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to),
@@ -91,7 +91,7 @@ impl Backend for Folder {
                 _ => refused(error),
             })
         };
-        self.write(name, &mut bytes, name_it).map(drop)
+        self.write(name, &mut bytes, publish).map(drop)
     }
 
     fn get(&self, name: &str) -> Result<Vec<u8>, Failure> {
@@ -130,7 +130,7 @@ impl Backend for Folder {
     }
 }
 
-/// Makes a durable file of all that `from` gives. Not by `io::copy`, which does not say which side failed.
+/// Copies `from` to a new file, and syncs it. `io::copy` would not say which side failed.
 fn fill(path: &Path, from: &mut dyn Read) -> Result<u64, Failure> {
     let mut file = File::create_new(path).map_err(refused)?;
     let (mut buffer, mut len) = (vec![0; 256 << 10], 0);
@@ -151,7 +151,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory)
 }
 
-fn unread(error: io::Error) -> Failure {
+fn read_failure(error: io::Error) -> Failure {
     if is_absent(&error) { Failure::missing() } else { refused(error) }
 }
 
@@ -160,7 +160,7 @@ fn refused(error: io::Error) -> Failure {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
             "Make the folder readable and writable for this user, or choose another"
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Make room on its disk",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free space on its disk",
         _ => "Check the folder and its disk",
     };
     Failure::new(ErrorKind::Refused, error, next)

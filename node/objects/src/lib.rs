@@ -1,11 +1,11 @@
-//! Named objects in a folder or in an S3 bucket, behind one blocking API: [`Objects`].
+//! Named objects in a folder or in a bucket of S3, GCS or Azure, behind one blocking API: [`Objects`].
 //!
-//! It relies on what POSIX promises of syncs and renames, or on an S3 service whose reads and lists see every finished write.
-//! It promises that an object is there whole or not at all, and is durable when its put returns. Requests to S3 have
-//! timeouts and are tried a few times, so every call ends. No message has a secret in it.
+//! It relies on POSIX syncs and renames, or on a service whose reads and listings see every finished write. It promises
+//! that a put is atomic, and durable when it returns. Requests have timeouts and limited retries, so every call ends.
+//! No message contains a secret.
 //!
-//! A name is one or more parts joined by `/`. A part has ASCII letters, digits, `.`, `_`, `-` and `=`, and does not begin with
-//! a dot. In a folder, one name cannot be both an object and the beginning (up to a `/`) of another.
+//! A name is one or more parts joined by `/`. A part has ASCII letters, digits, `.`, `_`, `-` and `=`, and does not
+//! begin with a dot. In a folder, one name cannot be both an object and the beginning (up to a `/`) of another.
 
 #[cfg(feature = "s3")]
 mod bucket;
@@ -31,11 +31,11 @@ pub use settings::{Credentials, Environment, Settings};
 pub struct Listed {
     /// Its whole name, as [`Objects::get`] takes it.
     pub name: String,
-    /// Its bytes.
+    /// Its size in bytes.
     pub len: u64,
 }
 
-/// What a folder and a bucket both do. Names are valid, and ranges not empty.
+/// The operations of a folder or a bucket. Callers pass valid names and non-empty ranges.
 trait Backend: Send + Sync + Debug {
     fn put(&self, name: &str, from: &mut dyn Read) -> Result<u64, Failure>;
     fn put_new(&self, name: &str, bytes: &[u8]) -> Result<(), Failure>;
@@ -58,8 +58,8 @@ fn open_bucket(name: &str, _: &str, _: &Settings, _: &Environment) -> Result<Arc
 
 /// The objects at a [`Location`]. Clones share their connections.
 ///
-/// Every call blocks its thread. Each can fail as [`ErrorKind::Transient`], [`ErrorKind::Refused`] or [`ErrorKind::Invalid`];
-/// the methods name the other kinds. A put or a delete that failed may still have happened.
+/// Every call blocks its thread. Each can fail as [`ErrorKind::Transient`], [`ErrorKind::Refused`] or
+/// [`ErrorKind::Invalid`]; the methods name the other kinds. A put or a delete that failed may still have happened.
 #[derive(Clone, Debug)]
 pub struct Objects {
     location: Arc<Location>,
@@ -67,15 +67,15 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Opens `location` with [`Settings::from_env`]. Nothing is read, made or sent yet.
+    /// Opens `location` as the process's environment configures it. Creates nothing, and sends no request.
     ///
     /// # Errors
-    /// `Invalid`: a bucket needs the feature `s3`, credentials, and an endpoint that is a URL.
+    /// `Invalid`: a bucket needs its provider's feature, credentials, and an endpoint that is a URL.
     pub fn open(location: &Location) -> Result<Self, Error> {
         Self::open_in(location, &Settings::from_env(), &Environment::of_process())
     }
 
-    /// Opens `location` without a look at the `AWS_` variables.
+    /// Opens `location` with `settings` alone, without roles or proxies.
     ///
     /// # Errors
     /// As [`Objects::open`].
@@ -113,7 +113,7 @@ impl Objects {
         location::check_name(name).and_then(|()| job()).map_err(|failure| failure.of(verb, self.describe(name)))
     }
 
-    /// Writes an object, in place of one that has this name.
+    /// Writes an object, replacing any that has this name.
     ///
     /// # Errors
     /// See [`Objects`].
@@ -121,8 +121,8 @@ impl Objects {
         self.put_from(name, &mut bytes).map(drop)
     }
 
-    /// As [`Objects::put`], with all that `from` gives; returns how many bytes. Holds at most 8 MiB of them, and more only for
-    /// objects above 8 GiB.
+    /// Like [`Objects::put`], but streams `from` and returns the number of bytes. Buffers at most 8 MiB, and more only
+    /// for objects above 8 GiB.
     ///
     /// # Errors
     /// `Source`: `from` failed, and nothing was changed.
@@ -139,8 +139,9 @@ impl Objects {
         self.put_from(name, &mut file)
     }
 
-    /// Writes an object unless there is one of this name. Of several callers one succeeds, provided that their bytes differ:
-    /// a caller whose answer from S3 was lost knows its own object by them.
+    /// Writes an object unless the name is taken. Of concurrent callers one succeeds, provided that the service
+    /// [supports it](Objects::probe_conditional_writes) and that their bytes differ: after a lost response, a caller
+    /// recognizes its object by its content.
     ///
     /// # Errors
     /// `Exists`.
@@ -177,7 +178,7 @@ impl Objects {
         self.with("read", name, || self.backend.get(name))
     }
 
-    /// Exactly the bytes in `range`; an empty range asks nothing.
+    /// Reads exactly the bytes in `range`. An empty range sends no request.
     ///
     /// # Errors
     /// `Missing`, and `Short` where the object ends before the range does.
@@ -185,18 +186,18 @@ impl Objects {
         self.with("read", name, || if range.is_empty() { Ok(Vec::new()) } else { self.backend.get_range(name, range) })
     }
 
-    /// How many bytes an object has.
+    /// An object's size in bytes.
     ///
     /// # Errors
     /// `Missing`.
     pub fn len(&self, name: &str) -> Result<u64, Error> {
-        self.with("look at", name, || self.backend.len(name))
+        self.with("get the size of", name, || self.backend.len(name))
     }
 
-    /// All objects whose names begin with `prefix`, sorted by name. What has no valid name is not ours, and is left out.
+    /// Lists the objects whose names start with `prefix`, sorted by name. Invalid names are foreign, and left out.
     ///
     /// # Errors
-    /// See [`Objects`]. A folder that is not there has no objects; a bucket that is not there is `Refused`.
+    /// See [`Objects`]. A missing folder has no objects; a missing bucket is `Refused`.
     pub fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let listed = location::check_name(&format!("{prefix}x")).and_then(|()| self.backend.list(prefix));
         let mut listed = listed.map_err(|failure| failure.of("list", self.describe(prefix)))?;
@@ -205,7 +206,7 @@ impl Objects {
         Ok(listed)
     }
 
-    /// Removes an object, if it is there.
+    /// Deletes an object, if it exists.
     ///
     /// # Errors
     /// See [`Objects`].

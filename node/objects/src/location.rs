@@ -9,13 +9,13 @@ use crate::error::{Error, ErrorKind, Failure};
 /// Where objects are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Location {
-    /// Files below a folder, which the first put makes.
+    /// Files below a folder, which the first put creates.
     Folder(PathBuf),
     /// Keys in a bucket, which must exist.
     S3 {
         /// The bucket's name. Outside S3 it includes the scheme: `gs://NAME` or `az://NAME`.
         bucket: String,
-        /// What all keys begin with, without a `/` at either end; may be empty.
+        /// The prefix of all keys, without a `/` at either end; may be empty.
         prefix: String,
     },
 }
@@ -71,7 +71,7 @@ impl Location {
             let is_url = text.contains("://") || text.to_ascii_lowercase().starts_with("s3:");
             return match text {
                 "" => Err(invalid("it is empty").of("use", "the address")),
-                // It is not repeated: a URL may have a password in it.
+                // Not quoted, since a URL may contain a password.
                 _ if is_url => {
                     Err(invalid("it is a URL that does not begin with s3://, gs:// or az://").of("use", "the address"))
                 }
@@ -116,7 +116,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// Services disagree on how other characters are escaped in lists. Names with a dot in front are for unfinished files.
+/// Services disagree on how to escape other characters in listings. A leading dot marks a temporary file.
 fn is_part(part: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=".contains(&byte);
     !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain)
@@ -126,6 +126,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
     if name.split('/').all(is_part) {
         return Ok(());
     }
-    let next = "Between slashes use letters, digits, `.`, `_`, `-` and `=`, and no dot in front";
-    Err(Failure::new(ErrorKind::Invalid, "this is no valid name", next))
+    let next = "Between slashes use letters, digits, `.`, `_`, `-` and `=`, and no leading dot";
+    Err(Failure::new(ErrorKind::Invalid, "invalid name", next))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Whom requests are signed as.
+/// The keys that sign requests to S3.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// `AWS_ACCESS_KEY_ID`.
@@ -21,7 +21,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// How a bucket is reached. A folder needs none of it.
+/// How a bucket is reached. GCS and Azure use only `timeout` and `attempts`, and a folder uses nothing.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Fixed keys for S3. Without them, the [`Environment`] must name a role.
@@ -30,7 +30,7 @@ pub struct Settings {
     pub region: String,
     /// The service's URL, to which the bucket is added as a path. `None`: Amazon's for the region.
     pub endpoint: Option<String>,
-    /// How long a request may go without an answer or a further byte of it. One that sends has a second more for each 128 KiB.
+    /// The time limit for a response to start, and between its bytes. An upload gets a second more for each 128 KiB.
     pub timeout: Duration,
     /// How often a request is tried while it fails as [`Transient`](crate::ErrorKind::Transient). Retries end after
     /// 3 minutes in any case, and after 12 s if the service has never responded.

@@ -1,42 +1,42 @@
-//! Why a backup or a restore has failed.
+//! Errors of backups and restores.
 
 use flexlog_client::ColorError;
 use flexlog_protocol::UnknownVersion;
 
-/// See the module.
+/// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster has not done its part.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] crate::Error),
-    /// The folder or the bucket has not.
+    /// A request to the folder or the bucket failed.
     #[error(transparent)]
     Objects(#[from] flexlog_objects::Error),
-    /// An object is not what was written.
-    #[error("{object} is damaged: {why}. Bring back a copy of it, or use another backup (`--list`, `--id`)")]
+    /// An object is corrupt.
+    #[error("{object} is damaged: {why}. Replace it with a copy, or use another backup (`--list`, `--id`)")]
     Damaged {
         /// Its address.
         object: String,
         /// What is wrong with it.
         why: &'static str,
     },
-    /// An object is of another release.
+    /// An object has an unsupported format version.
     #[error("{object} has {version}")]
     Version {
         /// Its address.
         object: String,
-        /// Its format, and those that are known.
+        /// Its version, and the supported ones.
         version: UnknownVersion,
     },
     /// One color was not restored.
-    #[error("color '{name}' was not restored, and the same command goes on with it: {source}")]
+    #[error("color '{name}' was not restored, and the same command resumes it: {source}")]
     NotRestored {
         /// The color.
         name: String,
-        /// Why.
+        /// The cause.
         source: Box<Self>,
     },
-    /// What was asked for cannot be done. The text says why, and what can.
+    /// The request cannot be carried out. The text has the reason and a next step.
     #[error("{0}")]
     Impossible(String),
 }
@@ -48,12 +48,12 @@ impl From<ColorError> for Error {
 }
 
 impl Error {
-    /// Calls to a bucket are repeated where they are made, so only the cluster's errors count.
+    /// Whether to retry. Requests to a bucket have already been retried, so only the cluster's errors qualify.
     pub(super) fn is_transient(&self) -> bool {
         matches!(self, Self::Cluster(error) if error.is_transient())
     }
 
-    /// Whether it is about one object, so that others may be whole.
+    /// Whether a single object is missing or damaged, so that others may be intact.
     pub(super) fn is_fault(&self) -> bool {
         use flexlog_objects::ErrorKind::{Missing, Short};
         matches!(self, Self::Damaged { .. })

@@ -1,9 +1,10 @@
-//! The bytes of objects and of the records in them. Integers are little-endian.
+//! The byte layout of objects and their records. Integers are little-endian.
 //!
 //! ```text
 //! object    "FLEXBKUP" 8 | format 4 | body | CRC32C of all before it 4
-//! pack      a body of chunks, each a row of records of one color
-//! record    number 8 | full checksum 4 | length of the attributes 1 | attributes | tags 1 | each: length 1, tag | length 4 | payload
+//! pack      a body of chunks, each a sequence of records of one color
+//! record    number 8 | full checksum 4 | length of the attributes 1 | attributes
+//!           | tags 1 | each: length 1, tag | length 4 | payload
 //! ```
 
 use bytes::{Buf, Bytes};
@@ -16,11 +17,11 @@ use crate::snapshot::Records;
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
 const FORMAT: u32 = 1;
 const FORMATS: Versions = Versions::new(1, FORMAT);
-/// Bytes before a body, and behind it.
+/// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
 
-/// An object whose body is yet to be added.
+/// Starts an object with its header.
 pub(super) fn begin() -> Vec<u8> {
     [&MAGIC[..], &FORMAT.to_le_bytes()].concat()
 }
@@ -30,15 +31,15 @@ pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {
     object
 }
 
-/// Checks the object at `address`, and gives its body.
+/// Verifies the object at `address`, and returns its body.
 pub(super) fn open(address: &str, object: &Bytes) -> Result<Bytes, Error> {
     let damaged = |why| Error::Damaged { object: address.to_owned(), why };
-    let (mut rest, crc) = object.split_last_chunk::<TAIL>().ok_or_else(|| damaged("it is cut short"))?;
+    let (mut rest, crc) = object.split_last_chunk::<TAIL>().ok_or_else(|| damaged("it is truncated"))?;
     if crc32c(rest) != u32::from_le_bytes(*crc) {
         return Err(damaged("its checksum does not match"));
     }
-    rest = rest.strip_prefix(MAGIC).ok_or_else(|| damaged("it does not begin as an object of a backup"))?;
-    let format = rest.try_get_u32_le().map_err(|_| damaged("it is cut short"))?;
+    rest = rest.strip_prefix(MAGIC).ok_or_else(|| damaged("it lacks the header of a backup object"))?;
+    let format = rest.try_get_u32_le().map_err(|_| damaged("it is truncated"))?;
     FORMATS.check(format).map_err(|version| Error::Version { object: address.to_owned(), version })?;
     Ok(object.slice_ref(rest))
 }
@@ -57,7 +58,7 @@ pub(super) fn put_record(into: &mut Vec<u8>, number: SeqNum, record: &Record) {
     into.extend_from_slice(record.payload());
 }
 
-/// The records of a chunk; `None` unless each matches the checksum that its writer made.
+/// Decodes a chunk. Returns `None` unless each record matches its writer's checksum.
 pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     let mut records = Records::new();
     while !chunk.is_empty() {
@@ -70,13 +71,13 @@ pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     Some(records)
 }
 
-/// Takes bytes behind a length of one byte.
+/// Reads a field with a one-byte length prefix.
 fn short(from: &mut Bytes) -> Option<Bytes> {
     let len = from.try_get_u8().ok()?.into();
     (len <= from.len()).then(|| from.split_to(len))
 }
 
-/// Takes bytes behind a length of four bytes.
+/// Reads a field with a four-byte length prefix.
 pub(super) fn long(from: &mut Bytes) -> Option<Bytes> {
     let len = from.try_get_u32_le().ok()? as usize;
     (len <= from.len()).then(|| from.split_to(len))

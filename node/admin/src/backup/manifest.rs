@@ -1,4 +1,4 @@
-//! What a backup has, and where its records are.
+//! The manifest: a backup's colors, and the locations of their records.
 //!
 //! ```text
 //! body    length 4 | JSON: the header and the entries | an `Image` as on the wire, with a color for each entry
@@ -18,31 +18,31 @@ use super::lost::LostColor;
 use super::{Error, format};
 use crate::snapshot::Records;
 
-/// A backup in short.
+/// A backup's identity, time and size.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Summary {
-    /// Counts the backups at one address, from 1.
+    /// Its sequence number in the repository, from 1.
     pub id: u64,
-    /// What it is of.
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
-    /// When its cut was taken, in milliseconds since 1970 by the clock of the command.
+    /// The time of its cut, in Unix milliseconds by the command's clock.
     pub time_ms: u64,
-    /// Whether it is of all colors, and not of chosen ones.
+    /// Whether it has all colors of the cluster.
     pub is_whole: bool,
     /// How many colors it has.
     pub colors: u64,
     /// The bytes that a restore of all of them reads.
     pub bytes: u64,
-    /// The records that it has uploaded.
+    /// The number of records that the run which finished it uploaded.
     pub new_records: u64,
-    /// Their bytes, as they are stored.
+    /// Their stored size in bytes.
     pub new_bytes: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Manifest {
     pub summary: Summary,
-    /// In the order of their names.
+    /// Sorted by name.
     pub entries: Vec<Entry>,
     /// The colors that were left out because a shard was unavailable.
     pub omitted: Vec<String>,
@@ -70,16 +70,16 @@ pub(super) struct Entry {
     #[serde(default)]
     pub shards: Vec<ShardId>,
     pub retention: Retention,
-    /// What the chunks have below this number holds for later cuts too. No chunk has records on both sides.
+    /// Records below this number are final, so later backups can reuse them. No chunk spans this number.
     #[serde(with = "raw")]
     pub settled: SeqNum,
-    /// Ascending. Only those of their records count that the image shows.
+    /// Ascending. They may contain records that the image marks as trimmed or void.
     pub chunks: Vec<Chunk>,
     #[serde(skip)]
     pub image: ColorImage,
 }
 
-/// Names a pack: the backup that has written it, a number drawn for that run, and a count.
+/// A pack's name: the next free backup id when its run began, the run's random number, and a counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Pack(pub u64, pub u64, pub u32);
 
@@ -107,7 +107,7 @@ impl Chunk {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Its records, from its bytes in the pack at `address`.
+    /// Verifies and decodes its bytes, which were read from the pack at `address`.
     pub fn records(&self, address: &str, bytes: Option<Bytes>) -> Result<Records, Error> {
         let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(format::records);
         records.ok_or_else(|| Error::Damaged { object: address.to_owned(), why: "records do not match their checksum" })
@@ -147,7 +147,7 @@ impl Manifest {
         Some(Self { summary: header.summary, entries, omitted: header.omitted, lost: header.lost })
     }
 
-    /// The chunks of each pack that it needs.
+    /// Its chunks, grouped by pack.
     pub fn packs(&self) -> BTreeMap<Pack, Vec<Chunk>> {
         let mut packs = BTreeMap::<_, Vec<_>>::new();
         for chunk in self.entries.iter().flat_map(|entry| &entry.chunks) {

@@ -60,7 +60,7 @@ impl Repository {
         self.0.location()
     }
 
-    /// Runs calls that block on another thread. They are under way before this is awaited.
+    /// Runs blocking calls on another thread. They start before the result is awaited.
     pub(super) fn call<T: Send + 'static, F: FnOnce(&Objects) -> Result<T, Error> + Send + 'static>(
         &self,
         calls: F,
@@ -118,7 +118,7 @@ impl Repository {
         Ok(ids)
     }
 
-    /// What the backup of this id says of itself.
+    /// Reads the summary of a backup.
     ///
     /// # Errors
     /// Its manifest is missing, damaged, or of a later release.
@@ -155,7 +155,7 @@ impl Repository {
         .await
     }
 
-    /// The packs that are there, with their lengths.
+    /// The stored packs, with their sizes.
     pub(super) async fn packs(&self) -> Result<BTreeMap<Pack, u64>, Error> {
         let listed = self.list("packs/").await?;
         Ok(listed
@@ -216,7 +216,7 @@ impl Repository {
         }
     }
 
-    /// Reads all of a pack, and checks it and these chunks of it. Gives how many records they have.
+    /// Reads a whole pack, and verifies it and these chunks. Returns their number of records.
     pub(super) async fn check(&self, pack: Pack, chunks: Vec<Chunk>) -> Result<u64, Error> {
         self.call(move |objects| {
             let name = pack_name(pack);

@@ -1,6 +1,6 @@
-//! Restores the colors of a backup, each under no name until all of its records are checked and in.
+//! Restores the colors of a backup. Each gets its name only when all of its records are verified and stored.
 //!
-//! It keeps no state: that a color was restored already shows by its records.
+//! A restore keeps no state: it recognizes a color that was already restored by its records.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,22 +24,22 @@ use crate::import::Import;
 use crate::operation::{Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
 
-/// Colors that are restored at once. Each needs a snapshot now and then, of which a replica has 8.
+/// Colors restored concurrently. Each occasionally needs one of a replica's 8 snapshots.
 const COLORS: usize = 6;
 const _: () = assert!(COLORS < MAX_TRANSFERS);
 /// Chunks of a color that are read ahead.
 const CHUNKS: usize = 3;
 
-/// What was done.
+/// The result of a restore.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// The backup.
+    /// The backup's id.
     pub id: u64,
-    /// The colors that were restored.
+    /// The number of restored colors.
     pub colors: u64,
-    /// Their records.
+    /// The number of their records.
     pub records: u64,
-    /// The colors that were there already.
+    /// The number of colors that an earlier run restored.
     pub skipped: u64,
 }
 
@@ -55,7 +55,7 @@ pub struct RestoreOptions {
     pub new_name: Option<String>,
 }
 
-/// Restores the colors of these names with their cursors, or without a name all, from the backup of this id or the newest.
+/// Restores the named colors and their cursors, or all if `names` is empty, from backup `id` or the newest.
 ///
 /// # Errors
 /// [`Error`]. Nothing is changed if the cluster has another color under one of the names.
@@ -103,7 +103,7 @@ pub async fn restore_with(
     let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
         let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
         let is_original = now.is_some_and(|now| now.color == info.color);
-        if !is_original && persist(&Cell::default(), async || run.is_restored(entry, info).await).await? {
+        if !is_original && retry(&Cell::default(), async || run.is_restored(entry, info).await).await? {
             return Ok(());
         }
         Err(Error::Impossible(format!(
@@ -125,14 +125,18 @@ pub async fn restore_with(
         }
     }
 
-    // After a failure those under way go on to their end, so that none is left half filled.
-    let (has_failed, mut failure) = (Cell::new(false), None);
+    // After a failure the restores in flight still finish, so that no color is left half filled.
+    let has_failed = Cell::new(false);
+    let mut failure = None;
     let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };
     let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
     let mut restores = wanted.map(async |entry| (entry, run.restore(entry).await)).buffer_unordered(COLORS);
     while let Some((entry, outcome)) = restores.next().await {
         match outcome.map_err(|error| Error::NotRestored { name: entry.name.clone(), source: Box::new(error) }) {
-            Ok(records) => (done.colors, done.records) = (done.colors + 1, done.records + records),
+            Ok(records) => {
+                done.colors += 1;
+                done.records += records;
+            }
             Err(error) if has_failed.replace(true) => remark(&error.to_string()),
             Err(error) => failure = Some(error),
         }
@@ -147,8 +151,8 @@ pub async fn restore_with(
     failure.map_or(Ok(done), Err)
 }
 
-/// Repeats an attempt after transient errors, as long as `progress` has risen lately.
-async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+/// Retries after transient errors, as long as `progress` has advanced recently.
+async fn retry<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
     let mut last = (Instant::now(), progress.get());
     loop {
         let outcome = attempt().await;
@@ -165,7 +169,7 @@ async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> R
 struct Run<'a> {
     cluster: &'a Cluster,
     repository: &'a Repository,
-    /// How many take colors.
+    /// The number of shards that accept colors.
     shards: u32,
     remark: Remarks<'a>,
 }
@@ -180,12 +184,15 @@ impl Run<'_> {
         })
     }
 
-    /// Gives how many records it has.
+    /// Restores one color, and returns its number of records.
     async fn restore(&self, entry: &Entry) -> Result<u64, Error> {
-        let (name, sent, records) = (&entry.name, Cell::default(), Cell::new(0));
-        let transfer = persist(&sent, async || self.begin(entry).await).await?;
-        let (to, mut first) = (transfer.to, Some(transfer));
-        let filled = persist(&sent, async || {
+        let name = &entry.name;
+        let sent = Cell::default();
+        let records = Cell::new(0);
+        let transfer = retry(&sent, async || self.begin(entry).await).await?;
+        let to = transfer.to;
+        let mut first = Some(transfer);
+        let filled = retry(&sent, async || {
             let transfer = match first.take() {
                 None => self.cluster.operate(&Operation::Claim(to)).await?,
                 first => first,
@@ -194,7 +201,7 @@ impl Run<'_> {
                 Some(transfer) => self.fill(entry, &transfer, &sent, &records).await,
                 // The answer to its last step was lost.
                 None => self.cluster.locate(to).await?.ok_or_else(|| {
-                    Error::Impossible("another process has cancelled that, or restores it too".to_owned())
+                    Error::Impossible("another process has cancelled this restore, or is running it too".to_owned())
                 }),
             }
         });
@@ -202,7 +209,9 @@ impl Run<'_> {
             Ok(info) => info,
             Err(error) => {
                 if let Err(why) = self.cluster.operate::<()>(&Operation::Abandon(to)).await {
-                    (self.remark)(&format!("a part of '{name}' takes room until `flexlog color move --cancel`: {why}"));
+                    (self.remark)(&format!(
+                        "a part of '{name}' takes space until `flexlog color move --cancel`: {why}"
+                    ));
                 }
                 return Err(error);
             }
@@ -210,7 +219,8 @@ impl Run<'_> {
         let (owner, width) = (&info.owner, info.shards.len() as u32);
         if (owner, width) != (&entry.owner, entry.width) {
             (self.remark)(&format!(
-                "color '{name}' has the owner '{owner}' and the width {width}, as this cluster has no place for '{}' and {}",
+                "color '{name}' has the owner '{owner}' and the width {width}, as this cluster has no place \
+                 for '{}' and {}",
                 entry.owner, entry.width
             ));
         }
@@ -257,11 +267,11 @@ impl Run<'_> {
         let Retention { max_age_secs, max_bytes } = entry.retention;
         let change = RetentionChange { max_age_secs: bound(max_age_secs), max_bytes: bound(max_bytes) };
         let set = async || Ok(self.cluster.client().set_retention(&entry.name, change).await?);
-        persist(&Cell::default(), set).await.map(drop)
+        retry(&Cell::default(), set).await.map(drop)
     }
 
-    /// Whether a color is what a restore makes of `entry`. It may have been appended to since, which is in a later epoch, and its
-    /// retention may have trimmed it.
+    /// Whether a color is a restored copy of `entry`. It may since have been appended to, in a later epoch, and trimmed
+    /// by its retention.
     async fn is_restored(&self, entry: &Entry, info: &ColorInfo) -> Result<bool, Error> {
         self.cluster.operate::<()>(&Operation::Prepare).await?;
         let snapshot = Snapshot::take(self.cluster, &shards_of(info), Scope::Color(info.color), false).await?;

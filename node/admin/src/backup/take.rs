@@ -1,4 +1,4 @@
-//! Takes a backup: a cut, and those of its records that no earlier backup has.
+//! Takes a backup: a cut, and those of its records that are not stored yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::snapshot::Snapshot;
 
 /// The size at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Colors that are read at once. A replica takes 16 reads, and moves need some.
+/// Colors read concurrently. A replica allows 16 reads, and moves need some.
 const READERS: usize = 8;
 const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
 
@@ -38,7 +38,7 @@ pub struct Taken {
     pub omitted: Vec<String>,
 }
 
-/// Backs up the colors of these names with their cursors, or without a name all.
+/// Backs up the named colors and their cursors, or all colors if `names` is empty.
 ///
 /// # Errors
 /// [`Error`]. Earlier backups stay as they are.
@@ -125,12 +125,13 @@ struct Run<'a> {
     /// What is stored of each color: by earlier backups, and from earlier cuts of this one.
     entries: BTreeMap<String, Entry>,
     packer: Packer<'a>,
-    /// The end of each color in its first cut, and the steps towards those. Later appends would be progress for ever.
+    /// Each color's end in its first cut, and the number of chunks copied below those ends. Only these count as
+    /// progress, since new appends would otherwise keep a failing backup retrying forever.
     goals: BTreeMap<String, SeqNum>,
     steps: u64,
 }
 
-/// What is to be read of a color: up to `settled.end` for good, and the rest for this cut alone.
+/// The numbers to read of a color. Those in `settled` are final; later ones are valid for this cut only.
 struct Wanted<'a> {
     name: &'a str,
     color: Color,
@@ -173,8 +174,8 @@ impl Run<'_> {
             loop {
                 sleep(KEEP_ALIVE).await;
                 if let Err(error) = cut.snapshot.keep_alive().await {
-                    // Reads say so if they still need it, and an upload must not be cut off.
-                    tracing::warn!(%error, "a replica may have let go of the cut");
+                    // Not fatal: a read that still needs the snapshot fails by itself, and an upload must finish.
+                    tracing::warn!(%error, "a replica may have released the cut");
                 }
             }
         };
@@ -230,17 +231,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Whether what is stored under the name of a color is of that color.
+    /// Whether the chunks stored under a color's name belong to that color's history.
     async fn is_continued(&self, snapshot: &Snapshot, CutColor { info, image }: &CutColor) -> Result<bool, Error> {
         let Some(entry @ Entry { image: before, .. }) = self.entries.get(&info.name) else { return Ok(false) };
         let is_same = if before.color == info.color {
-            !has_gone_back(before, image)
+            !was_rolled_back(before, image)
         } else {
-            // Both, since it may have been moved again after the cut.
+            // Locate both, since it may have moved again after the cut.
             let (old, new) = (self.cluster.locate(before.color).await?, self.cluster.locate(info.color).await?);
             old.zip(new).is_some_and(|(old, new)| old.color == new.color)
         };
-        // A cluster that has gone back gives the same numbers to other records.
+        // A cluster that was rolled back reuses numbers for other records.
         let last = entry.chunks.iter().rfind(|chunk| chunk.last < entry.settled);
         let Some(chunk) = last.filter(|chunk| is_same && Some(chunk.last) > image.trim) else { return Ok(is_same) };
         let now = snapshot.read(info.color, chunk.last, chunk.last.above()).next().await?.unwrap_or_default();
@@ -250,13 +251,13 @@ impl Run<'_> {
 }
 
 /// Whether a color lacks numbers that it had: its cluster was started from older copies of its folders.
-fn has_gone_back(before: &ColorImage, now: &ColorImage) -> bool {
+fn was_rolled_back(before: &ColorImage, now: &ColorImage) -> bool {
     let is_reached = |end: &SeqNum| now.epochs.iter().any(|it| it.epoch() == end.epoch() && it >= end);
     let lacks_end = before.epochs.last().is_some_and(|end| end.below() > now.trim && !is_reached(end));
     now.end < before.end || now.trim < before.trim || lacks_end
 }
 
-/// Below this number no later cut has a record that this one lacks, or takes one for void that this one has.
+/// The number below which all later cuts agree with this one on which records exist.
 fn settled(snapshot: &Snapshot, image: &ColorImage) -> SeqNum {
     let undecided = snapshot.parts(image.color).filter_map(|(_, part)| part.undecided.first());
     let end = if image.color.is_wide() { image.stable.min(image.end) } else { image.end };
@@ -271,7 +272,9 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
         {
             for (number, record) in records {
                 format::put_record(&mut piece.bytes, number, &record);
-                (piece.records, piece.last, piece.last_crc) = (piece.records + 1, number, record.full_crc());
+                piece.records += 1;
+                piece.last = number;
+                piece.last_crc = record.full_crc();
             }
         }
         Ok((piece.records > 0).then_some((piece, reader)))

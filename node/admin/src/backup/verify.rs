@@ -1,4 +1,4 @@
-//! Reads all that a backup needs, and checks it.
+//! Verifies every object that a backup needs.
 
 use futures::{StreamExt, stream};
 
@@ -7,14 +7,14 @@ use super::{Error, Repository, Summary};
 /// Packs that are read at once.
 const PACKS: usize = 4;
 
-/// What was found.
+/// The result of [`verify`].
 #[derive(Debug)]
 pub struct Verified {
     /// The backup.
     pub summary: Summary,
     /// How many packs it needs.
     pub packs: u64,
-    /// The intact records that are stored for it. Some may be trimmed in it.
+    /// The number of intact records in its chunks, including trimmed ones.
     pub records: u64,
     /// One for each pack that is missing or damaged.
     pub faults: Vec<Error>,
