@@ -72,6 +72,9 @@ pub(crate) struct RestoreArgs {
     /// With one --color: restore it under this name.
     #[arg(long = "rename", value_name = "NAME", requires = "color")]
     new_name: Option<String>,
+    /// Only the colors that the cluster lacks, as after giving up a shard.
+    #[arg(long, conflicts_with = "new_name")]
+    missing: bool,
     /// The newest backup of the cluster whose id starts like this.
     #[arg(long, value_name = "ID", conflicts_with = "id")]
     of: Option<String>,
@@ -171,10 +174,12 @@ pub(super) async fn run_restore(args: RestoreArgs) -> Result<(), Stop> {
     };
     options.names = args.color;
     options.new_name = args.new_name;
+    options.only_missing = args.missing;
     let Restored { id, colors, records, skipped } = backup::restore_with(&cluster, &store, &options, &note).await?;
     let mut text = format!("restored {} with {} from backup {id}", count(colors, "color"), count(records, "record"));
     if skipped > 0 {
-        text += &format!("; skipped {} restored before", count(skipped, "color"));
+        let reason = if args.missing { "already in the cluster" } else { "restored before" };
+        text += &format!("; skipped {} {reason}", count(skipped, "color"));
     }
     let object = json!({ "backup": id, "colors": colors, "records": records, "skipped": skipped });
     args.common.output().result(&object, [text])

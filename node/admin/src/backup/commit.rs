@@ -17,9 +17,9 @@ use super::manifest::{Manifest, Summary};
 use super::repository::{WriteMode, manifest_name};
 use super::{Error, Repository};
 
-const ATTEMPTS: u64 = 32;
-/// After this many conflicts an id is skipped: its claim may be left from a killed command.
-const ATTEMPTS_PER_ID: u64 = 4;
+const ATTEMPTS: u64 = 128;
+/// After this many conflicts, about 16 s, an id is skipped: its claim may be left from a killed command.
+const ATTEMPTS_PER_ID: u64 = 32;
 const MAX_BACKOFF_MS: u64 = 1000;
 
 /// `last_id` was the highest id when the backup began.

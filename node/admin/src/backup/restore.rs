@@ -39,7 +39,7 @@ pub struct Restored {
     pub colors: u64,
     /// The number of their records.
     pub records: u64,
-    /// The number of colors that an earlier run restored.
+    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist.
     pub skipped: u64,
 }
 
@@ -53,6 +53,8 @@ pub struct RestoreOptions {
     pub names: Vec<String>,
     /// Another name for the single color in `names`.
     pub new_name: Option<String>,
+    /// Skip the names that the cluster has, and include the colors of shards that were given up before the backup.
+    pub only_missing: bool,
 }
 
 /// Restores the named colors and their cursors, or all if `names` is empty, from backup `id` or the newest.
@@ -66,7 +68,13 @@ pub async fn restore(
     names: &[String],
     remark: Remarks<'_>,
 ) -> Result<Restored, Error> {
-    restore_with(cluster, repository, &RestoreOptions { id, names: names.to_vec(), new_name: None }, remark).await
+    restore_with(
+        cluster,
+        repository,
+        &RestoreOptions { id, names: names.to_vec(), ..RestoreOptions::default() },
+        remark,
+    )
+    .await
 }
 
 /// Like [`restore`], with more options.
@@ -95,6 +103,15 @@ pub async fn restore_with(
     let (mut there, mut missing) = (Vec::new(), Vec::new());
     for entry in &entries {
         match existing.get(&entry.name).or_else(|| existing.get(&composed(&entry.name))) {
+            Some(info) if options.only_missing => {
+                if is_origin && info.color != entry.image.color && cluster.locate(entry.image.color).await?.is_none() {
+                    remark(&format!(
+                        "color '{}' is skipped, though it was deleted and created again: unless a restore did that, \
+                         get its old records with --color and --rename",
+                        entry.name
+                    ));
+                }
+            }
             Some(info) => there.push((entry, *info)),
             None => missing.push(entry),
         }
@@ -108,7 +125,7 @@ pub async fn restore_with(
         }
         Err(Error::Impossible(format!(
             "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, choose \
-             others with --color, or restore it under another name with --color and --rename",
+             others with --color or --missing, or restore it under another name with --color and --rename",
             entry.name
         )))
     };
@@ -128,7 +145,7 @@ pub async fn restore_with(
     // After a failure the restores in flight still finish, so that no color is left half filled.
     let has_failed = Cell::new(false);
     let mut failure = None;
-    let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };
+    let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
     let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
     let mut restores = wanted.map(async |entry| (entry, run.restore(entry).await)).buffer_unordered(COLORS);
     while let Some((entry, outcome)) = restores.next().await {

@@ -25,7 +25,8 @@ pub async fn newest(repository: &Repository, preferred: Option<ClusterId>, remar
         let cluster = repository.summary(id).await?.cluster;
         if wanted.is_none_or(|wanted| wanted == cluster) {
             remark(&format!(
-                "{} has backups of {} clusters: using backup {id}, of cluster {cluster}. Choose another with --of or --id",
+                "{} has backups of {} clusters: using backup {id}, of cluster {cluster}. Choose another with \
+                 --of or --id",
                 repository.location(),
                 clusters.len()
             ));
@@ -64,14 +65,20 @@ pub(super) async fn entries(
     }
     if options.names.is_empty() {
         wanted.extend(present.iter().cloned().chain(omitted));
+        if options.only_missing {
+            wanted.extend(older.keys().cloned());
+        }
     }
     entries.retain(|entry| wanted.contains(&entry.name));
 
-    let mut sources = BTreeMap::<u64, BTreeSet<&String>>::new();
+    let mut sources = BTreeMap::<u64, BTreeSet<String>>::new();
     for (name, backup) in &older {
         if wanted.contains(name) && !present.contains(name) {
             remark(&format!("color '{name}' comes from the older backup {backup}: its shard was lost at backup {id}"));
-            sources.entry(*backup).or_default().insert(name);
+            let names = sources.entry(*backup).or_default();
+            names.insert(name.clone());
+            // Cursors on an intact shard are deleted with their color.
+            names.extend(Some(cursors_of(name)).filter(|cursors| !known.contains(cursors)));
         } else if wanted.contains(name) || options.names.is_empty() {
             remark(&format!("a color '{name}' that was lost with its shard is not restored: it is in `--id {backup}`"));
         }

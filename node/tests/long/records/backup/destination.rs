@@ -122,9 +122,11 @@ fn a_lost_shard_is_named_and_the_last_backup_of_its_colors_stays() {
     assert_eq!(backup(&[])["whole"], true);
     assert_eq!(backup(&["--keep", "1"])["kept"], json!([1, 5]));
     file.run("root", &["color", "delete", "doomed", "--yes"], "");
-    file.run("root", &["restore", backups, "--id", "1", "--color", "doomed"], "");
     backup(&[]);
-    assert_eq!(backup(&["--keep", "1"])["kept"], json!([6]));
+    file.run("root", &["restore", backups, "--missing"], "");
+    assert_eq!(file.run("root", &["read", "doomed"], ""), "one\n");
+    backup(&[]);
+    assert_eq!(backup(&["--keep", "1"])["kept"], json!([7]));
 }
 
 #[test]
