@@ -1,43 +1,56 @@
-//! A consistent cut over colors: it has everything that was acknowledged before anything in it was sent, and of an atomic append all
-//! parts or none.
+//! A consistent cut over colors. If it has an append, it has every append that was acknowledged before that one was
+//! sent. It has all parts of an atomic append or none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use flexlog_client::ColorInfo;
 use flexlog_protocol::transfer::{ColorImage, Phase, Scope};
 use flexlog_protocol::{Color, ShardId};
+use futures::future::try_join_all;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::shards_of;
 use crate::operation::Operation;
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error};
 
-/// How often a cut is tried: each try may pause appends.
+/// The limit on attempts, each of which may pause appends.
 const TRIES: usize = 5;
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The state of some colors at one moment.
 #[derive(Debug)]
 pub struct Cut {
-    /// Has the records. What it reads is to be held against [`CutColor::image`].
+    /// The source of the records, which must be filtered by [`CutColor::image`].
     pub snapshot: Snapshot,
-    /// In the order of their names.
+    /// Sorted by name.
     pub colors: Vec<CutColor>,
 }
 
 /// A color in a cut.
 #[derive(Clone, Debug)]
 pub struct CutColor {
-    /// Its name, place and retention.
+    /// Its name, placement and retention.
     pub info: ColorInfo,
-    /// Nothing in it waits for a decision: what was not committed is among its holes, though a later cut may have it.
+    /// Its state. Undecided atomic appends are listed as holes, though a later cut may have them.
     pub image: ColorImage,
 }
 
-/// Why a try has given no cut.
-enum Again {
-    Because(Error),
-    /// These shards have decisions that its colors wait for.
-    With(BTreeSet<ShardId>),
+/// What a cut lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    /// The unavailable shards.
+    pub shards: BTreeSet<ShardId>,
+    /// The colors on those shards, and the colors with an atomic append whose decision is there.
+    pub colors: BTreeSet<String>,
+}
+
+/// Why an attempt must be repeated.
+enum Retry {
+    Failed(Error),
+    /// These shards must be included, because they decide atomic appends to the colors.
+    WithShards(BTreeSet<ShardId>),
 }
 
 impl Cut {
@@ -46,17 +59,26 @@ impl Cut {
     /// # Errors
     /// Those of the requests; [`Error::NoCut`].
     pub async fn take(cluster: &Cluster, names: Option<&[String]>) -> Result<Self, Error> {
+        Ok(Self::take_available(cluster, names, None).await?.0)
+    }
+
+    /// Like [`Cut::take`]. With `wait`, it leaves out the shards that stay unavailable for that long.
+    pub(crate) async fn take_available(
+        cluster: &Cluster,
+        names: Option<&[String]>,
+        wait: Option<Duration>,
+    ) -> Result<(Self, Gaps), Error> {
         cluster.operate::<()>(&Operation::Prepare).await?;
         let (mut deciders, mut tries) = (BTreeSet::new(), 1..);
         loop {
-            let error = match Self::try_take(cluster, names, &deciders).await {
+            let error = match Self::try_take(cluster, names, &deciders, wait).await {
                 Ok(cut) => return Ok(cut),
-                Err(Again::With(shards)) => {
+                Err(Retry::WithShards(shards)) => {
                     deciders.extend(shards);
                     continue;
                 }
-                Err(Again::Because(Error::Refused(shard))) => Error::NoCut(shard),
-                Err(Again::Because(error)) => error,
+                Err(Retry::Failed(Error::Refused(shard))) => Error::NoCut(shard),
+                Err(Retry::Failed(error)) => error,
             };
             if !error.is_transient() || tries.next() >= Some(TRIES) {
                 return Err(error);
@@ -64,13 +86,24 @@ impl Cut {
         }
     }
 
-    async fn try_take(cluster: &Cluster, names: Option<&[String]>, more: &BTreeSet<ShardId>) -> Result<Self, Again> {
-        // A color may be created, moved or deleted at any time, so which id had a name at the cut only the images can say.
+    async fn try_take(
+        cluster: &Cluster,
+        names: Option<&[String]>,
+        more: &BTreeSet<ShardId>,
+        wait: Option<Duration>,
+    ) -> Result<(Self, Gaps), Retry> {
+        // Colors can be created, moved or deleted at any time, so only the images show a name's id at the cut.
         let before = list(cluster, names).await?;
         let all = cluster.client().find_shards().await.map_err(Error::from)?;
         let served = cluster.operate::<crate::operation::Survey>(&Operation::Survey).await?.shards;
         let mut shards: BTreeSet<ShardId> = before.iter().flat_map(shards_of).collect();
         shards.extend(more.iter().copied().chain(served.iter().filter(|_| names.is_none()).map(|(shard, _)| *shard)));
+        let mut gaps = Gaps::default();
+        if let Some(wait) = wait {
+            let answers = try_join_all(shards.iter().map(|shard| is_available(cluster, *shard, wait))).await?;
+            gaps.shards = shards.iter().zip(answers).filter(|(_, is_up)| !is_up).map(|(shard, _)| *shard).collect();
+            shards.retain(|shard| !gaps.shards.contains(shard));
+        }
         let snapshot = Snapshot::take(cluster, &Vec::from_iter(shards.iter().copied()), Scope::All, true).await?;
         let after = list(cluster, names).await?;
 
@@ -80,18 +113,23 @@ impl Cut {
         before.into_iter().chain(after).for_each(|info| by_name.entry(info.name.clone()).or_default().push(info));
         let (mut colors, mut deciders) = (Vec::new(), BTreeSet::new());
         for (name, infos) in by_name {
+            if infos.last().is_some_and(|info| shards_of(info).iter().any(|shard| gaps.shards.contains(shard))) {
+                gaps.colors.insert(name);
+                continue;
+            }
             let image_of = |info: &ColorInfo| snapshot.color(info.color);
-            // Of equals the last, which is the newer one.
+            // In a tie the last one wins, which is the newer.
             let rank = |image: &Option<ColorImage>| match image.as_ref().map(|image| image.phase) {
                 Some(Phase::Open) => 4,
                 Some(Phase::Closing | Phase::Closed) => 3,
                 Some(Phase::Importing | Phase::Dropped) => 2,
                 None => 1,
             };
-            let is_blind = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
+            let lacks_shard = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
             let best = infos.into_iter().map(|info| (image_of(&info), info)).max_by_key(|(image, _)| rank(image));
             let is_seen = |info: &ColorInfo| shards_of(info).iter().all(|shard| shards.contains(shard));
-            let best = best.filter(|(image, info)| rank(image) == 4 && is_seen(info) || rank(image) != 2 && !is_blind);
+            let best =
+                best.filter(|(image, info)| rank(image) == 4 && is_seen(info) || rank(image) != 2 && !lacks_shard);
             let Some((image, info)) = best else {
                 return Err(changed(&name).into());
             };
@@ -99,6 +137,10 @@ impl Cut {
             for (numbers, decision) in std::mem::take(&mut image.undecided) {
                 match snapshot.is_commit(decision) {
                     Some(true) => {}
+                    None if gaps.shards.contains(&decision.shard) => {
+                        gaps.colors.insert(name.clone());
+                        image.holes.push(numbers);
+                    }
                     None if all.contains(&decision.shard) => _ = deciders.insert(decision.shard),
                     // A shard is removed only once its commits are noted everywhere.
                     Some(false) | None => image.holes.push(numbers),
@@ -108,9 +150,9 @@ impl Cut {
             colors.push(CutColor { info, image });
         }
         if !deciders.is_empty() {
-            return Err(Again::With(deciders));
+            return Err(Retry::WithShards(deciders));
         }
-        // One that was both created and moved between the lists.
+        // Detect a color that was both created and moved between the two listings.
         let images = snapshot.images().flat_map(|(_, image)| &image.colors).filter(|_| names.is_none());
         let has_records = |image: &&ColorImage| image.phase != Phase::Importing && image.end.below() > image.trim;
         for image in images.filter(has_records).filter(|image| !known.contains(&image.color)) {
@@ -120,14 +162,27 @@ impl Cut {
                 return Err(changed(&info.name).into());
             }
         }
-        Ok(Self { snapshot, colors })
+        Ok((Self { snapshot, colors }, gaps))
     }
 }
 
-impl From<Error> for Again {
+impl From<Error> for Retry {
     fn from(error: Error) -> Self {
-        Self::Because(error)
+        Self::Failed(error)
     }
+}
+
+/// Whether a shard commits a command within `wait`. The probe is an empty snapshot, which pauses no appends.
+async fn is_available(cluster: &Cluster, shard: ShardId, wait: Duration) -> Result<bool, Error> {
+    let probe = async {
+        loop {
+            match Snapshot::take(cluster, &[shard], Scope::Color(Color(u64::MAX)), false).await {
+                Err(error) if error.is_transient() => sleep(PROBE_PAUSE).await,
+                taken => return taken.map(|_| true),
+            }
+        }
+    };
+    timeout(wait, probe).await.unwrap_or(Ok(false))
 }
 
 async fn list(cluster: &Cluster, names: Option<&[String]>) -> Result<Vec<ColorInfo>, Error> {

@@ -258,7 +258,7 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
     }
     let (ssd, archive) = (section.flag("ssd"), section.text("archive", ARCHIVE));
     // Unlike `data`, this is not relative to the file: the archive must still be found if the file moves.
-    if archive.is_some_and(|archive| !archive.starts_with("s3://") && !archive.starts_with('/')) {
+    if archive.is_some_and(|archive| !["s3://", "gs://", "az://", "/"].iter().any(|start| archive.starts_with(start))) {
         section.report("archive", format!("archive must be a bucket or an absolute path: write archive = {ARCHIVE}"));
     } else if archive.is_some() && ssd == Some(false) {
         section.report("archive", "only SSD files move to an archive: write ssd = true, or remove archive");

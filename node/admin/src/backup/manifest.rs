@@ -1,68 +1,85 @@
-//! What a backup has, and where its records are.
+//! The manifest: a backup's colors, and the locations of their records.
 //!
 //! ```text
-//! body    length 4 | JSON: the summary and the entries | an `Image` as on the wire, with a color for each entry
+//! body    length 4 | JSON: the header and the entries | an `Image` as on the wire, with a color for each entry
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Retention, cursors_of};
+use flexlog_protocol::api::Retention;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::transfer::{ColorImage, Image};
-use flexlog_protocol::{ClusterId, SeqNum};
-use flexlog_tree_config::access::composed;
+use flexlog_protocol::{ClusterId, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::lost::LostColor;
 use super::{Error, format};
 use crate::snapshot::Records;
 
-/// A backup in short.
+/// A backup's identity, time and size.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Summary {
-    /// Counts the backups at one address, from 1.
+    /// Its sequence number in the repository, from 1.
     pub id: u64,
-    /// What it is of.
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
-    /// When its cut was taken, in milliseconds since 1970 by the clock of the command.
+    /// The time of its cut, in Unix milliseconds by the command's clock.
     pub time_ms: u64,
-    /// Whether it is of all colors, and not of chosen ones.
+    /// Whether it has all colors of the cluster.
     pub is_whole: bool,
     /// How many colors it has.
     pub colors: u64,
     /// The bytes that a restore of all of them reads.
     pub bytes: u64,
-    /// The records that it has uploaded.
+    /// The number of records that the run which finished it uploaded.
     pub new_records: u64,
-    /// Their bytes, as they are stored.
+    /// Their stored size in bytes.
     pub new_bytes: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Manifest {
     pub summary: Summary,
-    /// In the order of their names.
+    /// Sorted by name.
     pub entries: Vec<Entry>,
+    /// The colors that were left out because a shard was unavailable.
+    pub omitted: Vec<String>,
+    pub lost: Vec<LostColor>,
+}
+
+/// Earlier releases read this as a [`Summary`], and ignore the rest.
+#[derive(Serialize, Deserialize)]
+struct Header {
+    #[serde(flatten)]
+    summary: Summary,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    omitted: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<LostColor>,
 }
 
 /// A color in a backup.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub name: String,
     pub owner: String,
     pub width: u32,
+    /// Empty in backups of earlier releases.
+    #[serde(default)]
+    pub shards: Vec<ShardId>,
     pub retention: Retention,
-    /// What the chunks have below this number holds for later cuts too. No chunk has records on both sides.
+    /// Records below this number are final, so later backups can reuse them. No chunk spans this number.
     #[serde(with = "raw")]
     pub settled: SeqNum,
-    /// Ascending. Only those of their records count that the image shows.
+    /// Ascending. They may contain records that the image marks as trimmed or void.
     pub chunks: Vec<Chunk>,
     #[serde(skip)]
     pub image: ColorImage,
 }
 
-/// Names a pack: the backup that has written it, a number drawn for that run, and a count.
+/// A pack's name: the next free backup id when its run began, the run's random number, and a counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Pack(pub u64, pub u64, pub u32);
 
@@ -81,11 +98,16 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    /// Whether its pack is among `packs`, with a sufficient length.
+    pub fn is_in(&self, packs: &BTreeMap<Pack, u64>) -> bool {
+        packs.get(&self.pack).is_some_and(|len| *len >= self.range().end + format::TAIL as u64)
+    }
+
     pub fn range(&self) -> Range<u64> {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Its records, from its bytes in the pack at `address`.
+    /// Verifies and decodes its bytes, which were read from the pack at `address`.
     pub fn records(&self, address: &str, bytes: Option<Bytes>) -> Result<Records, Error> {
         let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(format::records);
         records.ok_or_else(|| Error::Damaged { object: address.to_owned(), why: "records do not match their checksum" })
@@ -93,9 +115,23 @@ impl Chunk {
 }
 
 impl Manifest {
+    /// The cluster's id is within this many bytes of the start of the object.
+    pub const PREFIX_BYTES: u64 = 128;
+
+    pub fn new(summary: Summary, entries: Vec<Entry>) -> Self {
+        Self { summary, entries, omitted: Vec::new(), lost: Vec::new() }
+    }
+
+    /// The cluster that the start of an object names. No checksum is verified.
+    pub fn peek_cluster(prefix: &[u8]) -> Option<ClusterId> {
+        let text = String::from_utf8_lossy(prefix);
+        text.split_once(r#""cluster":""#)?.1.split_once('"')?.0.parse().ok().map(ClusterId)
+    }
+
     pub fn to_object(&self) -> Result<Vec<u8>, Error> {
         let too_large = || Error::Impossible("the manifest is too large: back up fewer colors at a time".to_owned());
-        let json = serde_json::to_vec(&(&self.summary, &self.entries)).map_err(|_| too_large())?;
+        let header = Header { summary: self.summary.clone(), omitted: self.omitted.clone(), lost: self.lost.clone() };
+        let json = serde_json::to_vec(&(header, &self.entries)).map_err(|_| too_large())?;
         let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
         let mut object = format::begin();
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
@@ -105,13 +141,13 @@ impl Manifest {
     }
 
     pub fn from_body(mut body: Bytes) -> Option<Self> {
-        let (summary, mut entries): (Summary, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
+        let (header, mut entries): (Header, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
         let images = Image::from_bytes(body).ok().filter(|image| image.colors.len() == entries.len())?.colors;
         entries.iter_mut().zip(images).for_each(|(entry, image)| entry.image = image);
-        Some(Self { summary, entries })
+        Some(Self { summary: header.summary, entries, omitted: header.omitted, lost: header.lost })
     }
 
-    /// The chunks of each pack that it needs.
+    /// Its chunks, grouped by pack.
     pub fn packs(&self) -> BTreeMap<Pack, Vec<Chunk>> {
         let mut packs = BTreeMap::<_, Vec<_>>::new();
         for chunk in self.entries.iter().flat_map(|entry| &entry.chunks) {
@@ -119,20 +155,6 @@ impl Manifest {
         }
         packs
     }
-}
-
-/// The names of chosen colors and of their cursors, [`composed`].
-pub(super) fn with_cursors(names: &[String]) -> BTreeSet<String> {
-    names.iter().flat_map(|name| [composed(name).to_string(), composed(&cursors_of(name)).to_string()]).collect()
-}
-
-/// The first of the chosen names that is not among `known`.
-pub(super) fn first_unknown<'a, 'b>(
-    names: &'a [String],
-    known: impl Iterator<Item = &'b String>,
-) -> Option<&'a String> {
-    let known: BTreeSet<_> = known.map(|name| composed(name)).collect();
-    names.iter().find(|name| !known.contains(&composed(name)))
 }
 
 mod raw {

@@ -1,6 +1,6 @@
-//! Restores the colors of a backup, each under no name until all of its records are checked and in.
+//! Restores the colors of a backup. Each gets its name only when all of its records are verified and stored.
 //!
-//! It keeps no state: that a color was restored already shows by its records.
+//! A restore keeps no state: it recognizes a color that was already restored by its records.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -16,34 +16,48 @@ use flexlog_tree_config::operations::MAX_TRANSFERS;
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use tokio::time::sleep;
 
-use super::manifest::{Entry, Manifest, first_unknown, with_cursors};
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository};
+use super::manifest::Entry;
+use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, select};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::import::Import;
 use crate::operation::{Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
 
-/// Colors that are restored at once. Each needs a snapshot now and then, of which a replica has 8.
+/// Colors restored concurrently. Each occasionally needs one of a replica's 8 snapshots.
 const COLORS: usize = 6;
 const _: () = assert!(COLORS < MAX_TRANSFERS);
 /// Chunks of a color that are read ahead.
 const CHUNKS: usize = 3;
 
-/// What was done.
+/// The result of a restore.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// The backup.
+    /// The backup's id.
     pub id: u64,
-    /// The colors that were restored.
+    /// The number of restored colors.
     pub colors: u64,
-    /// Their records.
+    /// The number of their records.
     pub records: u64,
-    /// The colors that were there already.
+    /// The number of colors that an earlier run restored, or with [`RestoreOptions::only_missing`] that exist.
     pub skipped: u64,
 }
 
-/// Restores the colors of these names with their cursors, or without a name all, from the backup of this id or the newest.
+/// What to restore. The default is all colors of the [newest](super::newest) backup, preferably the cluster's own.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the backup.
+    pub id: Option<u64>,
+    /// Only these colors and their cursors.
+    pub names: Vec<String>,
+    /// Another name for the single color in `names`.
+    pub new_name: Option<String>,
+    /// Skip the names that the cluster has, and include the colors of shards that were given up before the backup.
+    pub only_missing: bool,
+}
+
+/// Restores the named colors and their cursors, or all if `names` is empty, from backup `id` or the newest.
 ///
 /// # Errors
 /// [`Error`]. Nothing is changed if the cluster has another color under one of the names.
@@ -54,33 +68,64 @@ pub async fn restore(
     names: &[String],
     remark: Remarks<'_>,
 ) -> Result<Restored, Error> {
-    let Manifest { summary, mut entries } = repository.chosen(id).await?;
-    let (id, chosen) = (summary.id, with_cursors(names));
-    if let Some(name) = first_unknown(names, entries.iter().map(|entry| &entry.name)) {
-        return Err(Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`")));
-    }
-    entries.retain(|entry| names.is_empty() || chosen.contains(&*composed(&entry.name)));
+    restore_with(
+        cluster,
+        repository,
+        &RestoreOptions { id, names: names.to_vec(), ..RestoreOptions::default() },
+        remark,
+    )
+    .await
+}
+
+/// Like [`restore`], with more options.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_with(
+    cluster: &Cluster,
+    repository: &Repository,
+    options: &RestoreOptions,
+    remark: Remarks<'_>,
+) -> Result<Restored, Error> {
+    let id = match options.id {
+        Some(id) => id,
+        None => select::newest(repository, Some(cluster.client().cluster()), remark).await?,
+    };
+    let manifest = repository.chosen(Some(id)).await?;
+    let is_origin = manifest.summary.cluster == cluster.client().cluster();
+    let mut entries = select::entries(repository, manifest, options, remark).await?;
+    let twins = select::remove_twins(&mut entries);
     let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
     let colors = cluster.client().colors().await?;
-    let existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
+    let mut existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
+    // An exact name takes precedence over another normalization form.
+    existing.extend(colors.iter().map(|info| (info.name.clone(), info)));
     let (mut there, mut missing) = (Vec::new(), Vec::new());
     for entry in &entries {
-        match existing.get(&composed(&entry.name)) {
+        match existing.get(&entry.name).or_else(|| existing.get(&composed(&entry.name))) {
+            Some(info) if options.only_missing => {
+                if is_origin && info.color != entry.image.color && cluster.locate(entry.image.color).await?.is_none() {
+                    remark(&format!(
+                        "color '{}' is skipped, though it was deleted and created again: unless a restore did that, \
+                         get its old records with --color and --rename",
+                        entry.name
+                    ));
+                }
+            }
             Some(info) => there.push((entry, *info)),
             None => missing.push(entry),
         }
     }
     let run = Run { cluster, repository, shards, remark };
-    let is_origin = summary.cluster == cluster.client().cluster();
     let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
         let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
         let is_original = now.is_some_and(|now| now.color == info.color);
-        if !is_original && persist(&Cell::default(), async || run.is_restored(entry, info).await).await? {
+        if !is_original && retry(&Cell::default(), async || run.is_restored(entry, info).await).await? {
             return Ok(());
         }
         Err(Error::Impossible(format!(
-            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, or choose \
-             others with --color",
+            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, choose \
+             others with --color or --missing, or restore it under another name with --color and --rename",
             entry.name
         )))
     };
@@ -97,23 +142,34 @@ pub async fn restore(
         }
     }
 
-    // After a failure those under way go on to their end, so that none is left half filled.
-    let (has_failed, mut failure) = (Cell::new(false), None);
-    let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };
+    // After a failure the restores in flight still finish, so that no color is left half filled.
+    let has_failed = Cell::new(false);
+    let mut failure = None;
+    let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
     let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
     let mut restores = wanted.map(async |entry| (entry, run.restore(entry).await)).buffer_unordered(COLORS);
     while let Some((entry, outcome)) = restores.next().await {
         match outcome.map_err(|error| Error::NotRestored { name: entry.name.clone(), source: Box::new(error) }) {
-            Ok(records) => (done.colors, done.records) = (done.colors + 1, done.records + records),
+            Ok(records) => {
+                done.colors += 1;
+                done.records += records;
+            }
             Err(error) if has_failed.replace(true) => remark(&error.to_string()),
             Err(error) => failure = Some(error),
         }
     }
+    if failure.is_none() && !twins.is_empty() {
+        return Err(Error::Impossible(format!(
+            "all colors were restored except '{}': another name differs only in how its accents are encoded. Restore \
+             each with --color NAME --rename NEW",
+            twins.join("', '")
+        )));
+    }
     failure.map_or(Ok(done), Err)
 }
 
-/// Repeats an attempt after transient errors, as long as `progress` has risen lately.
-async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+/// Retries after transient errors, as long as `progress` has advanced recently.
+async fn retry<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
     let mut last = (Instant::now(), progress.get());
     loop {
         let outcome = attempt().await;
@@ -130,7 +186,7 @@ async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> R
 struct Run<'a> {
     cluster: &'a Cluster,
     repository: &'a Repository,
-    /// How many take colors.
+    /// The number of shards that accept colors.
     shards: u32,
     remark: Remarks<'a>,
 }
@@ -145,12 +201,15 @@ impl Run<'_> {
         })
     }
 
-    /// Gives how many records it has.
+    /// Restores one color, and returns its number of records.
     async fn restore(&self, entry: &Entry) -> Result<u64, Error> {
-        let (name, sent, records) = (&entry.name, Cell::default(), Cell::new(0));
-        let transfer = persist(&sent, async || self.begin(entry).await).await?;
-        let (to, mut first) = (transfer.to, Some(transfer));
-        let filled = persist(&sent, async || {
+        let name = &entry.name;
+        let sent = Cell::default();
+        let records = Cell::new(0);
+        let transfer = retry(&sent, async || self.begin(entry).await).await?;
+        let to = transfer.to;
+        let mut first = Some(transfer);
+        let filled = retry(&sent, async || {
             let transfer = match first.take() {
                 None => self.cluster.operate(&Operation::Claim(to)).await?,
                 first => first,
@@ -159,7 +218,7 @@ impl Run<'_> {
                 Some(transfer) => self.fill(entry, &transfer, &sent, &records).await,
                 // The answer to its last step was lost.
                 None => self.cluster.locate(to).await?.ok_or_else(|| {
-                    Error::Impossible("another process has cancelled that, or restores it too".to_owned())
+                    Error::Impossible("another process has cancelled this restore, or is running it too".to_owned())
                 }),
             }
         });
@@ -167,7 +226,9 @@ impl Run<'_> {
             Ok(info) => info,
             Err(error) => {
                 if let Err(why) = self.cluster.operate::<()>(&Operation::Abandon(to)).await {
-                    (self.remark)(&format!("a part of '{name}' takes room until `flexlog color move --cancel`: {why}"));
+                    (self.remark)(&format!(
+                        "a part of '{name}' takes space until `flexlog color move --cancel`: {why}"
+                    ));
                 }
                 return Err(error);
             }
@@ -175,7 +236,8 @@ impl Run<'_> {
         let (owner, width) = (&info.owner, info.shards.len() as u32);
         if (owner, width) != (&entry.owner, entry.width) {
             (self.remark)(&format!(
-                "color '{name}' has the owner '{owner}' and the width {width}, as this cluster has no place for '{}' and {}",
+                "color '{name}' has the owner '{owner}' and the width {width}, as this cluster has no place \
+                 for '{}' and {}",
                 entry.owner, entry.width
             ));
         }
@@ -222,11 +284,11 @@ impl Run<'_> {
         let Retention { max_age_secs, max_bytes } = entry.retention;
         let change = RetentionChange { max_age_secs: bound(max_age_secs), max_bytes: bound(max_bytes) };
         let set = async || Ok(self.cluster.client().set_retention(&entry.name, change).await?);
-        persist(&Cell::default(), set).await.map(drop)
+        retry(&Cell::default(), set).await.map(drop)
     }
 
-    /// Whether a color is what a restore makes of `entry`. It may have been appended to since, which is in a later epoch, and its
-    /// retention may have trimmed it.
+    /// Whether a color is a restored copy of `entry`. It may since have been appended to, in a later epoch, and trimmed
+    /// by its retention.
     async fn is_restored(&self, entry: &Entry, info: &ColorInfo) -> Result<bool, Error> {
         self.cluster.operate::<()>(&Operation::Prepare).await?;
         let snapshot = Snapshot::take(self.cluster, &shards_of(info), Scope::Color(info.color), false).await?;
