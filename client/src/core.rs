@@ -590,7 +590,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         for session in self.sessions.values_mut() {
             session.take_requests(now, node, &mut self.routing, into);
         }
-        self.calls.take_requests(node, into);
+        self.calls.take_requests(now, node, into);
         self.subscriptions.streams.take_requests(now, node, into);
         if into.len() > before {
             self.detector.sent(now, node);

@@ -1,10 +1,15 @@
 //! [`Client::delete_color`].
 
+use flexlog_protocol::Time;
 use flexlog_protocol::api::{Answer, DeleteColor, Failure};
 
+use crate::core::To;
 use crate::error::{CallError, ColorError};
 use crate::log::Log;
 use crate::shell::{Client, is_missing};
+
+/// How long a color's shards may take to answer a deletion before any node is asked, in microseconds.
+const SHARD_TIMEOUT_MICROS: u64 = 2_000_000;
 
 impl Client {
     /// Deletes the color `name` with its records, tags and cursors, for good. Returns whether there was one.
@@ -25,7 +30,14 @@ impl Client {
             let location = log.location();
             let deletion = DeleteColor { color: location.color };
             // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
-            let answers = log.ask_all(&location, self.handle.deadline(), |id| deletion.to_request(id)).await;
+            let deadline = self.handle.deadline();
+            let left = self.handle.micros_until(deadline);
+            let early = Time(deadline.0 - left).after(SHARD_TIMEOUT_MICROS.min(left / 2));
+            let mut answers = log.ask_all(&location, early, |id| deletion.to_request(id)).await;
+            if answers.iter().all(|answer| matches!(answer, Err(CallError::NoAnswer(_)))) {
+                // The shards may be lost, and every node can write the tombstone.
+                answers = vec![self.handle.call(deadline, To::Home, |id| deletion.to_request(id)).await];
+            }
             // An id that a move has left behind meanwhile looks deleted.
             let is_gone = |answer| matches!(answer, &Ok(Answer::Noted { .. })) || is_missing(answer);
             let error = |error| ColorError::new(error, self.address(), name.to_owned());

@@ -3,7 +3,7 @@
 //!
 //! It relies on streams to its neighbours that are ordered and exactly-once while both incarnations live, and on its shell
 //! to say when a neighbour's process was replaced. It promises contiguous numbers of one epoch for every request, each once
-//! (I1); that nothing is numbered before everything below has reported to this incarnation; that only the parent sealed to
+//! (I1); that no color is numbered before all of its shards have reported to this incarnation; that only the parent sealed to
 //! last counts, and only the child that reported last (I9); and that all below a color's stable is settled, or lost for
 //! good (I6).
 //!
@@ -15,7 +15,7 @@
 //!                  ▲────────────────────┘ it is replaced, or asks for a seal
 //!
 //!                        all children have reported
-//! the role    Recovering ───────────────────────────▶ Serving      only then are own colors numbered
+//! the role    Recovering ───────────────────────────▶ Serving      all own colors are numbered
 //!
 //!                        its seal               all children have answered it
 //! the parent   Detached ──────────▶ Answering ──────────────────────────────▶ Attached      only then do requests go up
@@ -28,11 +28,16 @@
 //! above. A parent's seal goes down to all children and is answered with their reports together, so that a grant which was
 //! in flight is in the report of the child that it reached.
 //!
+//! **Missing shards.** A shard that cannot be sealed is [skipped](Sequencer::skip_shard), and the reports that go up name
+//! it. Colors without a part on it are numbered meanwhile (I20); the others get no first number and no new stable. When
+//! the set of missing shards changes, the position asks to be sealed again before it forwards another request.
+//!
 //! Memory is bounded by what children have in flight, a few words for each owned color with numbers, and those of wide
 //! colors that are followed below.
 
 mod children;
 mod granted;
+mod missing;
 mod owner;
 mod parent;
 mod wide;
@@ -51,6 +56,7 @@ use crate::checks::{Ignored, ensure};
 use crate::requests::Requests;
 use crate::rounds::{Query, Rounds};
 use children::Children;
+use missing::{Missing, Report};
 use owner::{Numbers, Owner};
 use parent::{Link, Parent};
 use wide::WideColors;
@@ -114,7 +120,7 @@ pub enum Output {
 pub struct Status {
     /// The incarnation's epoch.
     pub epoch: Epoch,
-    /// The children that have not reported yet.
+    /// The children that have not reported yet, and the missing shards further down.
     pub awaited: Vec<Child>,
     /// The parent's epoch, if the position has sealed to one; the root has none.
     pub parent: Option<Epoch>,
@@ -141,6 +147,7 @@ pub struct Sequencer {
     requests: Requests<Option<Origin>>,
     rounds: Rounds<Vec<Color>>,
     wide: WideColors,
+    missing: Missing,
     /// The neighbours' epochs when this incarnation began: older ones were replaced, though they may not know it.
     min_epochs: BTreeMap<Position, Epoch>,
     /// Whether [`Output::EpochFull`] was sent.
@@ -162,6 +169,29 @@ struct Recovery {
     latest: Epoch,
     /// The requests that came meanwhile.
     deferred: Vec<(Origin, Color, u32)>,
+    /// Once only missing shards are awaited: the counters of the colors that do not depend on them.
+    partial: Option<Owner>,
+}
+
+impl Role {
+    /// The counters, if this owned color may be numbered. Its first use fixes the end of its previous epoch.
+    fn owner_of(&mut self, color: Color, missing: &mut Missing) -> Option<&mut Owner> {
+        let recovery = match self {
+            Self::Serving(owner) => return Some(owner),
+            Self::Recovering(recovery) => recovery,
+        };
+        let owner = recovery.partial.as_mut()?;
+        if !owner.has(color) {
+            let end = recovery.ends.get(&color).copied();
+            // A narrow color can only have been reported by its one shard.
+            let is_reported = (end.is_some() && !color.is_wide()) || missing.spares(color);
+            if !is_reported || recovery.latest >= owner.epoch {
+                return None;
+            }
+            owner.add([(color, end.unwrap_or_default())]);
+        }
+        Some(owner)
+    }
 }
 
 /// A child, and its name for a request.
@@ -184,6 +214,7 @@ impl Sequencer {
             requests: Requests::new(),
             rounds: Rounds::default(),
             wide: WideColors::new(me.position),
+            missing: Missing::default(),
             min_epochs: BTreeMap::new(),
             reclaim_requested: false,
             ignored: Ignored::default(),
@@ -232,18 +263,56 @@ impl Sequencer {
         debug_assert_eq!(self.validate(), Ok(()));
     }
 
+    /// Stops waiting for a shard whose leader cannot recover its log. It takes part again as soon as it reports. This is
+    /// safe at any time, and does nothing once the shard has reported.
+    pub fn skip_shard(&mut self, shard: ShardId, out: &mut Vec<Output>) {
+        let Some(child) = self.children.index(Child::Shard(shard)) else { return };
+        if self.children.skip(child) {
+            self.missing.set(child, [shard].into());
+            self.answer_seals(out);
+            self.advance_recovery(out);
+        }
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    /// Takes the colors whose shards are to be looked up for [`Sequencer::place`]. Empty unless a shard is missing.
+    pub fn take_lookups(&mut self) -> Vec<Color> {
+        std::mem::take(&mut self.missing.lookups)
+    }
+
+    /// Answers lookups with each color's shards; with none if the metadata does not have the color.
+    pub fn place(&mut self, placements: Vec<(Color, Vec<ShardId>)>, out: &mut Vec<Output>) {
+        for (color, shards) in placements {
+            self.missing.place(color, shards);
+            self.wide.mark_dirty(color);
+        }
+        self.advance_recovery(out);
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    /// The missing shards, if the position waits for nothing else and numbers the colors of all other shards.
+    #[must_use]
+    pub fn serves_without(&self) -> Option<Vec<ShardId>> {
+        (self.owner().is_some() && !self.serves()).then(|| Vec::from_iter(self.missing.shards()))
+    }
+
     /// Sends the requests, tail round, settlements and stable that have collected.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         let is_attached = self.parent.link() == Link::Attached;
         if is_attached {
             self.requests.merge(MAX_REQUEST, |order| self.parent.send(order, out));
-            if self.serves()
+            if self.owner().is_some()
                 && let Some((round, colors)) = self.rounds.begin(|color| color.owner() != self.me.position)
             {
                 self.parent.send(ToParent::Tails { round, colors }, out);
             }
         }
-        if self.serves() {
+        if self.owner().is_some() {
+            // A missing shard may hold unsettled numbers, which stable must not pass.
+            self.wide.retain_dirty(|color| {
+                let is_own = color.owner() == self.me.position;
+                self.missing.spares(color) && (!is_own || self.role.owner_of(color, &mut self.missing).is_some())
+            });
             self.wide.flush(is_attached.then_some(&self.parent), &self.children, out);
         }
         debug_assert_eq!(self.validate(), Ok(()));
@@ -252,11 +321,14 @@ impl Sequencer {
     /// Whether everything below has reported, and the position counts.
     #[must_use]
     pub fn serves(&self) -> bool {
-        self.owner().is_some()
+        matches!(self.role, Role::Serving(_))
     }
 
     fn owner(&self) -> Option<&Owner> {
-        if let Role::Serving(owner) = &self.role { Some(owner) } else { None }
+        match &self.role {
+            Role::Serving(owner) => Some(owner),
+            Role::Recovering(recovery) => recovery.partial.as_ref(),
+        }
     }
 
     /// How the position is doing.
@@ -264,7 +336,7 @@ impl Sequencer {
     pub fn status(&self) -> Status {
         Status {
             epoch: self.me.epoch,
-            awaited: self.children.awaited().collect(),
+            awaited: self.children.awaited().chain(self.missing.shards().into_iter().map(Child::Shard)).collect(),
             parent: self.parent.incarnation().map(|parent| parent.epoch),
             colors: self.owner().map_or(0, Owner::colors),
             granted: self.owner().map_or(0, |owner| owner.granted),
@@ -350,7 +422,9 @@ impl Sequencer {
 
     fn on_child(&mut self, child: usize, from: Incarnation, message: ToParent, out: &mut Vec<Output>) {
         match message {
-            ToParent::Sealed { by, nth, colors } if by == self.me => self.on_report(child, from, nth, &colors, out),
+            ToParent::Sealed { by, nth, colors } if by == self.me => {
+                self.on_report(child, from, Report::decode(nth, colors), out)
+            }
             _ if self.children.incarnation(child) != Some(from) => self.ignored.stale += 1,
             _ if !self.children.has_reported(child) => self.ignored.out_of_turn += 1,
             ToParent::RequestSeal => self.ignored.out_of_turn += 1,
@@ -399,7 +473,8 @@ impl Sequencer {
     }
 
     /// A child answers this position's own seal.
-    fn on_report(&mut self, child: usize, from: Incarnation, nth: u32, colors: &[ColorEnd], out: &mut Vec<Output>) {
+    fn on_report(&mut self, child: usize, from: Incarnation, report: Report, out: &mut Vec<Output>) {
+        let Report { nth, colors, missing } = report;
         let predecessor = self.children.incarnation(child).filter(|known| *known != from);
         if predecessor.is_some_and(|known| known.epoch >= from.epoch) {
             self.ignored.stale += 1;
@@ -413,34 +488,61 @@ impl Sequencer {
             // It may have reported late, when it was known to be replaced already.
             self.forget(child);
         }
-        self.wide.take_report(child, colors);
+        self.wide.take_report(child, &colors);
+        if self.missing.set(child, missing) {
+            self.wide.mark_all_dirty();
+            if self.parent.link() == Link::Attached {
+                self.parent.detach(out);
+            }
+        }
         let Role::Recovering(recovery) = &mut self.role else { return };
         for ColorEnd { color, end, stable, .. } in colors.iter().filter(|end| end.color.owner() == self.me.position) {
+            if recovery.partial.as_ref().is_some_and(|owner| owner.has(*color)) {
+                continue;
+            }
             recovery.latest = recovery.latest.max(end.epoch()).max(stable.epoch());
             let known = recovery.ends.entry(*color).or_default();
             *known = (*known).max(if stable.counter() > 0 { *end.max(stable) } else { *end });
         }
-        if self.children.awaited().next().is_some() {
+        self.advance_recovery(out);
+    }
+
+    /// Starts to number the colors that the reports so far allow.
+    fn advance_recovery(&mut self, out: &mut Vec<Output>) {
+        let Role::Recovering(recovery) = &mut self.role else { return };
+        if recovery.partial.is_none() && self.children.awaited().next().is_some() {
             return;
         }
         if recovery.latest >= self.me.epoch {
             // The metadata was restored from an older state, and gives epochs out again.
             return self.request_reclaim(out);
         }
-        let Recovery { ends, deferred, .. } = std::mem::take(recovery);
-        self.role = Role::Serving(Owner::new(self.me.epoch, self.limit, ends));
-        self.wide.begin_epoch(self.me.epoch);
-        out.push(Output::Serving);
+        let deferred = std::mem::take(&mut recovery.deferred);
+        let mut owner = recovery.partial.take().unwrap_or_else(|| {
+            self.wide.begin_epoch(self.me.epoch);
+            Owner::new(self.me.epoch, self.limit, [])
+        });
+        if self.missing.is_empty() {
+            owner.add(std::mem::take(&mut recovery.ends));
+            self.role = Role::Serving(owner);
+            out.push(Output::Serving);
+        } else {
+            recovery.partial = Some(owner);
+        }
         deferred.into_iter().for_each(|(origin, color, count)| self.grant(origin, color, count, out));
         self.answer_local_queries(out);
     }
 
     /// Numbers a request for an owned color.
     fn grant(&mut self, origin: Origin, color: Color, count: u32, out: &mut Vec<Output>) {
-        let (numbers, is_full) = match &mut self.role {
-            Role::Recovering(recovery) => return recovery.deferred.push((origin, color, count)),
-            Role::Serving(owner) => (owner.grant(color, count), owner.is_full),
+        let Some(owner) = self.role.owner_of(color, &mut self.missing) else {
+            if let Role::Recovering(recovery) = &mut self.role {
+                recovery.deferred.push((origin, color, count));
+            }
+            return;
         };
+        let numbers = owner.grant(color, count);
+        let is_full = owner.is_full;
         if let Some(Numbers { first, ends }) = numbers {
             self.send_grant(origin, color, Range { first, count }, ends, out);
         }
@@ -456,29 +558,39 @@ impl Sequencer {
     }
 
     fn answer_local_queries(&mut self, out: &mut Vec<Output>) {
-        if self.serves() {
-            let is_root = self.parent.link() == Link::Root;
-            let is_own = |color: &Color| color.owner() == self.me.position;
-            for query in self.rounds.take_if(|query| is_root || query.colors.iter().all(is_own)) {
-                self.answer_query(&query, &FxHashMap::default(), out);
+        if self.owner().is_none() {
+            return;
+        }
+        let is_root = self.parent.link() == Link::Root;
+        let mut is_answerable = |color: &Color| {
+            if color.owner() != self.me.position {
+                return is_root;
             }
+            self.role.owner_of(*color, &mut self.missing).is_some() || !self.missing.is_looking_up(*color)
+        };
+        // Every color is visited, so that their lookups start together.
+        let is_local =
+            |query: &Query<Vec<Color>>| query.colors.iter().filter(|color| !is_answerable(color)).count() == 0;
+        for query in self.rounds.take_if(is_local) {
+            self.answer_query(&query, &FxHashMap::default(), out);
         }
     }
 
-    fn answer_query(&self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+    /// Leaves out the colors that wait for a missing shard, so that they hold up no others. Their leaders ask again.
+    fn answer_query(&mut self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
         let tail = |color: &Color| {
-            let tail = match self.owner() {
-                Some(owner) if color.owner() == self.me.position => owner.tail(*color),
+            let tail = if color.owner() == self.me.position {
+                self.role.owner_of(*color, &mut self.missing)?.tail(*color)
+            } else if self.parent.link() == Link::Root {
                 // A color whose owner is not on the way up has no numbers here, ever.
-                _ if self.parent.link() == Link::Root => Numbers { first: SeqNum::MIN, ends: None },
-                _ => *above.get(color)?,
+                Numbers { first: SeqNum::MIN, ends: None }
+            } else {
+                *above.get(color)?
             };
             Some((*color, tail.first, tail.ends))
         };
-        // A parent that answers for other colors than it was asked for keeps the child waiting.
-        if let Some(tails) = query.colors.iter().map(tail).collect() {
-            self.children.send(query.from, FromParent::Tails { round: query.id, tails }, out);
-        }
+        let tails = query.colors.iter().filter_map(tail).collect();
+        self.children.send(query.from, FromParent::Tails { round: query.id, tails }, out);
     }
 
     // ---- the parent ----
@@ -528,7 +640,7 @@ impl Sequencer {
     /// Answers the seals that all children have answered. Behind the answer to the parent's own, all that is in flight is
     /// sent again.
     fn answer_seals(&mut self, out: &mut Vec<Output>) {
-        while let Some(by) = self.parent.answer_next_seal(self.children.len(), out) {
+        while let Some(by) = self.parent.answer_next_seal(self.children.not_skipped(), &self.missing, out) {
             if self.parent.incarnation() == Some(by) {
                 let tails =
                     self.rounds.in_flight().map(|(round, colors)| ToParent::Tails { round, colors: colors.into() });

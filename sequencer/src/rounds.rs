@@ -5,6 +5,9 @@
 
 use flexlog_protocol::Color;
 
+/// The most postponed queries. The oldest are dropped: their readers are the first to time out.
+const MAX_POSTPONED: usize = 1 << 14;
+
 /// A query for the tails of some colors.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Query<C> {
@@ -18,6 +21,8 @@ pub(crate) struct Query<C> {
 #[derive(Debug, Default)]
 pub(crate) struct Rounds<C> {
     waiting: Vec<Query<C>>,
+    /// Queries that their round left unanswered, oldest first.
+    postponed: Vec<Query<C>>,
     /// The number of the last round; 0 before the first.
     last: u64,
     /// The colors and the queries of the last round, until it is finished.
@@ -30,7 +35,7 @@ impl<C: AsRef<[Color]>> Rounds<C> {
     }
 
     /// Takes out the waiting queries that need no round.
-    pub(crate) fn take_if(&mut self, is_local: impl Fn(&Query<C>) -> bool) -> Vec<Query<C>> {
+    pub(crate) fn take_if(&mut self, mut is_local: impl FnMut(&Query<C>) -> bool) -> Vec<Query<C>> {
         self.waiting.extract_if(.., |query| is_local(query)).collect()
     }
 
@@ -58,9 +63,24 @@ impl<C: AsRef<[Color]>> Rounds<C> {
         self.in_flight.take_if(|_| round == self.last).map_or(Vec::new(), |(_, queries)| queries)
     }
 
+    /// Takes queries out of the round in flight until [`Rounds::resume`]. Returns whether any query is postponed.
+    pub(crate) fn postpone(&mut self, is_unanswered: impl Fn(&Query<C>) -> bool) -> bool {
+        if let Some((_, queries)) = &mut self.in_flight {
+            self.postponed.extend(queries.extract_if(.., |query| is_unanswered(query)));
+        }
+        self.postponed.drain(..self.postponed.len().saturating_sub(MAX_POSTPONED));
+        !self.postponed.is_empty()
+    }
+
+    /// Adds the postponed queries to the next round.
+    pub(crate) fn resume(&mut self) {
+        self.waiting.splice(..0, self.postponed.drain(..));
+    }
+
     /// Drops the queries of a sender that was replaced: its successor has ids of its own, and asks again.
     pub(crate) fn forget(&mut self, from: usize) {
         self.waiting.retain(|query| query.from != from);
+        self.postponed.retain(|query| query.from != from);
         if let Some((_, queries)) = &mut self.in_flight {
             queries.retain(|query| query.from != from);
         }

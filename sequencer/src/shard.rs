@@ -278,6 +278,23 @@ impl ShardLeader {
         std::mem::take(&mut self.cx.faults)
     }
 
+    /// Whether so many members have timed out that the others are fewer than `min_view`.
+    #[must_use]
+    pub fn lacks_members(&self) -> bool {
+        let stalled = self.cx.detector.stalled;
+        !stalled.is_empty() && (self.cx.views.members() - stalled).len() < self.cx.views.min_view
+    }
+
+    /// Whether the leader cannot answer a seal for now: it has stopped, or lacks the members to recover the log.
+    #[must_use]
+    pub fn cannot_recover(&self) -> bool {
+        match &self.role {
+            Role::Sealing(_) => self.lacks_members(),
+            Role::Leading(leading) => !leading.serves() && self.lacks_members(),
+            Role::Stopped(_) => true,
+        }
+    }
+
     /// The view of the last change known to be applied.
     #[must_use]
     pub fn view(&self) -> &View {

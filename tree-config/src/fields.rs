@@ -1,6 +1,6 @@
 //! Fields of records that a cluster has once it is [prepared](crate::operations::prepare) for changes. They are kept in [`More`].
 
-use flexlog_protocol::{Color, Epoch};
+use flexlog_protocol::{Color, Epoch, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +98,8 @@ fields! {
         wanted_epoch, with_wanted_epoch: Epoch;
         /// It has served in this epoch, so it gives no number of an earlier one any more.
         served_epoch, with_served_epoch: Epoch;
+        /// The last epoch in which it served while shards were missing, and those shards.
+        served_without, with_served_without: (Epoch, Vec<ShardId>);
     }
     ShardRecord {
         /// How far it is part of the tree.

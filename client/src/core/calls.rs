@@ -1,10 +1,13 @@
 //! Calls: requests that have one answer. All are idempotent, and are retried over the next connection, or at another node that can
 //! answer them.
+//!
+//! A node that is cut off from its peers still answers pings, but no lookup or read. So a slow one is *hedged*: it is also
+//! sent to the next node, and later calls go to the node that answers first.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
+use flexlog_protocol::api::{Answer, DeleteColor, Failure, Request, RequestId, StatsQuery};
 use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Time, Token};
 
@@ -15,6 +18,10 @@ use super::settling::InDoubt;
 
 /// The first and the longest wait before a node that is not ready is asked again, in microseconds.
 const RETRY_MICROS: (u64, u64) = (2_000, 200_000);
+/// How long a lookup may be unanswered before it is hedged, in microseconds.
+const HEDGE_LOOKUP_MICROS: u64 = 1_000_000;
+/// The same for a request to a shard, which may have to wait for a view change.
+const HEDGE_READ_MICROS: u64 = 2_000_000;
 
 /// Why a call has no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,10 +42,41 @@ struct Call<C> {
     deadline: Time,
     /// What the node was not ready for, last time.
     not_ready: Option<String>,
+    /// When it is hedged, unless it is answered first.
+    hedge_at: Time,
+    /// The nodes that were too slow for it, or could not reach the metadata.
+    tried: Vec<NodeId>,
     waiter: C,
 }
 
 impl<C> Call<C> {
+    /// `None` for requests that are about one node, or whose late duplicate could undo a later request.
+    fn hedge_after(&self) -> Option<u64> {
+        use Request::{Colors, Lookup, Read, ReadNext, ReadPrev, Tail, Trim};
+        match &self.request {
+            Lookup { retention, .. } => retention.is_nothing().then_some(HEDGE_LOOKUP_MICROS),
+            Colors { .. } => Some(HEDGE_LOOKUP_MICROS),
+            Read { .. } | ReadNext { .. } | ReadPrev { .. } | Tail { .. } | Trim { .. } => Some(HEDGE_READ_MICROS),
+            request if StatsQuery::of(request).is_some() => Some(HEDGE_READ_MICROS),
+            request => Locate::of(request).map(|_| HEDGE_LOOKUP_MICROS),
+        }
+    }
+
+    /// Whether another node may succeed where one has failed like this.
+    fn may_succeed_elsewhere(&self, why: &Failure) -> bool {
+        let needs_metadata = matches!(self.request, Request::Lookup { .. } | Request::Colors { .. })
+            || DeleteColor::of(&self.request).is_some();
+        needs_metadata && matches!(why, Failure::Metadata(_)) && why.access_refusal().is_none()
+    }
+
+    /// Marks its current node as tried. Returns whether another is left.
+    fn leave_node(&mut self, routing: &Routing) -> bool {
+        if !self.tried.contains(&self.node) {
+            self.tried.push(self.node);
+        }
+        routing.alternative(self.to, &self.tried).is_some()
+    }
+
     /// The record that this call has met, if it is a read.
     fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
         use Request::{Aux, Read, ReadNext, ReadPrev};
@@ -66,7 +104,7 @@ pub(super) struct Calls<C> {
     later: Vec<RequestId>,
     retry_at: Option<Time>,
     backoff: Backoff,
-    /// No open call has a deadline before this.
+    /// No open call has a deadline, or is hedged, before this.
     earliest: Time,
 }
 
@@ -95,7 +133,20 @@ impl<C> Calls<C> {
         routing: &mut Routing,
     ) {
         let node = routing.pick(to);
-        self.open.insert(id, Call { request, to, node, asked: false, deadline, not_ready: None, waiter });
+        self.open.insert(
+            id,
+            Call {
+                request,
+                to,
+                node,
+                asked: false,
+                deadline,
+                not_ready: None,
+                hedge_at: NEVER,
+                tried: Vec::new(),
+                waiter,
+            },
+        );
         self.to_send.entry(node).or_default().push(id);
         self.earliest = self.earliest.min(deadline);
     }
@@ -124,7 +175,14 @@ impl<C> Calls<C> {
 
     fn route(&mut self, id: RequestId, routing: &mut Routing) {
         if let Some(call) = self.open.get_mut(&id) {
+            call.asked = false;
             call.node = routing.pick(call.to);
+            if call.tried.contains(&call.node)
+                && let Some(other) = routing.alternative(call.to, &call.tried)
+            {
+                call.node = other;
+                routing.nodes.wake(other);
+            }
             self.to_send.entry(call.node).or_default().push(id);
         }
     }
@@ -156,6 +214,18 @@ impl<C> Calls<C> {
             }
             answer => answer,
         };
+        if let Answer::Failed { why, .. } = &answer
+            && let Some(call) = self.open.get_mut(&id).filter(|call| call.may_succeed_elsewhere(why))
+        {
+            call.not_ready = Some(why.to_string());
+            if call.node != from {
+                return None;
+            }
+            if call.leave_node(routing) {
+                self.route(id, routing);
+                return None;
+            }
+        }
         let (why, decision) = match answer {
             Answer::Failed { why: Failure::NotReady(why), .. } => (why, None),
             Answer::Pending { number, decision, .. } => {
@@ -164,6 +234,9 @@ impl<C> Calls<C> {
             answer => {
                 // A call that is not there has timed out, or was sent over two connections.
                 let call = self.open.remove(&id)?;
+                if !call.tried.is_empty() && !call.tried.contains(&from) {
+                    routing.prefer(call.to, from);
+                }
                 self.backoff.reset();
                 let outcome =
                     if let Answer::Failed { why, .. } = answer { Err(CallFailure::Failed(why)) } else { Ok(answer) };
@@ -174,7 +247,12 @@ impl<C> Calls<C> {
         (call.not_ready, call.asked) = (Some(why), false);
         match decision {
             Some(decision) => *in_doubt = call.in_doubt(decision),
-            None => routing.move_on(call.to, from),
+            None => {
+                if !call.tried.is_empty() {
+                    call.leave_node(routing);
+                }
+                routing.move_on(call.to, from);
+            }
         }
         if !self.later.contains(&id) {
             self.later.push(id);
@@ -212,8 +290,21 @@ impl<C> Calls<C> {
             late.push((call.waiter, Err(CallFailure::Deadline(call.not_ready))));
         }
         self.retain_later(|_| true);
-        self.earliest = self.open.values().map(|call| call.deadline).min().unwrap_or(NEVER);
+        self.hedge(now, routing);
+        self.earliest = self.open.values().map(|call| call.deadline.min(call.hedge_at)).min().unwrap_or(NEVER);
         late
+    }
+
+    fn hedge(&mut self, now: Time, routing: &mut Routing) {
+        let mut slow = Vec::new();
+        for (id, call) in self.open.iter_mut().filter(|(_, call)| call.hedge_at <= now) {
+            call.hedge_at = NEVER;
+            if call.asked && call.leave_node(routing) {
+                slow.push(*id);
+            }
+        }
+        slow.sort_unstable();
+        slow.into_iter().for_each(|id| self.route(id, routing));
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -221,11 +312,13 @@ impl<C> Calls<C> {
         earliest.into_iter().chain(self.retry_at).min()
     }
 
-    pub(super) fn take_requests(&mut self, node: NodeId, into: &mut Vec<Request>) {
+    pub(super) fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
         let Some(to_send) = self.to_send.get_mut(&node) else { return };
         for id in to_send.drain(..) {
             if let Some(call) = self.open.get_mut(&id) {
                 call.asked = true;
+                call.hedge_at = call.hedge_after().map_or(NEVER, |micros| now.after(micros));
+                self.earliest = self.earliest.min(call.hedge_at);
                 into.push(call.request.clone());
             }
         }

@@ -356,6 +356,25 @@ impl Routing {
         node
     }
 
+    /// A reachable node that can answer for `to`, at an address that is not among those `tried`.
+    pub(super) fn alternative(&self, to: To, tried: &[NodeId]) -> Option<NodeId> {
+        let is_candidate = |node: &NodeId| {
+            let address = self.nodes.address(*node);
+            !self.nodes.is_away(*node) && tried.iter().all(|other| self.nodes.address(*other) != address)
+        };
+        match to {
+            To::Home => self.seed_nodes.nodes.iter().copied().chain(self.nodes.up()).find(is_candidate),
+            To::Shard(shard) => self.locations.get(&shard)?.route.nodes.iter().copied().find(is_candidate),
+        }
+    }
+
+    /// Sends later requests to `node`, if it is on their route.
+    pub(super) fn prefer(&mut self, to: To, node: NodeId) {
+        let location = if let To::Shard(shard) = to { self.locations.get_mut(&shard) } else { None };
+        let route = location.map_or(&mut self.seed_nodes, |location| &mut location.route);
+        route.at = route.nodes.iter().position(|other| *other == node).unwrap_or(route.at);
+    }
+
     /// `node` has failed a request.
     pub(super) fn move_on(&mut self, to: To, node: NodeId) {
         match to {

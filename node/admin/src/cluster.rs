@@ -1,14 +1,22 @@
 //! The way to a cluster: operations at its nodes, and commands to its shards.
 
+use std::time::Duration;
+
 use flexlog_client::transport::Answer;
 use flexlog_client::{Client, ClientBuilder, ColorInfo, Failure};
+use flexlog_protocol::api::Status;
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use futures::future::try_join_all;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
 use crate::Error;
 use crate::operation::Operation;
+
+/// Timeout for connecting to a process that may be down, and again for its status.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client, and what connects to single processes with the same rights.
 #[derive(Clone, Debug)]
@@ -38,11 +46,28 @@ impl Cluster {
         Ok(Self { client: self.builder.clone().connect(address).await?, builder: self.builder.clone() })
     }
 
+    /// Like [`Cluster::at`], with a short timeout. An empty address means the process that is already connected.
+    pub(crate) async fn probe(&self, address: &str) -> Option<Self> {
+        if address.is_empty() {
+            return Some(self.clone());
+        }
+        timeout(PROBE_TIMEOUT, self.at(address)).await.ok()?.ok()
+    }
+
+    /// The status of the process at an address, if it answers soon.
+    pub(crate) async fn status_at(&self, address: &str) -> Option<Status> {
+        timeout(PROBE_TIMEOUT, self.probe(address).await?.client.status()).await.ok()?.ok()
+    }
+
     /// Has a node carry out an operation, and gives its reply.
     ///
     /// # Errors
     /// Those of the operation; [`Error::Outdated`].
     pub async fn operate<T: DeserializeOwned>(&self, operation: &Operation) -> Result<T, Error> {
+        self.send(operation).await
+    }
+
+    pub(crate) async fn send<T: DeserializeOwned>(&self, operation: &(impl Serialize + Sync)) -> Result<T, Error> {
         let outdated = || Error::Outdated(self.client.address());
         let request = serde_json::to_vec(operation).map_err(|error| Error::Impossible(error.to_string()))?;
         match self.client.operate(request.into()).await.map_err(Error::from) {

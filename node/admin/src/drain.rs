@@ -5,10 +5,12 @@
 use std::time::{Duration, Instant};
 
 use flexlog_client::status::{PositionInfo, ShardPlace, TreeInfo};
-use flexlog_protocol::ReplicaId;
-use tokio::time::sleep;
+use flexlog_protocol::{Color, ReplicaId};
+use flexlog_tree_config::topology::Topology;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
 
-use crate::operation::Operation;
+use crate::operation::{Operation, ShardOperation, Survey};
 use crate::{Cluster, Error};
 
 /// How long a view change or a takeover may take, and how often it is looked for.
@@ -26,7 +28,11 @@ pub async fn tree(cluster: &Cluster) -> Result<TreeInfo, Error> {
         match &tree.stale {
             None => return Ok(tree),
             Some(why) if begun.elapsed() > WITHIN => return Err(Error::Late(format!("the metadata is away: {why}"))),
-            Some(_) => sleep(ASK_EVERY).await,
+            Some(_) => {
+                // A status stays at its node, but any lookup moves the client to one that reaches the metadata.
+                let _ = timeout(WITHIN.saturating_sub(begun.elapsed()), cluster.locate(Color::default())).await;
+                sleep(ASK_EVERY).await;
+            }
         }
     }
 }
@@ -62,6 +68,57 @@ pub async fn set_drained(cluster: &Cluster, replica: ReplicaId, is_drained: bool
     cluster.at(holder).await?.operate(&Operation::Drain { replica, is_drained }).await
 }
 
+/// The names of the drained replicas. A holder that is unreachable or of an earlier release reports none.
+async fn drained_processes(cluster: &Cluster) -> Result<Vec<String>, Error> {
+    let mut requests = Vec::new();
+    for position in tree(cluster).await?.positions {
+        requests.push(async move {
+            cluster.probe(&position.holder).await?.send::<Vec<ReplicaId>>(&ShardOperation::Drained).await.ok()
+        });
+    }
+    Ok(join_all(requests).await.into_iter().flatten().flatten().map(Topology::replica_name).collect())
+}
+
+/// Checks that the metadata keeps a majority of its voters if this process stops. Drained replicas count as stopped.
+/// With fewer than three voters none can ever be spared, and the check passes.
+///
+/// # Errors
+/// [`Error::Impossible`], which names the unavailable voters; those of the requests.
+pub async fn check_majority(cluster: &Cluster, process: &str) -> Result<(), Error> {
+    let mut voters = match cluster.operate::<Survey>(&Operation::Survey).await {
+        // That release has no voters.
+        Err(Error::Outdated(_)) => return Ok(()),
+        survey => survey?.voters,
+    };
+    let total = voters.len();
+    voters.retain(|voter| voter.name != process);
+    if total < 3 || voters.len() == total {
+        return Ok(());
+    }
+    let drained = drained_processes(cluster).await?;
+    let requests: Vec<_> = voters.iter().map(|voter| cluster.status_at(&voter.address)).collect();
+    let statuses = join_all(requests).await;
+    let mut unavailable = Vec::new();
+    for (voter, status) in voters.iter().zip(statuses) {
+        let state = match status {
+            None => "does not answer",
+            Some(status) if status.tree.stale.is_some() => "does not reach the other voters",
+            Some(_) if drained.contains(&voter.name) => "is drained",
+            Some(_) => continue,
+        };
+        unavailable.push(format!("{} {state}", voter.name));
+    }
+    let remaining = voters.len() - unavailable.len();
+    if remaining > total / 2 {
+        return Ok(());
+    }
+    Err(Error::Impossible(format!(
+        "stopping {process} would leave the metadata {remaining} of its {total} voters, which is no majority ({}): \
+         bring the other voters back first",
+        unavailable.join(", ")
+    )))
+}
+
 /// Takes a replica out of its shard's view.
 ///
 /// # Errors
@@ -75,6 +132,7 @@ pub async fn drain_replica(cluster: &Cluster, replica: ReplicaId) -> Result<(), 
              its other replicas back first, or add one"
         )));
     }
+    check_majority(cluster, &Topology::replica_name(replica)).await?;
     set_drained(cluster, replica, true).await?;
     let is_out = async || Ok(!shard_of(&tree(cluster).await?, replica)?.view.members.contains(&replica));
     if comes_true(is_out).await? {

@@ -8,6 +8,7 @@
 //! | [`backup`] | keeps cuts in a folder or a bucket, and restores them |
 //! | [`mover`], [`balance`] | move colors, and decide which; the root's holder runs them as the [`steward`] |
 //! | [`drain`] | frees a process of its duties before it stops |
+//! | [`lost`] | detects a shard that has lost all replicas, and gives it up |
 
 pub mod backup;
 pub mod balance;
@@ -16,9 +17,11 @@ pub mod cut;
 pub mod drain;
 mod error;
 pub mod import;
+pub mod lost;
 pub mod mover;
 pub mod operation;
 pub mod snapshot;
+mod space;
 pub mod steward;
 
 pub use cluster::Cluster;

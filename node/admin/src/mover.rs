@@ -14,7 +14,8 @@ use crate::cluster::shards_of;
 use crate::import::Import;
 use crate::operation::{Operation, Outcome, Survey, Target, Transfer};
 use crate::snapshot::Snapshot;
-use crate::{Cluster, Error};
+use crate::space::{RECORD_OVERHEAD, Space};
+use crate::{Cluster, Error, lost};
 
 /// The color is closed after a pass that took no longer than this, or that was not much shorter than the one before.
 const SHORT_PASS: Duration = Duration::from_millis(10);
@@ -25,28 +26,48 @@ const DECIDE_WITHIN: Duration = Duration::from_millis(50);
 /// How long attempts may fail without copying anything, and the pause after each.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// How long [`wait`] waits for an aborted move to reopen its color.
+const REOPEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Has the cluster begin to move a color. `None`: it is there already.
 ///
 /// # Errors
-/// Those of the operation.
+/// [`Error::Late`] if a shard of the color or of the target is unreachable; those of the operation.
 pub async fn request(cluster: &Cluster, name: &str, target: Target) -> Result<Option<Transfer>, Error> {
+    // The operation reports a color that does not exist.
+    if let Ok(source) = cluster.client().color_info(name).await
+        && let Err(error @ Error::Late(_)) =
+            lost::require(cluster, &[shards_of(&source), target.shards.clone()].concat()).await
+    {
+        return Err(error);
+    }
     cluster.operate(&Operation::Move { name: name.to_owned(), target }).await
 }
 
 /// Waits until a move has ended, also while the cluster does not answer for a minute.
 ///
 /// # Errors
-/// [`Error::Impossible`] where it was given up; those of the operation.
+/// [`Error::Impossible`] if it was aborted; [`Error::Late`] if the abort waits for an unreachable shard; those of the
+/// operation.
 pub async fn wait(cluster: &Cluster, transfer: &Transfer) -> Result<(), Error> {
-    let mut heard = Instant::now();
+    let begun = Instant::now();
+    let mut heard = begun;
     loop {
         match cluster.operate(&Operation::Await(transfer.clone())).await {
             Ok(Outcome::Moved) => return Ok(()),
             Ok(Outcome::Failed(why)) => {
                 return Err(Error::Impossible(format!("'{}' was not moved: {why}", transfer.name)));
             }
-            Ok(Outcome::UnderWay) => heard = Instant::now(),
+            Ok(Outcome::UnderWay) => {
+                heard = Instant::now();
+                if begun.elapsed() > REOPEN_WITHIN
+                    && is_aborted(cluster, transfer.to).await
+                    && let Ok(Some(source)) = source_of(cluster, transfer).await
+                    && let Err(Error::Late(why)) = lost::require(cluster, &shards_of(&source)).await
+                {
+                    return Err(Error::Late(format!("the move of '{}' is aborted, but {why}", transfer.name)));
+                }
+            }
             Err(error) if error.is_transient() && heard.elapsed() < GIVE_UP_AFTER => {}
             Err(error) => return Err(error),
         }
@@ -64,7 +85,7 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         if transfer.failure.is_some() {
             break transfer;
         }
-        let mut attempt = Attempt { cluster, transfer: &transfer, copied, has_closed: false };
+        let mut attempt = Attempt { cluster, transfer: &transfer, copied, has_closed: false, allowance: 0 };
         let ended = tokio::select! {
             ended = attempt.run() => ended,
             () = cancelled(cluster, to) => continue,
@@ -84,8 +105,14 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         }
         sleep(RETRY_AFTER).await;
     };
-    if let Some(source) = source_of(cluster, &transfer).await? {
-        cluster.enter(&source, transfer.attempt, Phase::Open).await?;
+    if let Some(source) = source_of(cluster, &transfer).await?
+        && let Err(error) = cluster.enter(&source, transfer.attempt, Phase::Open).await
+    {
+        // The transfer stays until the source is open again, but its copy is of no use any more.
+        if let Some(copy) = cluster.locate(to).await? {
+            cluster.enter(&copy, transfer.attempt, Phase::Dropped).await?;
+        }
+        return Err(error);
     }
     cluster.operate(&Operation::Abandon(to)).await
 }
@@ -94,11 +121,15 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
 async fn cancelled(cluster: &Cluster, to: Color) {
     loop {
         sleep(RETRY_AFTER).await;
-        let survey = cluster.operate::<Survey>(&Operation::Survey).await;
-        if survey.is_ok_and(|survey| survey.transfers.iter().any(|it| it.to == to && it.failure.is_some())) {
+        if is_aborted(cluster, to).await {
             return;
         }
     }
+}
+
+async fn is_aborted(cluster: &Cluster, to: Color) -> bool {
+    let survey = cluster.operate::<Survey>(&Operation::Survey).await;
+    survey.is_ok_and(|survey| survey.transfers.iter().any(|it| it.to == to && it.failure.is_some()))
 }
 
 /// The color that is moved, unless it is deleted.
@@ -114,6 +145,8 @@ struct Attempt<'a> {
     copied: SeqNum,
     /// Whether the color may be closed.
     has_closed: bool,
+    /// Bytes that may be copied before the space on the target is checked again.
+    allowance: u64,
 }
 
 impl Attempt<'_> {
@@ -122,6 +155,12 @@ impl Attempt<'_> {
         let deleted = || Error::Impossible("it was deleted meanwhile".to_owned());
         let source = source_of(cluster, self.transfer).await?.ok_or_else(deleted)?;
         let mut import = Import::begin(cluster, self.transfer).await?;
+        if import.next_number() == SeqNum::MIN
+            && let Some(space) = Space::of(cluster, import.info()).await
+        {
+            space.require_for(cluster, &source, import.info().shards.len() as u64).await?;
+            self.allowance = space.bytes / 4;
+        }
         if source.color.owner() != import.info().color.owner() {
             // So that it need not be done while the color is closed.
             import.renew(Epoch(0), Some(source.color.owner())).await?;
@@ -170,10 +209,26 @@ impl Attempt<'_> {
     ) -> Result<(), Error> {
         let mut reader = snapshot.read(source.color, numbers.start, numbers.end);
         while let Some(records) = reader.next().await? {
+            let bytes = records.iter().map(|(_, record)| record.encoded_len() as u64 + RECORD_OVERHEAD).sum();
+            self.reserve(import, bytes).await?;
             import.push(records).await?;
             self.copied = self.copied.max(import.next_number());
         }
         import.flush().await
+    }
+
+    /// Fails before the copy fills a target shard, on which other colors may grow meanwhile. The short last pass is not
+    /// checked, because clients wait for it.
+    async fn reserve(&mut self, import: &mut Import, bytes: u64) -> Result<(), Error> {
+        if bytes > self.allowance && !self.has_closed {
+            import.flush().await?;
+            if let Some(space) = Space::of(self.cluster, import.info()).await {
+                space.require(bytes)?;
+                self.allowance = space.bytes / 4;
+            }
+        }
+        self.allowance = self.allowance.saturating_sub(bytes);
+        Ok(())
     }
 
     async fn switch(&mut self, source: &ColorInfo, mut import: Import, from: SeqNum) -> Result<(), Error> {
@@ -220,5 +275,9 @@ pub async fn settle_decisions(cluster: &Cluster, shard: ShardId, others: &[Shard
     cluster.client().find_shards().await?;
     let snapshot = Snapshot::take(cluster, others, Scope::All, false).await?;
     let all = snapshot.images().flat_map(|(of, image)| image.colors.iter().flat_map(move |color| waiting(of, color)));
-    resolve(cluster, all.filter(|(.., decision)| decision.shard == shard).collect()).await
+    let undecided: Vec<_> = all.filter(|(.., decision)| decision.shard == shard).collect();
+    if !undecided.is_empty() {
+        lost::require(cluster, &[shard]).await?;
+    }
+    resolve(cluster, undecided).await
 }

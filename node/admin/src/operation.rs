@@ -83,6 +83,17 @@ pub enum Operation {
     TakeOver,
 }
 
+/// Further operations, sent like an [`Operation`]. That enum is exhaustive and cannot grow.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ShardOperation {
+    /// Deletes the colors of a shard and removes it. Refused if the node can reach one of its replicas.
+    GiveUp(ShardId),
+    /// To the holder of a position. Replies with the ids of its drained replicas.
+    Drained,
+}
+
 /// What the metadata says of the cluster, beside its tree.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Survey {

@@ -38,6 +38,7 @@ mod deleted;
 mod growth;
 mod health;
 mod members;
+mod missing;
 mod position;
 mod routing;
 mod scrub;

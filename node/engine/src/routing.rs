@@ -61,6 +61,7 @@ impl<S: LogStore> Engine<S> {
         for why in leader.map(ShardLeader::take_unfit).unwrap_or_default() {
             tracing::warn!(%shard, "{why}. The shard continues without this replica until it has caught up");
         }
+        self.skip_if_unrecoverable(shard);
         self.check_serving();
     }
 

@@ -12,6 +12,7 @@ mod connections;
 mod deletion;
 mod driver;
 mod follow;
+mod lost_shards;
 mod monitor;
 mod operations;
 mod outbox;

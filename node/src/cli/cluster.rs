@@ -4,6 +4,7 @@
 
 mod apply;
 mod balance;
+mod give_up;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -47,6 +48,8 @@ pub(crate) enum ClusterCommand {
     Apply(apply::ApplyArgs),
     /// Have the cluster spread colors over shards, or leaders over hosts, by their load.
     Balance(balance::BalanceArgs),
+    /// Give up a shard that has lost all replicas: delete its colors, so that they can be restored, and remove it.
+    GiveUp(give_up::GiveUpArgs),
 }
 
 /// The name of each process, and the arguments that start it.
@@ -116,6 +119,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         ClusterCommand::Up { file, numbers_per_epoch, log, http } => (file, numbers_per_epoch, log, http),
         ClusterCommand::Apply(args) => return apply::run(args).await,
         ClusterCommand::Balance(args) => return balance::run(args).await,
+        ClusterCommand::GiveUp(args) => return give_up::run(args).await,
     };
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]

@@ -1,17 +1,19 @@
 //! `flexlog color`, `flexlog colors` and `flexlog trim`.
 
-mod delete;
+pub(super) mod delete;
 pub(super) mod info;
 mod relocate;
+mod tails;
 
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use flexlog_client::{AccessRefusal, Client, ColorError, ColorSpec, Log, ReadError};
+use flexlog_client::{ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::{Value, json};
 
+use self::tails::Tails;
 use super::output::object;
 use super::terminal::BOLD;
 use super::{Common, Stop, amount, forget, note, number, tags};
@@ -197,42 +199,29 @@ fn in_words(retention: &Retention) -> String {
 }
 
 pub(crate) async fn run_colors(common: Common) -> Result<(), Stop> {
-    let client = common.connect().await?;
+    let cluster = common.operator().await?;
+    let client = cluster.client();
+    let mut tails = Tails::new(&cluster);
     let mut output = common.output();
     let mut last = None;
     loop {
         let page = client.colors_after(last).await.map_err(not_listed)?;
         let Some(info) = page.last() else { break };
         last = Some(info.name.clone());
-        let logs = page.iter().map(|info| client.log(info)).collect::<Result<Vec<_>, _>>()?;
-        for (info, tail) in page.iter().zip(tails(&client, &logs).await?) {
+        for (info, tail) in page.iter().zip(tails.of(&page).await?) {
             if output.is_json() {
                 let mut object = as_json(info);
-                object["tail"] = tail.map(|tail| tail.to_string()).into();
+                object["tail"] = tail.ok().map(|tail| tail.to_string()).into();
                 output.object(&object)?;
             } else {
                 let kept = if info.retention.is_unlimited() { "" } else { &format!(", {}", in_words(&info.retention)) };
                 output.field(BOLD, &info.name, "  ")?;
-                let tail = tail.map_or_else(|| "not known while over a limit".to_owned(), |tail| tail.to_string());
+                let tail = tail.map_or_else(|why| format!("not known while {why}"), |tail| tail.to_string());
                 output.line(&format!("(next number {tail}, {}{kept})", place(info)))?;
             }
         }
     }
     output.flush()
-}
-
-/// `None` for those that a limit keeps from being read.
-async fn tails(client: &Client, logs: &[Log]) -> Result<Vec<Option<SeqNum>>, ReadError> {
-    let is_limited = |error: &ReadError| error.access_refusal() == Some(AccessRefusal::OverLimit);
-    match client.tails(logs).await {
-        Err(error) if is_limited(&error) => {}
-        tails => return Ok(tails?.into_iter().map(Some).collect()),
-    }
-    let mut tails = Vec::new();
-    for log in logs {
-        tails.push(log.tail().await.map(Some).or_else(|error| if is_limited(&error) { Ok(None) } else { Err(error) })?);
-    }
-    Ok(tails)
 }
 
 /// The client's messages are about one color.

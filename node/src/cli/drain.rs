@@ -45,6 +45,7 @@ async fn hand_over(cluster: &Cluster, name: &str, position: &str, number: usize)
     let Some((found, own)) = found.and_then(|found| Some((found, drain::candidates(found).nth(number)?))) else {
         return Err(Stop::Failed(format!("there is no process '{name}': `flexlog status` names all")));
     };
+    drain::check_majority(cluster, name).await?;
     if found.holder != *own {
         return Ok(format!("{name} does not hold its position, and can be stopped"));
     }

@@ -27,6 +27,8 @@ struct Peer {
 enum State {
     /// With the latest incarnation known.
     Sealing(Option<Incarnation>),
+    /// A shard that has not reported, and is not waited for.
+    Skipped,
     Reported(Incarnation),
 }
 
@@ -48,6 +50,7 @@ impl Children {
     pub(super) fn incarnation(&self, child: usize) -> Option<Incarnation> {
         match self.all[child].state {
             State::Sealing(known) => known,
+            State::Skipped => Some(self.me),
             State::Reported(known) => Some(known),
         }
     }
@@ -58,6 +61,20 @@ impl Children {
 
     pub(super) fn awaited(&self) -> impl Iterator<Item = Child> {
         self.all.iter().filter(|peer| matches!(peer.state, State::Sealing(_))).map(|peer| peer.name)
+    }
+
+    /// Stops waiting for a shard. Returns whether it was awaited.
+    pub(super) fn skip(&mut self, child: usize) -> bool {
+        let was_awaited = matches!(self.all[child].state, State::Sealing(_));
+        if was_awaited {
+            self.all[child].state = State::Skipped;
+        }
+        was_awaited
+    }
+
+    /// The number of children that must answer a seal.
+    pub(super) fn not_skipped(&self) -> usize {
+        self.all.iter().filter(|peer| peer.state != State::Skipped).count()
     }
 
     /// Takes the report if it is the first of its sender, and answers the latest seal. Returns whether it did.

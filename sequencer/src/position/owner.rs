@@ -18,7 +18,7 @@ pub(super) struct Numbers {
 
 #[derive(Debug)]
 pub(super) struct Owner {
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     /// The most numbers of a color in this epoch, and how many of them are given before a new epoch is asked for.
     limit: u32,
     threshold: u32,
@@ -44,10 +44,26 @@ impl Owner {
     /// Each is told again though an `EpochEnd` may have closed it already: between that entry and this incarnation there
     /// may have been epochs that gave no number, and a new `EpochEnd` is what says so.
     pub(super) fn new(epoch: Epoch, limit: u32, ends: impl IntoIterator<Item = (Color, SeqNum)>) -> Self {
-        let state = |end: SeqNum| State { next: 0, ends: (end > SeqNum::MIN).then_some(end), full: false };
-        let colors = ends.into_iter().map(|(color, end)| (color, state(end))).collect();
         // Early enough that the last numbers of the epoch are still there for what comes while the next one begins.
-        Self { epoch, limit, threshold: limit - limit / 64, colors, granted: 0, is_full: false }
+        let threshold = limit - limit / 64;
+        let mut owner = Self { epoch, limit, threshold, colors: FxHashMap::default(), granted: 0, is_full: false };
+        owner.add(ends);
+        owner
+    }
+
+    /// Adds colors with the ends of their earlier epochs. A color that it has already keeps its state.
+    pub(super) fn add(&mut self, ends: impl IntoIterator<Item = (Color, SeqNum)>) {
+        for (color, end) in ends {
+            self.colors.entry(color).or_insert(State {
+                next: 0,
+                ends: (end > SeqNum::MIN).then_some(end),
+                full: false,
+            });
+        }
+    }
+
+    pub(super) fn has(&self, color: Color) -> bool {
+        self.colors.contains_key(&color)
     }
 
     /// The next `count` numbers of `color`, or `None` where the epoch has not as many left.

@@ -7,6 +7,7 @@ use flexlog_protocol::{Color, Incarnation};
 
 use super::Output;
 use super::children::Children;
+use super::missing::{Missing, Report};
 use crate::checks::ensure;
 
 #[derive(Debug)]
@@ -120,16 +121,25 @@ impl Parent {
     }
 
     /// Answers the first seal if all `children` have, with what they know of the colors owned above. Returns its author.
-    pub(super) fn answer_next_seal(&mut self, children: usize, out: &mut Vec<Output>) -> Option<Incarnation> {
+    pub(super) fn answer_next_seal(
+        &mut self,
+        children: usize,
+        missing: &Missing,
+        out: &mut Vec<Output>,
+    ) -> Option<Incarnation> {
         let is_due = |seal: &mut PendingSeal| self.link != Link::Detached && seal.reports.len() == children;
         let PendingSeal { by, nth, reports } = self.seals.pop_front_if(is_due)?;
         let mut colors: BTreeMap<Color, ColorEnd> = BTreeMap::new();
         for end in reports.into_values().flatten().filter(|end| end.color.owner() != self.me.position) {
             colors.entry(end.color).and_modify(|known| merge(known, &end)).or_insert(end);
         }
-        self.send(ToParent::Sealed { by, nth, colors: colors.into_values().collect() }, out);
+        let colors = colors.into_values().collect();
         if self.incarnation() == Some(by) {
+            self.send(Report { nth, colors, missing: missing.shards() }.encode(by), out);
             self.link = Link::Attached;
+        } else {
+            // The parent knows the missing shards from the answer to its own seal.
+            self.send(ToParent::Sealed { by, nth, colors }, out);
         }
         Some(by)
     }

@@ -124,6 +124,21 @@ impl WideColors {
         }
     }
 
+    pub(super) fn mark_dirty(&mut self, color: Color) {
+        if self.colors.contains_key(&color) {
+            self.dirty.insert(color);
+        }
+    }
+
+    pub(super) fn mark_all_dirty(&mut self) {
+        self.dirty.extend(self.colors.keys());
+    }
+
+    /// Excludes the other colors from the next flush.
+    pub(super) fn retain_dirty(&mut self, mut keep: impl FnMut(Color) -> bool) {
+        self.dirty.retain(|color| keep(*color));
+    }
+
     /// Sends the news, upward only to a `parent` that is attached. Only for a position that serves.
     pub(super) fn flush(&mut self, parent: Option<&Parent>, children: &Children, out: &mut Vec<Output>) {
         let mut settled = Vec::new();

@@ -114,7 +114,7 @@ impl Leading {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.tokens.next_deadline().into_iter().chain(self.commands.next_deadline()).min()
+        self.tokens.next_deadline().into_iter().chain(self.commands.next_deadline()).chain(self.tails.retry_at).min()
     }
 
     pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
@@ -186,6 +186,7 @@ impl Leading {
 
     pub(super) fn on_tick(&mut self, cx: &mut Context) {
         self.commands.on_tick(cx.now);
+        self.tails.on_tick(cx.now);
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
         }
@@ -307,6 +308,7 @@ impl Leading {
                 }
             }
             FromParent::Tails { round, tails } if self.tails.expects(round) => {
+                self.tails.postpone_others(cx.now, tails.iter().map(|(color, ..)| *color));
                 let answer =
                     |(color, tail, ends)| (color, (tail, self.numbering.advance_to(&mut self.log, color, tail, ends)));
                 // A closed color may go on elsewhere, below what its owner says by now. Members ask again if it opens.

@@ -4,11 +4,14 @@
 //! anything when the owner gave its answer.
 
 use flexlog_protocol::peer::ToMember;
-use flexlog_protocol::{Color, Lsn, SeqNum};
-use rustc_hash::FxHashMap;
+use flexlog_protocol::{Color, Lsn, SeqNum, Time};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::members::MemberSet;
 use crate::rounds::{Query, Rounds};
+
+/// Delay before a color that the owner left out is asked for again, in microseconds.
+const RETRY_MICROS: u64 = 250_000;
 
 /// Each color's tail, and the LSN that a member needs before it may use that.
 type Answers = FxHashMap<Color, (SeqNum, Lsn)>;
@@ -18,6 +21,8 @@ pub(super) struct Tails {
     pub(super) rounds: Rounds<[Color; 1]>,
     /// The round in flight, once the owner has answered it.
     confirming: Option<Confirming>,
+    /// When the postponed queries are resumed.
+    pub(super) retry_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -31,6 +36,22 @@ impl Tails {
     /// Whether the owner's answer to this round is still to come.
     pub(super) fn expects(&self, round: u64) -> bool {
         self.confirming.is_none() && self.rounds.in_flight().is_some_and(|(current, _)| current == round)
+    }
+
+    /// Postpones the queries for colors that the owner has not answered, because they wait for a missing shard.
+    pub(super) fn postpone_others(&mut self, now: Time, answered: impl ExactSizeIterator<Item = Color>) {
+        if self.rounds.in_flight().is_some_and(|(_, asked)| asked.len() > answered.len()) {
+            let answered: FxHashSet<Color> = answered.collect();
+            if self.rounds.postpone(|query| !answered.contains(&query.colors[0])) {
+                self.retry_at.get_or_insert(now.after(RETRY_MICROS));
+            }
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, now: Time) {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.rounds.resume();
+        }
     }
 
     /// Takes the expected answer. From here on confirmations count.

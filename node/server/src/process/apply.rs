@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::operation::{Operation, Survey, Target};
-use flexlog_admin::{Cluster, drain, mover};
+use flexlog_admin::{Cluster, drain, lost, mover};
 use flexlog_client::Client;
 use flexlog_protocol::{Epoch, Position, ReplicaId, ShardId};
 use flexlog_tree_config::Metadata;
@@ -232,13 +232,14 @@ impl<'a> Apply<'a> {
             return Ok(());
         }
         self.running(&Topology::replica_name(replica), &record.addresses.concat()).await?;
+        lost::require(&self.cluster, &[record.shard]).await?;
         drain::set_drained(&self.cluster, replica, false).await.map_err(waiting)?;
         Err(StepError::Waiting(format!("replica {replica} copies shard {}", record.shard)))
     }
 
     async fn add_shard(&self, shard: ShardId) -> Result<(), StepError> {
         let tree = self.tree().await?;
-        // A leader waits for all members of a shard's first view, which would block its other shards too.
+        // An active shard gets new colors, which would wait for its replicas.
         for record in
             tree.replicas_of(shard).filter(|_| tree.shard(shard).is_some_and(|it| it.stage() == Stage::Joining))
         {
@@ -305,6 +306,7 @@ impl<'a> Apply<'a> {
         let in_flight = self.cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
         for color in operations::colors_on(metadata, shard).await? {
             let name = color.name.as_str();
+            lost::require(&self.cluster, &color.shards).await?;
             if in_flight.iter().any(|transfer| transfer.name == color.name) {
                 return Err(StepError::Waiting(format!(
                     "'{name}' is being moved or restored: wait for that, or run `flexlog color move {name} --cancel`"
@@ -313,14 +315,27 @@ impl<'a> Apply<'a> {
             let too_wide = || OperationError::Shape(format!("too few shards are left for '{name}': make it narrower"));
             let place = plan::relocate(&tree, &color).ok_or_else(too_wide)?;
             let owner = tree.position(place.owner).map(|record| record.name.clone());
-            self.move_color(name, &Target { owner, width: None, shards: place.shards }).await?;
+            let needed = [color.shards.as_slice(), &place.shards].concat();
+            let target = Target { owner, width: None, shards: place.shards };
+            // A healthy move may take any time, but one that has lost a shard counts against the step's timeout.
+            tokio::select! {
+                moved = self.move_color(name, &target) => moved?,
+                error = lost::watch(&self.cluster, &needed) => return Err(error.into()),
+            }
         }
         if has_served {
             // A shard under a sequencer that has not joined never had a color, and may have no leader.
             let is_led = |leaf| tree.path(leaf).all(|position| position.stage() != Stage::Joining);
             let others =
                 tree.shards.iter().filter(|it| it.shard != shard && it.stage() != Stage::Joining && is_led(it.leaf));
-            mover::settle_decisions(&self.cluster, shard, &Vec::from_iter(others.map(|it| it.shard))).await?;
+            let mut with_colors = Vec::new();
+            for other in others {
+                if !operations::colors_on(metadata, other.shard).await?.is_empty() {
+                    with_colors.push(other.shard);
+                }
+            }
+            lost::require(&self.cluster, &with_colors).await?;
+            mover::settle_decisions(&self.cluster, shard, &with_colors).await?;
         }
         match operations::set_shard_stage(metadata, shard, Stage::Removed).await {
             // A color moved there just before the shard stopped accepting them.

@@ -136,6 +136,10 @@ impl Server {
         }
         drop(engine);
         self.check_stalled(stalled);
+        self.check_missing_shards();
+        if self.recall_drained() {
+            driver.unfinished.notify_one();
+        }
         if claim_again {
             self.drive_standby(standby::Input::Again);
         } else if serves {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flexlog_admin::operation::{Operation, Outcome, Survey, Target, Transfer};
+use flexlog_admin::operation::{Operation, Outcome, ShardOperation, Survey, Target, Transfer};
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::{self, ColorInfo, Failure, Hello, Role};
 use flexlog_protocol::net::ClientConnection;
@@ -28,7 +28,7 @@ const WAIT: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maps transient errors to `NotReady`, which clients retry. Every operation is idempotent.
-fn failure(error: OperationError) -> Failure {
+pub(super) fn failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { metadata_failure(error) }
 }
 
@@ -64,6 +64,11 @@ impl Server {
     }
 
     pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
+        match serde_json::from_slice(json) {
+            Ok(ShardOperation::GiveUp(shard)) => return reply(self.give_up(shard).await?),
+            Ok(ShardOperation::Drained) => return reply(self.drained()),
+            _ => {}
+        }
         let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
         let operation = serde_json::from_slice(json).map_err(unknown)?;
         let metadata = &*self.metadata;
@@ -121,7 +126,7 @@ impl Server {
 
     /// Checks that all processes support shard commands, and records that in the metadata. An unreachable process is
     /// skipped: if it is of an older release, it will not start again.
-    async fn prepare(&self) -> Result<(), Failure> {
+    pub(super) async fn prepare(&self) -> Result<(), Failure> {
         if self.check_prepared().await.is_ok() {
             return Ok(());
         }
@@ -191,7 +196,7 @@ impl Server {
             self.check_position();
         }
         let served =
-            async || Ok(Some(operations::position(metadata, position).await?.served_epoch()).filter(|it| *it > above));
+            async || Ok(Some(operations::served_for_transfers(metadata, position).await?).filter(|it| *it > above));
         let not_serving = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
         wait_for(served).await?.ok_or_else(not_serving)
     }

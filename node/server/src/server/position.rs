@@ -17,7 +17,7 @@ use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, Request, Role};
 use flexlog_protocol::net::Connection;
-use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId};
+use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
@@ -80,8 +80,10 @@ pub(super) struct PositionHolder {
     pub(super) failovers: Cell<u64>,
     /// The next claim takes over from another process.
     is_successor: Cell<bool>,
-    /// Replicas that are kept out of their views until they restart.
+    /// Replicas that are kept out of their views until they restart or are needed.
     pub(super) drained: RefCell<BTreeSet<ReplicaId>>,
+    /// The shards without which the position served after the last run of the engine.
+    pub(super) missing_shards: RefCell<Option<Vec<ShardId>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,6 +127,7 @@ impl PositionHolder {
             claims: Cell::new(0),
             failovers: Cell::new(0),
             drained: RefCell::default(),
+            missing_shards: RefCell::default(),
         }
     }
 

@@ -7,11 +7,13 @@ use flexlog_engine::ShardConfig;
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
+use flexlog_sequencer::{Sequencer, ShardLeader};
 use flexlog_tree_config::operations;
 use tokio::task::spawn_local;
 
 use super::Server;
 use crate::links::Peer;
+use crate::logging;
 
 /// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -30,6 +32,8 @@ impl Server {
         let wanted = record.wanted_epoch();
         let is_serving = engine.position().is_some_and(|status| status.serving);
         let is_awaited = record.served_epoch() < wanted;
+        let missing = engine.sequencer().and_then(Sequencer::serves_without);
+        let unrecorded = missing.filter(|missing| record.served_without() != (me.epoch, missing.clone()));
         // A tree from before this incarnation's claim is older than the one that its cores were built from.
         let is_current = self.peers.is_none() || record.holder.as_ref().is_some_and(|holder| holder.epoch == me.epoch);
         drop((tree, engine));
@@ -37,6 +41,14 @@ impl Server {
             self.drive_standby(Input::Renew(me.epoch));
         } else if is_serving && is_awaited && me.epoch >= wanted {
             spawn_local(Rc::clone(self).note_served(me));
+        } else if let Some(missing) = unrecorded.filter(|_| is_current && is_awaited) {
+            spawn_local(Rc::clone(self).note_served_without(me, missing));
+        }
+    }
+
+    async fn note_served_without(self: Rc<Self>, me: Incarnation, missing: Vec<ShardId>) {
+        while operations::note_served_without(&*self.metadata, me, &missing).await.is_err() {
+            tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 
@@ -86,7 +98,35 @@ impl Server {
         Ok(())
     }
 
-    /// Ends the drain of a replica that has restarted or reconnected. Call [`Server::run`] next.
+    /// The replicas that this process keeps out of their views.
+    pub(super) fn drained(&self) -> Vec<ReplicaId> {
+        let Some(holder) = &self.holder else { return Vec::new() };
+        let mut drained = holder.drained.borrow_mut();
+        drained.retain(|replica| self.catalog.tree().replica(*replica).is_some());
+        drained.iter().copied().collect()
+    }
+
+    pub(super) fn drain_warnings(&self) -> impl Iterator<Item = String> {
+        self.drained().into_iter().map(|replica| {
+            format!("replica {replica} is drained: restart it, or run `flexlog drain replica-{replica} --undo`")
+        })
+    }
+
+    /// Ends the drain of replicas whose shards cannot continue without them. Returns whether the engine must run again.
+    pub(super) fn recall_drained(&self) -> bool {
+        let mut needed = self.drained();
+        needed.retain(|replica| {
+            let shard = self.catalog.tree().replica(*replica).map(|record| record.shard);
+            shard.is_some_and(|shard| self.engine.borrow().leader(shard).is_some_and(ShardLeader::lacks_members))
+        });
+        for replica in &needed {
+            logging::warn!(%replica, "recalling the drained replica, because its shard has too few members");
+            self.end_drain(*replica);
+        }
+        !needed.is_empty()
+    }
+
+    /// Ends the drain of a replica that is needed, or has restarted or reconnected. Call [`Server::run`] next.
     pub(super) fn end_drain(&self, replica: ReplicaId) {
         let was_drained = self.holder.as_ref().is_some_and(|holder| holder.drained.borrow_mut().remove(&replica));
         let tree = self.catalog.tree();

@@ -69,6 +69,7 @@ impl Server {
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.advisories())
+                .chain(self.drain_warnings())
                 .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
                 .chain(engine.archive_warnings())
                 .collect(),

@@ -36,11 +36,15 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
 }
 
 fn not_known(error: ReadError) -> Stop {
+    if matches!(error, ReadError::NoAnswer { .. }) {
+        return Stop::Failed(format!("{error}. With --yes the color is deleted without reading it"));
+    }
     let ReadError::Failed { color, why, .. } = error else { return error.into() };
     Stop::Failed(format!("cannot tell whether color '{color}' has records: {why}. With --yes that is not asked"))
 }
 
-async fn confirm(what: &str) -> Result<(), Stop> {
+/// Asks at a terminal whether to delete something with its contents, and fails elsewhere.
+pub(crate) async fn confirm(what: &str) -> Result<(), Stop> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Stop::Failed(format!("{what}: add --yes to delete them with it. Nothing was deleted")));
     }

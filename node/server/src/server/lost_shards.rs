@@ -1,0 +1,81 @@
+//! Shards whose replicas do not answer: serving the other shards meanwhile, and giving one up.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_protocol::api::{Failure, Role};
+use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::{Color, ShardId};
+use flexlog_sequencer::Sequencer;
+use flexlog_tree_config::operations;
+use flexlog_tree_config::record::ReplicaRecord;
+use futures::future::join_all;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::operations::failure;
+use super::{Server, hello};
+use crate::logging;
+
+/// Delay before a metadata read is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Timeout for connecting to a replica.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most colors of one batch that are read concurrently.
+const MAX_LOOKUPS: usize = 32;
+
+impl Server {
+    /// Starts the sequencer's lookups, and reacts when the set of missing shards changes.
+    pub(super) fn check_missing_shards(self: &Rc<Self>) {
+        let Some(holder) = &self.holder else { return };
+        let lookups = self.engine.borrow_mut().take_lookups();
+        if !lookups.is_empty() {
+            spawn_local(Rc::clone(self).look_up_shards(lookups));
+        }
+        let missing = self.engine.borrow().sequencer().and_then(Sequencer::serves_without);
+        if holder.missing_shards.replace(missing.clone()) != missing
+            && let Some(shards) = missing
+        {
+            logging::warn!(?shards, "these shards cannot be sealed: their colors wait, and all others are served");
+            self.check_position();
+            self.rebalancer.wake();
+        }
+    }
+
+    async fn look_up_shards(self: Rc<Self>, colors: Vec<Color>) {
+        let look_up = async |color: &Color| loop {
+            match operations::color(&*self.metadata, *color).await {
+                Ok(record) => return (*color, record.map(|record| record.shards).unwrap_or_default()),
+                Err(_) => sleep(RETRY_AFTER).await,
+            }
+        };
+        let mut placements = Vec::new();
+        for batch in colors.chunks(MAX_LOOKUPS) {
+            placements.extend(join_all(batch.iter().map(&look_up)).await);
+        }
+        self.step(|engine| engine.place(placements));
+    }
+
+    /// Deletes a shard's colors and removes it, unless this process can reach one of its replicas.
+    pub(super) async fn give_up(&self, shard: ShardId) -> Result<(), Failure> {
+        let tree = operations::tree(&*self.metadata).await.map_err(failure)?;
+        let answers = join_all(tree.replicas_of(shard).map(|record| self.reaches(record))).await;
+        if let Some((record, _)) = tree.replicas_of(shard).zip(answers).find(|(_, answers)| *answers) {
+            return Err(Failure::Metadata(flexlog_admin::lost::not_lost(shard, record.replica).to_string()));
+        }
+        self.prepare().await?;
+        if !operations::give_up_shard(&*self.metadata, shard).await.map_err(failure)? {
+            return Err(Failure::NotReady(format!("a move to shard {shard} is still being aborted: try again")));
+        }
+        logging::warn!(%shard, "the shard was given up, and its colors were deleted");
+        Ok(())
+    }
+
+    async fn reaches(&self, replica: &ReplicaRecord) -> bool {
+        // A replica without an address is in this process.
+        let (Some(peers), Some(address)) = (&self.peers, replica.addresses.first()) else { return true };
+        let own = hello(self.cluster, Role::Client);
+        let dialed = timeout(DIAL_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
+        dialed.is_ok_and(|connection: Result<ClientConnection, _>| connection.is_ok())
+    }
+}
