@@ -9,6 +9,7 @@ mod delete;
 mod file_revision;
 mod grow;
 mod layout;
+mod lost_shard;
 mod rebuild;
 mod replace;
 mod reshape;
@@ -30,6 +31,7 @@ pub use self::delete::{delete_color, deleted_colors, tombstones};
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
+pub use self::lost_shard::{give_up_shard, note_served_without, served_for_transfers};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
 pub use self::reshape::{

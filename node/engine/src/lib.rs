@@ -40,6 +40,7 @@ mod deleted;
 mod growth;
 mod health;
 mod members;
+mod missing;
 mod position;
 mod routing;
 mod scrub;

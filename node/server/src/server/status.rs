@@ -73,6 +73,7 @@ impl Server {
                 .chain(self.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.advisories())
                 .chain(tag_warning)
+                .chain(self.drain_warnings())
                 .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
                 .chain(engine.archive_warnings())
                 .collect(),
