@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::error::{AppendError, ColorError, ReadError, is_transient_refusal};
 use crate::log::Log;
+use crate::position::Start;
 use crate::shell::Client;
 use crate::subscription::Subscription;
 use crate::tagged::Tagged;
@@ -175,7 +176,8 @@ impl Cursor {
     /// The color's records from the position on; all of them where there is none.
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
-        self.log.subscribe(self.position.unwrap_or(SeqNum::MIN))
+        let from = self.position.unwrap_or(SeqNum::MIN);
+        self.log.follow_unchecked(None, from, &[]).checking(Start::Saved(from))
     }
 
     /// Loads it again, and takes it over from the consumer that saved it last. Returns the position.

@@ -114,8 +114,11 @@ impl Log {
     /// [`ReadError`]: the end cannot be had.
     pub async fn feed(&self, options: impl Into<FeedOptions>) -> Result<Feed, ReadError> {
         let options: FeedOptions = options.into();
-        let subscription = self.follow(options.tag.as_ref(), options.from, &options.omitted);
+        let subscription = self.follow_unchecked(options.tag.as_ref(), options.from, &options.omitted);
         let end = Some(self.end_of(options.tag.as_ref(), SeqNum::MAX).await?);
+        if Some(options.from) > end {
+            self.check_start(options.from).await?;
+        }
         Ok(Feed { log: self.clone(), options, subscription, end })
     }
 

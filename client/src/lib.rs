@@ -38,6 +38,7 @@ mod log;
 mod payload;
 #[cfg(test)]
 mod planted;
+mod position;
 mod read;
 mod shell;
 mod stats;

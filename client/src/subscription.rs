@@ -9,12 +9,13 @@ use std::time::SystemTime;
 use futures_core::Stream;
 use parking_lot::Mutex;
 
-use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
-use crate::core::{Delivery, MIN_PART_WINDOW, Wanted};
+use crate::core::{Delivery, MIN_PART_WINDOW, To, Wanted};
 use crate::error::{CallError, ReadError, SubscribeError};
 use crate::log::Log;
+use crate::position::Start;
 use crate::shell::Answered;
 
 /// What a subscription brings.
@@ -109,6 +110,8 @@ pub struct Subscription {
     omitted: Vec<Tag>,
     /// Its color is not where it was: why, and the answer to where it is.
     locating: Option<(Failure, Answered)>,
+    /// The start that is yet to be checked, and the request for the tail.
+    unchecked: Option<(Start, Answered)>,
     /// Records of the delivery that is being taken.
     records: VecDeque<(SeqNum, Record)>,
     /// How far everything has come, and whether the user was told.
@@ -133,7 +136,7 @@ impl Log {
     /// # Errors
     /// [`ReadError`]: the tail cannot be had.
     pub async fn subscribe_from_now(&self) -> Result<Subscription, ReadError> {
-        Ok(self.subscribe(self.tail().await?))
+        Ok(self.follow_unchecked(None, self.tail().await?, &[]))
     }
 
     /// All records that were appended after `time`, and what follows; perhaps some from a few seconds before. See
@@ -147,6 +150,11 @@ impl Log {
 
     /// Records with one of the `omitted` tags are asked for without their payloads.
     pub(crate) fn follow(&self, tag: Option<&Tag>, from: SeqNum, omitted: &[Tag]) -> Subscription {
+        self.follow_unchecked(tag, from, omitted).checking(Start::Chosen(from))
+    }
+
+    /// Like [`Log::follow`], for a caller that checks `from` itself.
+    pub(crate) fn follow_unchecked(&self, tag: Option<&Tag>, from: SeqNum, omitted: &[Tag]) -> Subscription {
         let mut subscription = Subscription {
             log: self.clone(),
             inbox: Arc::default(),
@@ -154,6 +162,7 @@ impl Log {
             wanted: Wanted { color: self.color(), tag: tag.cloned(), from },
             omitted: omitted.to_vec(),
             locating: None,
+            unchecked: None,
             records: VecDeque::new(),
             upto: None,
             taken: 0,
@@ -168,6 +177,37 @@ impl Subscription {
     /// The next event; waits for it. After an error there is nothing more. Loses nothing when dropped.
     pub async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
+    }
+
+    /// Makes the subscription fail if `start` does not belong to the color. The check delays no record.
+    pub(crate) fn checking(mut self, start: Start) -> Self {
+        if !start.is_always_valid() {
+            self.request_tail(start);
+        }
+        self
+    }
+
+    fn request_tail(&mut self, start: Start) {
+        let handle = self.log.handle();
+        let location = self.log.location();
+        let request = |id| Request::Tail { id, color: location.color };
+        self.unchecked = Some((start, handle.start_call(handle.deadline(), To::Shard(location.nth_shard(0)), request)));
+    }
+
+    /// The failure to report, once the tail shows that the start is invalid.
+    fn poll_start(&mut self, context: &mut Context<'_>) -> Option<Failure> {
+        loop {
+            let (start, answer) = self.unchecked.as_mut()?;
+            let start = *start;
+            let Poll::Ready(answer) = Pin::new(answer).poll(context) else { return None };
+            self.unchecked = None;
+            match self.log.handle().outcome_of(answer) {
+                Ok(Answer::Tail { tail, .. }) => return start.failure(tail),
+                Err(CallError::NoAnswer(_)) => self.request_tail(start),
+                // The subscription meets the same failure.
+                _ => return None,
+            }
+        }
     }
 
     /// Asks for what has not come, where the color is by now. All that came before was taken, so it has a whole window.
@@ -202,6 +242,10 @@ impl Subscription {
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, SubscribeError>>> {
         if self.over {
             return Poll::Ready(None);
+        }
+        if let Some(why) = self.poll_start(context) {
+            self.over = true;
+            return Poll::Ready(Some(Err(self.failed(why))));
         }
         loop {
             if let Some((number, record)) = self.records.pop_front() {

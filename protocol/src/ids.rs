@@ -73,6 +73,8 @@ impl Color {
     const WIDE: u64 = 1 << 63;
     /// The largest serial.
     pub const MAX_SERIAL: u64 = (1 << Self::SERIAL_BITS) - 1;
+    /// The bit of a serial that marks a [successor](Color::is_successor).
+    pub const SUCCESSOR: u64 = 1 << (Self::SERIAL_BITS - 1);
     /// The largest position that can own colors.
     pub const MAX_OWNER: Position = Position((1 << (63 - Self::SERIAL_BITS)) - 1);
 
@@ -101,6 +103,14 @@ impl Color {
     #[must_use]
     pub const fn is_wide(self) -> bool {
         self.0 & Self::WIDE != 0
+    }
+
+    /// Whether a deleted color may have had its name. Its owner then starts it above every number that it has granted.
+    ///
+    /// Earlier releases set this bit at random, which only makes such a color start at a higher number.
+    #[must_use]
+    pub const fn is_successor(self) -> bool {
+        self.0 & Self::SUCCESSOR != 0
     }
 
     /// What tells it from the other colors of the cluster.

@@ -55,6 +55,21 @@ pub struct PhaseChange {
     pub phase: Phase,
 }
 
+impl PhaseChange {
+    /// The change that makes a shard discard all state of a dropped color, including its phase. Stores see it as a trim
+    /// up to [`SeqNum::MAX`]. From then on only the servers refuse the color, because the metadata does not list it.
+    #[must_use]
+    pub const fn forget(color: Color) -> Self {
+        Self { color, attempt: u64::MAX, phase: Phase::Dropped }
+    }
+
+    /// Whether this is a [`PhaseChange::forget`].
+    #[must_use]
+    pub fn is_forget(self) -> bool {
+        self == Self::forget(self.color)
+    }
+}
+
 /// What a shard knows of a tag.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TagState {

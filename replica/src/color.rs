@@ -193,6 +193,10 @@ impl Colors {
         self.all.entry(color).or_insert_with(|| ColorState::new(color))
     }
 
+    pub(crate) fn forget(&mut self, color: Color) {
+        self.all.remove(&color);
+    }
+
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
         self.all.iter().map(|(color, state)| (*color, state))
     }

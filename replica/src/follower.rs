@@ -25,6 +25,11 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
+    /// Discards the pending stable mark of a forgotten color, which would bring its state back.
+    pub(crate) fn forget(&mut self, color: Color) {
+        self.pending_stable.remove(&color);
+    }
+
     pub(crate) fn new(fence: Option<Incarnation>) -> Self {
         Self { reported_to: fence, ..Self::default() }
     }

@@ -16,7 +16,7 @@ use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
+use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, SnapshotRequest};
@@ -460,6 +460,14 @@ impl Replica {
             .chain(self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color))
     }
 
+    /// The latest epoch that a color has reached in its log, committed or not; `None` if it has no numbers there.
+    #[must_use]
+    pub fn latest_epoch(&self, color: Color) -> Option<Epoch> {
+        let committed = self.last_number(color).map(|last| last.max(self.stable(color)));
+        let open = self.state.log.open().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
+        open.map(|run| run.first).chain(committed).max().map(SeqNum::epoch)
+    }
+
     /// Some tags of a color whose records are all trimmed, and its trim point.
     #[must_use]
     pub fn spent_tags(&self, color: Color) -> SpentTags {
@@ -582,7 +590,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flexlog_protocol::{Epoch, Incarnation, Position};
+    use flexlog_protocol::{Incarnation, Position};
 
     const LEADER: Incarnation = Incarnation { position: Position(0), epoch: Epoch(1), uuid: uuid::Uuid::nil() };
 

@@ -48,7 +48,12 @@ impl Phases {
     }
 
     pub(crate) fn commit(&mut self, upto: Lsn) {
-        let done = self.open.extract_if(.., |(lsn, _)| *lsn <= upto);
-        self.committed.extend(done.map(|(_, change)| (change.color, change)));
+        for (_, change) in self.open.extract_if(.., |(lsn, _)| *lsn <= upto) {
+            if change.is_forget() {
+                self.committed.remove(&change.color);
+            } else {
+                self.committed.insert(change.color, change);
+            }
+        }
     }
 }

@@ -53,6 +53,11 @@ impl State {
         self.colors.trim_point(color).max(self.log.open_trim(color))
     }
 
+    /// Whether a tag is known to have no record at or above `from`, so that its reader loses nothing by a trim.
+    pub(crate) fn tag_ends_below(&self, color: Color, tag: Option<&Tag>, from: SeqNum) -> bool {
+        !color.is_wide() && tag.and_then(|tag| self.tags.last(color, tag)).is_some_and(|last| last < from)
+    }
+
     /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under all of
     /// their tags.
     pub(crate) fn visible(&self, color: Color, tag: Option<&Tag>, mut records: Records) -> Records {
@@ -314,6 +319,10 @@ impl State {
         // damaged, once their space was given back.
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
+        // Colors that the shard forgot while this replica was outside the view.
+        let is_newer = self.log.commit() > old.log.commit();
+        let forgotten = old.colors.iter().filter(|(color, _)| is_newer && self.colors.get(*color).is_none());
+        trims.extend(forgotten.filter_map(|(color, state)| Some((color, state.end()?.0.below()?))));
         trims.sort_unstable();
         io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
     }

@@ -435,8 +435,19 @@ impl Sequencer {
         self.answer_local_queries(out);
     }
 
+    /// Must precede the first grant or tail of a color.
+    fn start_successor(&mut self, color: Color) {
+        if color.owner() == self.me.position
+            && let Role::Serving(owner) = &mut self.role
+            && let Some(first) = owner.start_successor(color)
+        {
+            self.wide.skip(color, first);
+        }
+    }
+
     /// Numbers a request for an owned color.
     fn grant(&mut self, origin: Origin, color: Color, count: u32, out: &mut Vec<Output>) {
+        self.start_successor(color);
         let (numbers, is_full) = match &mut self.role {
             Role::Recovering(recovery) => return recovery.deferred.push((origin, color, count)),
             Role::Serving(owner) => (owner.grant(color, count), owner.is_full),
@@ -465,7 +476,8 @@ impl Sequencer {
         }
     }
 
-    fn answer_query(&self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+    fn answer_query(&mut self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+        query.colors.iter().for_each(|color| self.start_successor(*color));
         let tail = |color: &Color| {
             let tail = match self.owner() {
                 Some(owner) if color.owner() == self.me.position => owner.tail(*color),

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use flexlog_protocol::{Color, SeqNum, Tag};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::tagged::Tagged;
 
@@ -251,6 +251,17 @@ impl Index {
     /// Whether any number from `low` to `high`, both included, names a record here that is not gone.
     pub(crate) fn any(&self, color: Color, low: SeqNum, high: SeqNum) -> bool {
         self.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high).any(|(_, loc)| !loc.is_gone())
+    }
+
+    /// Removes colors that have no records, with their trim points.
+    pub(crate) fn remove_colors(&mut self, removed: &FxHashSet<Color>) {
+        let mut old = std::mem::take(&mut self.colors);
+        self.places.retain(|color, _| !removed.contains(color));
+        for place in self.places.values_mut() {
+            self.colors.push(std::mem::take(&mut old[*place]));
+            *place = self.colors.len() - 1;
+        }
+        self.last = None;
     }
 
     /// The trim points of all colors that have one.

@@ -18,7 +18,7 @@ use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::StagedMeta;
 use crate::index::Loc;
@@ -179,6 +179,12 @@ impl Offload {
             *point = (*point).max(upto);
             self.trimmed |= self.tier.highest(color).is_some();
         }
+    }
+
+    /// Drops the trim points of colors that no file has.
+    pub(crate) fn remove_colors(&mut self, colors: &FxHashSet<Color>) {
+        self.trims.retain(|color, _| !colors.contains(color));
+        self.trimming.retain(|(_, color, _)| !colors.contains(color));
     }
 
     pub(crate) fn busy(&self) -> bool {

@@ -254,6 +254,7 @@ impl Replayed {
         }
         if let Body::Assign(assigns) = &entry.body {
             for (nth, assign) in assigns.iter().enumerate() {
+                self.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
                 for (token, first) in assign.each() {
                     let Some((address, staged, _)) = self.staged.remove(&token) else {
                         // What has marks may be gone without a trim.

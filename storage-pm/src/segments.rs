@@ -87,6 +87,8 @@ pub(crate) struct Segment {
     pub(crate) own: Spans,
     /// The numbers that entries in it give to records.
     pub(crate) given: Spans,
+    /// All numbers that its entries assign, wherever the records are by now. Recovery looks for them.
+    pub(crate) assigned: Spans,
     /// Staged tokens in it that have no number.
     pub(crate) staged: u32,
     /// The highest LSN in it.
@@ -154,6 +156,12 @@ impl Segments {
         if by != slot {
             self.list[by].given.add(color, span);
         }
+    }
+
+    /// The colors that have numbers in a segment which is not free. They may repeat.
+    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
+        let used = self.list.iter().filter(|segment| segment.used != Use::Free);
+        used.flat_map(|segment| segment.own.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
     }
 
     /// The entries above `upto` were taken back.

@@ -5,6 +5,7 @@
 //! area when the store is opened, and grows with what is in the area; what moved on to SSD files ([`crate::offload`]) costs
 //! no memory a record.
 
+mod final_trims;
 mod gone;
 mod moving;
 mod read;
@@ -217,6 +218,7 @@ impl<D: Device> Store<D> {
     /// An entry in the segment `by` gave staged appends their numbers.
     #[inline]
     fn assign(&mut self, assign: &Assign, by: usize, lsn: Lsn) {
+        self.log.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
         for (token, first) in assign.each() {
             let Some(staged) = self.staged.remove(token) else {
                 // What was written again, or had moved, stayed when the entry before this one was taken back.
@@ -303,6 +305,7 @@ impl<D: Device> Store<D> {
     }
 
     fn write_checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        self.drop_final_trims();
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
         let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.taken_back.len());

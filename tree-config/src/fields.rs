@@ -88,6 +88,12 @@ fields! {
         is_reshaped, with_reshaped: bool;
         /// What it spreads by load.
         balance, with_balance: Balance;
+        /// How many of its [`colors`](ClusterRecord::colors) have no record any more.
+        forgotten, with_forgotten: u64;
+        /// No forgotten color has a number in a later epoch.
+        forgotten_epoch, with_forgotten_epoch: Epoch;
+        /// An upper bound of the epochs of the clusters whose backups were restored here.
+        restored_epoch, with_restored_epoch: Epoch;
     }
     PositionRecord {
         /// How far it is part of the tree.

@@ -5,6 +5,7 @@
 //! ([`CommitError::Unknown`]) the operation says so and may be called again: each says what that does.
 
 mod adopt;
+mod create;
 mod delete;
 mod grow;
 mod layout;
@@ -25,7 +26,8 @@ use futures::future::try_join_all;
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, adopt_as, agree};
-pub use self::delete::{delete_color, deleted_colors, tombstones};
+pub use self::create::{Deletions, create_color, try_create_color};
+pub use self::delete::{allow_forgetting, delete_color, deleted_colors, forget_colors, forgettable, tombstones};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
@@ -36,7 +38,7 @@ pub use self::reshape::{
 };
 pub use self::transfer::{
     MAX_TRANSFERS, abandon_transfer, begin_transfer, claim_transfer, fail_transfer, finish_transfer, locate,
-    name_lost_transfer, note_served, prepare, set_balance, want_epoch,
+    name_lost_transfer, note_served, prepare, set_balance, try_begin_transfer, want_epoch,
 };
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
@@ -72,7 +74,7 @@ pub enum OperationError {
     #[error("position {0} cannot own colors: only those up to {max} can", max = Color::MAX_OWNER)]
     Owner(Position),
     /// The cluster has as many colors as it can.
-    #[error("the cluster has {0} colors, deleted ones included, and can have {MAX_COLORS}")]
+    #[error("the cluster has {0} colors, and can have {MAX_COLORS}: delete some")]
     TooManyColors(u64),
     /// The store is not the replica's.
     #[error(transparent)]
@@ -338,57 +340,6 @@ pub struct Placement {
     pub shards: Vec<ShardId>,
 }
 
-/// The color of this name; creates it there where there is none.
-///
-/// However many call this at once for one name, all get the same color, and it is created once. May be called again
-/// after a commit in doubt. The placement counts for a new color alone.
-///
-/// # Errors
-/// [`OperationError::Missing`] without the cluster, the owner or a shard, [`OperationError::NotBelow`],
-/// [`OperationError::TooManyColors`], those of reading and committing.
-pub async fn create_color(
-    store: &dyn Metadata,
-    name: &ColorName,
-    placement: &Placement,
-) -> Result<ColorRecord, OperationError> {
-    loop {
-        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-        if let Some(record) = find_color(store, name).await? {
-            return Ok(record);
-        }
-        // Another client that creates it at the same time in another form writes the same name.
-        let (record, cluster) = new_color(store, cluster, name.composed(), placement).await?;
-        let named = Key::ColorName(record.name.clone());
-        let transaction = Transaction::new()
-            .when_absent(named.clone())
-            .put(named, record.color)
-            .put(Key::Color(record.color), record.clone())
-            .replace(Key::Cluster, version, cluster);
-        if try_commit(store, transaction).await? {
-            return Ok(record);
-        }
-    }
-}
-
-/// The record of the next color, and the cluster's once it has that. Whatever makes a shard stop being active also changes the latter.
-async fn new_color(
-    store: &dyn Metadata,
-    cluster: ClusterRecord,
-    name: ColorName,
-    placement: &Placement,
-) -> Result<(ColorRecord, ClusterRecord), OperationError> {
-    if cluster.colors() >= MAX_COLORS as u64 {
-        return Err(OperationError::TooManyColors(cluster.colors()));
-    }
-    check_placement(store, placement).await?;
-    let tenure = tenure_mark(&position(store, Position(0)).await?);
-    let serial = cluster.next_color.0;
-    let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
-    let color = color.ok_or(OperationError::Owner(placement.owner))?;
-    let record = ColorRecord::new(color, name, placement.shards.clone());
-    Ok((record, ClusterRecord { next_color: Color(serial + 1), ..cluster }))
-}
-
 /// Checks that the shards of a placement are active, below its owner.
 async fn check_placement(store: &dyn Metadata, placement: &Placement) -> Result<(), OperationError> {
     let owner = placement.owner;
@@ -407,22 +358,6 @@ async fn check_placement(store: &dyn Metadata, placement: &Placement) -> Result<
         below.extend(path);
     }
     Ok(())
-}
-
-/// Bits of a serial that count colors; those above are the mark of a tenure. The last color carries into them, and there is
-/// no other with a count of 0 for it to meet.
-const COUNT_BITS: u32 = MAX_COLORS.ilog2();
-const MARKS: u64 = (Color::MAX_SERIAL >> COUNT_BITS) - 1;
-
-/// What the ids of colors have in common that are created while this holder has the root; 0 for the cluster's first.
-///
-/// Metadata that went back counts again what it counted before. Its root is claimed anew then, by a process that has drawn
-/// another uuid, and so the colors that come are not taken for those that the metadata has forgotten.
-fn tenure_mark(root: &PositionRecord) -> u64 {
-    match &root.holder {
-        Some(holder) if holder.epoch > Epoch(1) => 1 + holder.uuid.as_u64_pair().1 % MARKS,
-        _ => 0,
-    }
 }
 
 /// Changes how long a color's records are kept, and answers with the color as it is then. A change that changes nothing

@@ -32,8 +32,11 @@ pub const VOTER_FORMAT: u32 = 6;
 /// The version in the record of a cluster that is [prepared](crate::operations::prepare) for backups, moves and changes of shape. An
 /// earlier program would understand neither the [fields](crate::fields) that it may have, nor its shard logs.
 pub const CHANGES_FORMAT: u32 = 7;
+/// The version in the record of a cluster that [forgets](crate::operations::forget_colors) deleted colors. An earlier
+/// program would take the metadata for an older copy, and reuse the numbers of those colors.
+pub const FORGETTING_FORMAT: u32 = 8;
 /// The versions that a cluster's record may name.
-const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, CHANGES_FORMAT);
+const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, FORGETTING_FORMAT);
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
@@ -473,7 +476,7 @@ mod tests {
     fn an_unknown_format_is_refused() {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
-        for found in [1, 2, 8] {
+        for found in [1, 2, 9] {
             let of_another = ClusterRecord { format: found, ..cluster.clone() };
             assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }

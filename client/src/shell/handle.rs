@@ -271,15 +271,26 @@ impl Handle {
         to: To,
         request: impl FnOnce(RequestId) -> Request,
     ) -> impl Future<Output = Result<Answer, CallError>> {
+        let answer = self.start_call(deadline, to, request);
+        async { self.outcome_of(answer.await) }
+    }
+
+    /// Like [`Handle::call`], for a caller that stores the pending answer.
+    pub(crate) fn start_call(
+        &self,
+        deadline: Time,
+        to: To,
+        request: impl FnOnce(RequestId) -> Request,
+    ) -> super::Answered {
         let (waiter, answer) = oneshot::channel();
         self.begin(|state| {
             state.core.call(deadline, to, waiter, request);
             self.shared.tick_by(state, deadline);
         });
-        async { self.outcome_of(answer.await) }
+        answer
     }
 
-    pub(super) fn outcome_of(
+    pub(crate) fn outcome_of(
         &self,
         answer: Result<Result<Answer, CallFailure>, oneshot::error::RecvError>,
     ) -> Result<Answer, CallError> {

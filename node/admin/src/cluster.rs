@@ -9,19 +9,21 @@ use serde::de::DeserializeOwned;
 
 use crate::Error;
 use crate::operation::Operation;
+use crate::restore_epoch::RestoreEpoch;
 
 /// A client, and what connects to single processes with the same rights.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Client,
     builder: ClientBuilder,
+    pub(crate) restore_epoch: RestoreEpoch,
 }
 
 impl Cluster {
     /// `builder` is the one that `client` came from.
     #[must_use]
     pub fn new(client: Client, builder: ClientBuilder) -> Self {
-        Self { builder: builder.cluster(client.cluster()), client }
+        Self { builder: builder.cluster(client.cluster()), client, restore_epoch: RestoreEpoch::default() }
     }
 
     /// Its client.
@@ -35,7 +37,7 @@ impl Cluster {
     /// # Errors
     /// It cannot be reached.
     pub async fn at(&self, address: &str) -> Result<Self, Error> {
-        Ok(Self { client: self.builder.clone().connect(address).await?, builder: self.builder.clone() })
+        Ok(Self { client: self.builder.clone().connect(address).await?, ..self.clone() })
     }
 
     /// Has a node carry out an operation, and gives its reply.

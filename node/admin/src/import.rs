@@ -176,7 +176,10 @@ impl Import {
         self.copy_tags(source).await?;
         let (color, attempt, trim) = (self.info.color, self.attempt, source.trim);
         let end = if let [part] = &self.parts[..] { part.end } else { source.end };
-        let above = end.max(source.end).max(source.stable).max(trim.unwrap_or_default()).epoch();
+        let mut above = end.max(source.end).max(source.stable).max(trim.unwrap_or_default()).epoch();
+        if after.is_none() {
+            above = above.max(self.cluster.restore_epoch.get().await);
+        }
         let next = self.renew(above, after).await?;
         let open = self.parts.iter().filter(|part| !part.is_finished).map(|part| {
             let finish = Finish { color, attempt, own_end: part.end, end, next, trim };

@@ -15,9 +15,11 @@ pub mod cluster;
 pub mod cut;
 pub mod drain;
 mod error;
+pub mod forget;
 pub mod import;
 pub mod mover;
 pub mod operation;
+mod restore_epoch;
 pub mod snapshot;
 pub mod steward;
 

@@ -153,6 +153,7 @@ impl From<&Failure> for Problem {
         }
         let of = |code| Self::new(code, why);
         match why {
+            _ if why.is_unknown_position() => of(Code::BEYOND_TAIL).next_step("Read again from 0.0."),
             Failure::NoSuchColor(_) => of(Code::NO_SUCH_COLOR),
             Failure::BadName { .. } => of(Code::BAD_REQUEST).next_step("Choose another name."),
             Failure::Placement(_) => of(Code::UNSUPPORTED).next_step("Leave out owner and width, or choose others."),

@@ -85,6 +85,9 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
             None => from.unwrap_or(SeqNum::MIN),
         };
         let end = log.tail().await?.min(to.map_or(SeqNum::MAX, SeqNum::above));
+        if start > end {
+            log.check_start(start).await?;
+        }
         let scan = Scan { tag: tag.clone(), range: start..end, direction, limit, bytes: PAGE_BYTES };
         let Found { records, rest, trimmed } = scan.run_until(&log, Some(Instant::now() + PAGE_TIME)).await?;
         let is_backwards = direction == Direction::Backwards;

@@ -9,9 +9,11 @@
 mod access;
 mod catalog;
 mod connections;
+mod creation;
 mod deletion;
 mod driver;
 mod follow;
+mod forgetting;
 mod monitor;
 mod operations;
 mod outbox;
@@ -27,6 +29,7 @@ mod retention;
 mod siblings;
 mod status;
 mod throttle;
+mod tombstones;
 mod views;
 
 use std::cell::RefCell;
@@ -178,6 +181,7 @@ impl Server {
         }
         spawn_local(Rc::clone(&server).run_standby());
         spawn_local(Rc::clone(&server).run_rebalancer());
+        spawn_local(Rc::clone(&server).run_forgetting());
         Ok(server)
     }
 

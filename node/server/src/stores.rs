@@ -207,7 +207,7 @@ pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
 type Log<'a> = (&'a Path, &'a Replica);
 
 /// Describes state that a shard's logs have and the metadata lacks, with the folder of a replica that has it. Views and
-/// colors enter the metadata before any log and never leave it, so such metadata is an older copy or another cluster's.
+/// colors enter the metadata before any log and leave it last, so such metadata is an older copy or another cluster's.
 pub async fn lacking<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
@@ -251,6 +251,11 @@ pub async fn nameless_colors<'a>(
                 colors.remove(&record.color);
             }
         }
+    }
+    // A log that lags may still have forgotten colors. Any color created since then numbers in a later epoch.
+    if let Some(cluster) = operations::cluster(metadata).await?.filter(|cluster| cluster.forgotten() > 0) {
+        let is_later = |core: &Replica, color| core.latest_epoch(color) > Some(cluster.forgotten_epoch());
+        colors.retain(|color, _| logs.iter().any(|(_, core)| is_later(core, *color)));
     }
     Ok(colors)
 }

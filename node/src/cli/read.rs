@@ -12,7 +12,7 @@ use flexlog_protocol::{SeqNum, Tag};
 
 pub(crate) use self::tail::{TailArgs, run as run_tail};
 use super::output::{Label, Output, Shape};
-use super::{Common, Stop, amount, at_once, number, tags, terminal};
+use super::{Common, Stop, amount, at_once, note, number, tags, terminal};
 
 /// Arguments of `flexlog read`.
 #[derive(Args)]
@@ -53,6 +53,16 @@ struct Start {
 impl Start {
     fn number(&self) -> Option<SeqNum> {
         self.from.or(self.after.map(SeqNum::above))
+    }
+
+    /// Refuses a start in a future epoch, and warns of one that skips future records of the current epoch.
+    async fn check(&self, log: &Log, tail: SeqNum) -> Result<(), ReadError> {
+        if let Some(from) = self.number().filter(|from| *from > tail) {
+            log.check_start(from).await?;
+            let name = log.name();
+            note(&format!("the next number of {name} is only {tail}: new records below {from} are skipped"));
+        }
+        Ok(())
     }
 }
 
@@ -105,6 +115,7 @@ pub(crate) async fn run_read(args: ReadArgs) -> Result<(), Stop> {
         read_one(&stream, number, &mut output).await?;
     } else {
         let tail = stream.log.tail().await?;
+        args.start.check(&stream.log, tail).await?;
         // What is asked for by number may be about to come; everything else ends where the color ends now.
         let end = args.to.map_or(tail, |to| tail.min(to.above()));
         let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end, limit: args.limit };

@@ -13,6 +13,7 @@
 
 mod backups;
 mod changes;
+mod positions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -424,6 +425,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         lanes.push(spawn_local(Rc::clone(&chaos).move_colors(seeded(72))));
         lanes.push(spawn_local(Rc::clone(&backups).take(Rc::clone(&chaos), seeded(73))));
     }
+    lanes.push(spawn_local(positions::recreate(Rc::clone(&chaos), seeded(74))));
     lanes.extend((0..SEQUENCERS_AT_ONCE).map(|lane| spawn_local(Rc::clone(&chaos).sequencers(seeded(lane)))));
     lanes.extend((0..SHARDS).map(|shard| spawn_local(Rc::clone(&chaos).replicas(shard, seeded(50 + shard as u64)))));
     // A fault may last until the cluster has gone on, and that may need a process which has ended over an old file.

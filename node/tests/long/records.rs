@@ -4,7 +4,9 @@
 mod archive;
 mod backup;
 mod deletion;
+mod forgetting;
 mod moves;
+mod positions;
 mod stats;
 mod times;
 

@@ -68,6 +68,25 @@ pub struct DeleteColor {
 }
 
 impl Failure {
+    /// The start of the text of [`Failure::unknown_position`].
+    const UNKNOWN_POSITION: &str = "unknown position";
+
+    /// The failure of a reader that resumes at `next`, which a color with this tail cannot have issued.
+    #[must_use]
+    pub fn unknown_position(next: SeqNum, tail: SeqNum) -> Self {
+        Self::Unreadable(format!(
+            "{} {next}: the color's next number is only {tail}, so the position belongs to another color or cluster. \
+             Read again from 0.0",
+            Self::UNKNOWN_POSITION
+        ))
+    }
+
+    /// Whether this is a [`Failure::unknown_position`].
+    #[must_use]
+    pub fn is_unknown_position(&self) -> bool {
+        matches!(self, Self::Unreadable(text) if text.starts_with(Self::UNKNOWN_POSITION))
+    }
+
     /// What those are told who hold a color that was deleted.
     #[must_use]
     pub fn deleted(color: Color) -> Self {

@@ -2,7 +2,7 @@
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SessionId, ViewNumber};
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId, ViewNumber};
 
 use super::Replica;
 use crate::color::{ColorState, OutOfOrder};
@@ -119,6 +119,13 @@ impl Replica {
         self.state.commit_command(lsn, command, &mut self.io);
         self.exports.on_outcome(command, Some(&self.state), &mut self.io);
         match change {
+            Some(change @ PhaseChange { color, .. }) if change.is_forget() => {
+                self.state.commit_trim(color, SeqNum::MAX);
+                self.state.colors.forget(color);
+                self.follower.forget(color);
+                self.readers.tallies.trim(color, SeqNum::MAX);
+                self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
+            }
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().end_all(color, &Failure::deleted(color));
                 for staged in self.state.sessions.staged(self.io.shard).iter().filter(|it| it.color == color) {

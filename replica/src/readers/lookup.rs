@@ -61,6 +61,11 @@ impl ReadHandler<'_> {
         self.state.phases.committed(color) == Phase::Dropped
     }
 
+    /// Whether the query asks for a tag's next record, and no trim can have removed that.
+    fn misses_nothing(&self, query: &Query) -> bool {
+        matches!(query.kind, Kind::Next(from) if self.state.tag_ends_below(query.color, query.tag.as_ref(), from))
+    }
+
     /// Answers a query, or keeps it until more is known.
     pub(super) fn serve(&mut self, query: Query) {
         let conn = query.caller.0;
@@ -68,6 +73,9 @@ impl ReadHandler<'_> {
             return self.io.fail(query.caller, Failure::deleted(query.color));
         }
         match query.verdict(self.state) {
+            Verdict::Answer(Answer::Trimmed { point, .. }) if self.misses_nothing(&query) && point < SeqNum::MAX => {
+                self.serve(Query { kind: Kind::Next(point.above()), requested: None, ..query });
+            }
             Verdict::Answer(answer) => self.io.answer(conn, answer),
             Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.turns.may_read(conn) => {
                 self.readers.turns.wait(conn, Turn::Query(Box::new(query)));

@@ -126,9 +126,18 @@ impl ReadHandler<'_> {
             return self.readers.turns.wait(conn, Turn::Subscription(id));
         }
         if let Some(point) = color.trim_point().filter(|point| *point >= subscription.next) {
+            let has_missed_nothing =
+                state.tag_ends_below(subscription.color, subscription.tag.as_ref(), subscription.next);
             // As a bound, the number after the trim point may be one that names no record.
             subscription.next = point.above();
-            self.io.answer(conn, Answer::Trimmed { id, point });
+            if !has_missed_nothing {
+                subscription.announced = subscription.next;
+                self.io.answer(conn, Answer::Trimmed { id, point });
+            }
+        }
+        // A subscriber that resumed from a trimmed number would be told that it has missed records.
+        if color.trim_point() >= Some(subscription.announced) {
+            subscription.send(caller, Vec::new(), subscription.next, self.io);
         }
         let undecided = state.undecided.first(subscription.color).filter(|(number, ..)| *number < color.stable());
         let upto = undecided.map_or(color.stable(), |(number, ..)| number);

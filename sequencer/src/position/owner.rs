@@ -4,9 +4,17 @@
 //! on its incarnation's epoch being fresh. It promises numbers that are contiguous from 0 within its epoch for each
 //! color, every request's numbers in one piece, and the end of a color's earlier epoch with every answer: shards write it
 //! once. All of this is soft state, a few words for each color that has numbers.
+//!
+//! A [successor](Color::is_successor) without earlier numbers does not start at 0, but above every number granted in
+//! this epoch. A position that a reader saved in a deleted color of the same name is therefore below all of its records
+//! (I17). To the shards, the skipped numbers look like a lost grant.
 
 use flexlog_protocol::{Color, Epoch, SeqNum};
 use rustc_hash::FxHashMap;
+
+/// The least distance between the highest granted counter and a successor's first. Appends that race with a deletion
+/// may still be numbered in the deleted color.
+const SUCCESSOR_GAP: u32 = 100_000;
 
 /// What an owner hands out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +31,8 @@ pub(super) struct Owner {
     limit: u32,
     threshold: u32,
     colors: FxHashMap<Color, State>,
+    /// The highest exclusive end of any grant in this epoch.
+    highest: u32,
     /// How many numbers were given, of all colors.
     pub(super) granted: u64,
     /// Some color has used up its epoch, or nearly so.
@@ -47,7 +57,18 @@ impl Owner {
         let state = |end: SeqNum| State { next: 0, ends: (end > SeqNum::MIN).then_some(end), full: false };
         let colors = ends.into_iter().map(|(color, end)| (color, state(end))).collect();
         // Early enough that the last numbers of the epoch are still there for what comes while the next one begins.
-        Self { epoch, limit, threshold: limit - limit / 64, colors, granted: 0, is_full: false }
+        Self { epoch, limit, threshold: limit - limit / 64, colors, highest: 0, granted: 0, is_full: false }
+    }
+
+    /// Fixes the first number of a successor that is new to this owner, and returns it. `None` for any other color.
+    pub(super) fn start_successor(&mut self, color: Color) -> Option<SeqNum> {
+        if !color.is_successor() || self.colors.contains_key(&color) {
+            return None;
+        }
+        let gap = SUCCESSOR_GAP.min(self.limit / 1024);
+        let next = if self.highest == 0 { 0 } else { self.highest.saturating_add(gap).min(self.limit) };
+        self.colors.insert(color, State { next, ..State::default() });
+        Some(SeqNum::new(self.epoch, next))
     }
 
     /// The next `count` numbers of `color`, or `None` where the epoch has not as many left.
@@ -58,6 +79,7 @@ impl Owner {
         self.is_full |= end.is_none_or(|end| end > self.threshold);
         let first = SeqNum::new(self.epoch, state.next);
         state.next = end?;
+        self.highest = self.highest.max(state.next);
         self.granted += u64::from(count);
         Some(Numbers { first, ends: state.ends })
     }
@@ -106,6 +128,27 @@ mod tests {
         assert_eq!(owner.grant(RED, 2), Some(numbers(n(7, 0), Some(n(3, 9)))));
         assert_eq!(owner.grant(RED, 2), Some(numbers(n(7, 2), Some(n(3, 9)))));
         assert_eq!(owner.grant(BLUE, 1), Some(numbers(n(7, 0), None)), "it was followed and had no numbers");
+    }
+
+    #[test]
+    fn a_successor_starts_above_all_grants_and_keeps_its_tail() {
+        let successor = Color(Color::SUCCESSOR | 3);
+        let mut owner = Owner::new(Epoch(7), u32::MAX, []);
+        owner.grant(RED, 5);
+        assert_eq!(owner.start_successor(BLUE), None);
+        assert_eq!(owner.start_successor(successor), Some(n(7, 100_005)));
+        owner.grant(RED, 5);
+        assert_eq!(owner.start_successor(successor), None);
+        assert_eq!(owner.grant(successor, 1), Some(numbers(n(7, 100_005), None)));
+    }
+
+    #[test]
+    fn a_successor_that_does_not_fit_waits_for_the_next_epoch() {
+        let successor = Color(Color::SUCCESSOR | 3);
+        let mut owner = Owner::new(Epoch(7), u32::MAX, []);
+        owner.grant(RED, u32::MAX - 5);
+        owner.start_successor(successor);
+        assert_eq!((owner.grant(successor, 1), owner.is_full), (None, true));
     }
 
     #[test]

@@ -114,6 +114,13 @@ impl Numbering {
         ends
     }
 
+    /// Discards all state of a dropped color.
+    pub(super) fn forget(&mut self, color: Color) {
+        self.colors.remove(&color);
+        self.trims.remove(&color);
+        self.unsent_stable.remove(&color);
+    }
+
     // ---- imports ----
 
     /// The exclusive end of a color's numbers in this log.

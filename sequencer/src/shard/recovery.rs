@@ -221,9 +221,16 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
 fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases: &[PhaseChange]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
         reports[longest].colors.iter().map(|end| (end.color, end.clone())).collect();
+    let mut forgotten = FxHashSet::default();
     for entry in entries {
         for (color, range) in ranges(entry) {
             extend(colors.entry(color).or_insert(unnumbered(color)), range);
+        }
+        if let Body::Command(command) = &entry.body
+            && let Some(change) = command.phase_change().filter(|change| change.is_forget())
+        {
+            colors.remove(&change.color);
+            forgotten.insert(change.color);
         }
         if let Body::EpochEnd { color, end, next } = entry.body {
             let known = colors.entry(color).or_insert(unnumbered(color));
@@ -235,7 +242,7 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
         }
     }
     // Stable is sent apart from the log, and some member may know more.
-    let reported = reports.iter().flat_map(|report| &report.colors);
+    let reported = reports.iter().flat_map(|report| &report.colors).filter(|end| !forgotten.contains(&end.color));
     for other in reported.filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN) {
         let known = colors.entry(other.color).or_insert(unnumbered(other.color));
         known.stable = known.stable.max(other.stable);

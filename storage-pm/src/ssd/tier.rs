@@ -281,6 +281,16 @@ impl Tier {
         self.0.indexes.peek(&file.meta().id).map_or_else(|| file.index(), Ok)
     }
 
+    /// Drops the colors that no file has any more. If an index is unreadable, all stay.
+    fn recompute_highest(&self) {
+        let mut highest = FxHashMap::default();
+        for file in self.snapshot().iter() {
+            let Ok(index) = self.index_once(file) else { return };
+            raise(&mut highest, &index);
+        }
+        *self.0.highest.write() = highest;
+    }
+
     /// The highest number of a color in any file; it may be trimmed.
     #[must_use]
     pub fn highest(&self, color: Color) -> Option<SeqNum> {
@@ -458,8 +468,7 @@ impl Tier {
             }
         }
         self.put_spare(changes);
-        let kept = |color: &Color, highest: &mut SeqNum| trim(*color).is_none_or(|point| point < *highest);
-        self.0.highest.write().retain(|color, highest| kept(color, highest));
+        self.recompute_highest();
         Ok(reclaimed)
     }
 

@@ -12,6 +12,7 @@ mod small;
 mod ssd_common;
 
 mod devices;
+mod final_trims;
 mod identity;
 mod inspect;
 mod model;

@@ -130,4 +130,8 @@ pub enum Bug {
     CutWithoutHold,
     /// A store hears of trims while there is a snapshot.
     TrimsNotDeferred,
+    /// A recreated color of the same owner is not marked as a successor.
+    RecreatedFromZero,
+    /// A recreated color of another owner does not wait for a later epoch.
+    RecreatedInOlderEpoch,
 }

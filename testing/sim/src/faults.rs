@@ -149,6 +149,7 @@ impl Kind {
             of_durable || is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
         let of_transfers =
             is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
+        let of_transfers = of_transfers || is_any(&[Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch]);
         let is_plain = config.bug.is_none() && config.scenario.is_none();
         let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
         // A move or a cut takes many round trips, with every member there.

@@ -6,6 +6,7 @@ use flexlog_sequencer::LeaderPhase;
 
 use crate::faults;
 use crate::initiator::Initiator;
+use crate::invariants::i17_positions_are_not_reused as i17;
 use crate::invariants::{
     Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
     i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, liveness,
@@ -64,6 +65,7 @@ impl World {
             self.look(rots)?;
         }
         self.transfers.moves.iter().try_for_each(|done| i15::goes_on_above(&self.history, done))?;
+        i17::skips_nothing(&self.history, &self.transfers.recreated)?;
         self.judge_applications()?;
         self.history.judge()
     }

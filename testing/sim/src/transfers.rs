@@ -2,11 +2,13 @@
 
 mod cutter;
 mod mover;
+mod recreator;
 mod tool;
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::{Color, Epoch};
 
+use crate::invariants::i17_positions_are_not_reused::Recreated;
 use crate::invariants::{Checked, i15_moves_keep_everything as i15, liveness};
 use crate::shape::position_of;
 use crate::world::{Action, World};
@@ -16,6 +18,8 @@ use tool::Tool;
 const CUTTER: usize = 2;
 /// The serial of the first color that a move makes.
 const FIRST_SERIAL: u64 = 1000;
+/// The most colors that a run recreates.
+const MAX_RECREATED: usize = 3;
 /// Clients have the first events of a run for themselves.
 const WARM_EVENTS: u64 = 700;
 /// After so many refusals for want of room a move is cancelled: each try writes entries, and a full store has room for few.
@@ -53,6 +57,7 @@ pub(crate) struct Move {
 pub(crate) struct Transfers {
     /// All but the last are over.
     pub(crate) moves: Vec<Move>,
+    pub(crate) recreated: Vec<Recreated>,
     pub(crate) tools: [Option<Tool>; CUTTER + 1],
     /// Attempts, and names of requests and snapshots.
     last_id: u64,
@@ -97,6 +102,8 @@ impl World {
         if at == CUTTER {
             if self.chooser.one_in(20) {
                 self.start_tool(at, cutter::run);
+            } else if self.transfers.recreated.len() < MAX_RECREATED && self.chooser.one_in(20) {
+                self.start_tool(at, recreator::run);
             }
         } else if self.transfers.running().is_none() {
             if self.chooser.one_in(4) {
@@ -109,14 +116,20 @@ impl World {
         Ok(())
     }
 
-    /// Any color is to go to any owner, and any shards below that.
-    fn plan_move(&mut self) {
-        let (source, from) = self.shape.colors[self.chooser.index(self.shape.colors.len())].clone();
-        let owner = self.any_place();
+    /// All shards below a position, or one of them.
+    fn any_shards_below(&mut self, owner: usize) -> Vec<usize> {
         let mut onto: Vec<usize> = (0..self.shape.shards.len()).filter(|at| self.shape.is_below(*at, owner)).collect();
         if self.chooser.one_in(2) {
             onto = vec![self.chooser.pick(&onto)];
         }
+        onto
+    }
+
+    /// Any color is to go to any owner, and any shards below that.
+    fn plan_move(&mut self) {
+        let (source, from) = self.shape.colors[self.chooser.index(self.shape.colors.len())].clone();
+        let owner = self.any_place();
+        let onto = self.any_shards_below(owner);
         let serial = FIRST_SERIAL + self.transfers.fresh_id();
         let Some(target) = Color::new(position_of(owner), onto.len() > 1, serial) else { return };
         self.transfers.refusals = 0;

@@ -1,17 +1,22 @@
-//! Deleting colors.
+//! Deletion of colors.
 //!
-//! The name goes, and the color's record stays as a *tombstone*: logs know the id for good, so the metadata must too. To a program
-//! that does not know tombstones it is a color that no name leads to.
+//! A deletion removes the name and turns the color's record into a *tombstone*, which stays until the shards have
+//! forgotten the color. To a program that does not know tombstones, it is a color without a name.
 
-use flexlog_protocol::Color;
+use std::collections::BTreeMap;
+
 use flexlog_protocol::api::cursors_of;
+use flexlog_protocol::{Color, Epoch};
 
-use super::{OperationError, find, find_color, list, read, try_commit};
+use super::{OperationError, find, find_color, list, read, try_commit, update};
 use crate::key::{Key, Kind};
 use crate::metadata::Metadata;
 use crate::name::ColorName;
-use crate::record::{ClusterRecord, ColorRecord};
-use crate::transaction::Transaction;
+use crate::record::{ClusterRecord, ColorRecord, FORGETTING_FORMAT};
+use crate::transaction::{MAX_OPERATIONS, Transaction};
+
+/// The number of moves through which an idle client can still follow a color.
+const KEPT_MOVES: usize = 16;
 
 /// Deletes a color and the color of its cursors, in one transaction. Returns their tombstones, the color's first; none if there
 /// never was such a color. It follows a color that was moved.
@@ -28,7 +33,8 @@ pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<Colo
         if cluster.transfers().iter().any(|transfer| transfer.to == color) {
             return Ok(Vec::new());
         }
-        let mut transaction = Transaction::new().when(Key::Cluster, version);
+        // The new version tells creators that their index of the tombstones is stale.
+        let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster);
         let (mut tombstones, mut next) = (Vec::new(), Some(color));
         // Cursors may have cursors. Names get longer on the way, so it ends within the bounds of a transaction.
         while let Some(color) = next {
@@ -73,4 +79,67 @@ pub async fn deleted_colors(store: &dyn Metadata) -> Result<Vec<Color>, Operatio
 /// Those of reading.
 pub async fn tombstones(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
     list(store, Kind::Color, ColorRecord::is_tombstone).await
+}
+
+/// The tombstones that no transfer needs, and that do not lead to a live color within 16 moves.
+///
+/// # Errors
+/// Those of reading.
+pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
+    let all = tombstones(store).await?;
+    let transfers = read::<ClusterRecord>(store, &Key::Cluster).await?.1.transfers();
+    let moves: BTreeMap<_, _> = all.iter().map(|record| (record.color, record.moved_to())).collect();
+    let mut forgettable = Vec::new();
+    for record in all {
+        let chain = std::iter::successors(record.moved_to(), |color| *moves.get(color)?);
+        let end = chain.take(KEPT_MOVES).find(|color| !moves.contains_key(color));
+        let is_needed = match end {
+            Some(end) => super::color(store, end).await?.is_some(),
+            None => transfers.iter().any(|transfer| transfer.from == Some(record.color)),
+        };
+        if !is_needed {
+            forgettable.push(record);
+        }
+    }
+    Ok(forgettable)
+}
+
+/// Bars programs that cannot forget colors from the cluster. All of its processes must be updated.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn allow_forgetting(store: &dyn Metadata) -> Result<(), OperationError> {
+    let marked =
+        |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(FORGETTING_FORMAT), ..cluster });
+    update(store, Key::Cluster, marked).await.map(drop)
+}
+
+/// Removes the tombstones of colors that their shards have forgotten. Returns an upper bound of their epochs, which
+/// replaces them as [`ClusterRecord::forgotten_epoch`]. Safe to repeat after a commit in doubt.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn forget_colors(store: &dyn Metadata, colors: &[Color]) -> Result<Epoch, OperationError> {
+    let (_, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+    let latest = Epoch(cluster.next_epoch.0.saturating_sub(1));
+    for batch in colors.chunks(MAX_OPERATIONS - 1) {
+        while !try_forget(store, batch, latest).await? {}
+    }
+    Ok(latest)
+}
+
+/// Returns `false` after a conflict.
+async fn try_forget(store: &dyn Metadata, colors: &[Color], latest: Epoch) -> Result<bool, OperationError> {
+    let mut transaction = Transaction::new();
+    for key in colors.iter().copied().map(Key::Color) {
+        if let Some((version, _)) = find::<ColorRecord>(store, &key).await?.filter(|(_, it)| it.is_tombstone()) {
+            transaction = transaction.when(key.clone(), version).delete(key);
+        }
+    }
+    // Read last, because every creation changes it.
+    let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+    let forgotten = cluster.forgotten() + transaction.deletes.len() as u64;
+    let epoch = cluster.forgotten_epoch().max(latest);
+    let cluster = cluster.with_forgotten(forgotten).with_forgotten_epoch(epoch);
+    try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await
 }

@@ -4,7 +4,8 @@
 
 use flexlog_protocol::{Color, Epoch, Incarnation, Position};
 
-use super::{OperationError, Placement, find_color, new_color, read, try_commit, update};
+use super::create::{Deletions, new_color};
+use super::{OperationError, Placement, find_color, read, try_commit, update};
 use crate::fields::{Balance, Transfer};
 use crate::key::Key;
 use crate::metadata::Metadata;
@@ -59,9 +60,30 @@ pub async fn begin_transfer(
     from: Option<Color>,
     placement: &Placement,
 ) -> Result<Transfer, OperationError> {
+    loop {
+        if let Some(transfer) = try_begin_transfer(store, name, from, placement, Deletions::default()).await? {
+            return Ok(transfer);
+        }
+    }
+}
+
+/// Like [`begin_transfer`], but takes deleted colors into account. Returns `None` if `deletions` is stale.
+///
+/// # Errors
+/// As [`begin_transfer`].
+pub async fn try_begin_transfer(
+    store: &dyn Metadata,
+    name: &ColorName,
+    from: Option<Color>,
+    placement: &Placement,
+    deletions: Deletions,
+) -> Result<Option<Transfer>, OperationError> {
     let refused = |why: &str| Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
     loop {
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        if deletions.is_stale(version) {
+            return Ok(None);
+        }
         let named = find_color(store, name).await?;
         if named.as_ref().map(|record| record.color) != from {
             return refused(if from.is_some() { "it was moved or deleted meanwhile" } else { "there is one already" });
@@ -74,7 +96,7 @@ pub async fn begin_transfer(
             match known.from {
                 // A restore that was interrupted.
                 None => abandon_transfer(store, known.to).await?,
-                Some(_) if is_same && known.failure.is_none() => return Ok(known.clone()),
+                Some(_) if is_same && known.failure.is_none() => return Ok(Some(known.clone())),
                 Some(_) => return refused("it is being moved: wait for that, or run `flexlog color move --cancel`"),
             }
             continue;
@@ -82,13 +104,13 @@ pub async fn begin_transfer(
         if transfers.len() >= MAX_TRANSFERS {
             return refused("64 moves and restores are under way: wait for some, which `flexlog status` names");
         }
-        let (record, cluster) = new_color(store, cluster, name.clone(), placement).await?;
+        let (record, cluster) = new_color(store, cluster, name.clone(), placement, deletions).await?;
         let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
         transfers.push(transfer.clone());
         let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
         let transaction = Transaction::new().put(Key::Color(record.color), record);
         if try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await? {
-            return Ok(transfer);
+            return Ok(Some(transfer));
         }
     }
 }
@@ -203,6 +225,13 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
             _ => return refused("that was given up, or begun again by another process"),
         };
         let named = Key::ColorName(target.name.clone());
+        let mut restored_epoch = cluster.restored_epoch();
+        if from.is_none() {
+            // The backup's cluster may have had names that the backup lacks. They must continue above it too.
+            let wanted = super::position(store, target.owner).await?.wanted_epoch();
+            restored_epoch = restored_epoch.max(Epoch(wanted.0.saturating_sub(1)));
+        }
+        let cluster = cluster.with_restored_epoch(restored_epoch);
         let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster.with_transfers(transfers));
         let mut retention = target.retention;
         match from {

@@ -40,6 +40,12 @@ impl Reaper {
         }
     }
 
+    /// Unregisters a color that its shards have forgotten.
+    pub(crate) fn remove(&mut self, color: Color) {
+        self.deleted.remove(&color);
+        self.pending.remove(&color);
+    }
+
     /// Reports that a color was assigned numbers. An append staged before the deletion may get its numbers much later.
     pub(super) fn has_moved(&mut self, color: Color) {
         self.pending.extend(self.deleted.get(&color));

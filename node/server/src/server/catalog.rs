@@ -7,9 +7,11 @@ use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
-use flexlog_tree_config::{ColorName, ColorRecord, Metadata};
+use flexlog_tree_config::{ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
+use tokio::sync::watch;
 
+use super::tombstones::Tombstones;
 use crate::logging;
 
 /// The most colors in one page of the list.
@@ -57,15 +59,16 @@ pub(super) struct Catalog {
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
-    /// The colors of all shards that have a tombstone, and whether each was moved rather than deleted.
-    deleted: RefCell<FxHashMap<Color, bool>>,
+    pub(super) tombstones: RefCell<Tombstones>,
+    /// The revision up to which the metadata watch has applied all changes.
+    pub(super) applied: watch::Sender<Revision>,
     /// All processes of the cluster are known to support shard commands.
     pub(super) is_prepared: Cell<bool>,
     /// A cache of each color's first shard.
     first_shards: RefCell<FxHashMap<Color, ShardId>>,
-    /// Serializes the creation of colors. Each one updates the same record, so of concurrent attempts all but one would
-    /// retry.
-    creating: tokio::sync::Mutex<()>,
+    /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
+    /// but one would retry.
+    pub(super) changing: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
@@ -75,10 +78,11 @@ impl Catalog {
             tree: RefCell::new(tree),
             shard,
             served: RefCell::default(),
-            deleted: RefCell::default(),
+            tombstones: RefCell::default(),
+            applied: watch::Sender::default(),
             is_prepared: Cell::default(),
             first_shards: RefCell::default(),
-            creating: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
         }
     }
 
@@ -98,19 +102,31 @@ impl Catalog {
 
     /// The number of colors that have a tombstone.
     pub(super) fn deleted(&self) -> u64 {
-        self.deleted.borrow().len() as u64
+        self.tombstones.borrow().colors().len() as u64
     }
 
     /// Whether a color is deleted. A moved color is not: only its replica knows whether an append to it committed
     /// before the move.
     pub(super) fn is_deleted(&self, color: Color) -> bool {
-        self.deleted.borrow().get(&color) == Some(&false)
+        self.tombstones.borrow().is_deleted(color)
     }
 
     /// Stops serving a color. Returns whether its tombstone is new.
     pub(super) fn mark_deleted(&self, tombstone: &ColorRecord) -> bool {
         self.served.borrow_mut().remove(&tombstone.color);
-        self.deleted.borrow_mut().insert(tombstone.color, tombstone.moved_to().is_some()).is_none()
+        self.tombstones.borrow_mut().insert(tombstone)
+    }
+
+    /// Discards all that is cached of a color whose tombstone was removed.
+    pub(super) fn forget(&self, color: Color) {
+        self.tombstones.borrow_mut().remove(color);
+        self.served.borrow_mut().remove(&color);
+        self.first_shards.borrow_mut().remove(&color);
+    }
+
+    /// Evicts colors from the cache of those that are served here.
+    pub(super) fn evict_served(&self, is_evicted: impl Fn(Color) -> bool) {
+        self.served.borrow_mut().retain(|color| !is_evicted(*color));
     }
 
     /// Asks the metadata whether a color is served here.
@@ -136,7 +152,7 @@ impl Catalog {
     }
 
     /// Checks that a color is served here, and caches that.
-    fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
+    pub(super) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         // It may have been deleted since the record was read.
         if record.is_tombstone() && record.moved_to().is_none() || self.is_deleted(record.color) {
             return Err(NotServed::Deleted);
@@ -146,18 +162,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Finds a color by name, or creates it if `create` gives a placement.
-    pub(super) async fn lookup(&self, name: &str, create: Option<api::Placement>) -> Result<ColorRecord, Failure> {
-        let color_name = color_name(name)?;
-        let record = match operations::find_color(&*self.metadata, &color_name).await.map_err(metadata_failure)? {
-            Some(record) => record,
-            None => {
-                let requested = create.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
-                let placement = place(&self.tree(), &color_name, &requested)?;
-                let _guard = self.creating.lock().await;
-                operations::create_color(&*self.metadata, &color_name, &placement).await.map_err(metadata_failure)?
-            }
-        };
+    /// Finds a color by name.
+    pub(super) async fn lookup(&self, name: &str) -> Result<ColorRecord, Failure> {
+        let found = operations::find_color(&*self.metadata, &color_name(name)?).await.map_err(metadata_failure)?;
+        let record = found.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
         // Every server answers lookups, even for colors that it does not serve.
         let _ = self.admit(&record);
         Ok(record)

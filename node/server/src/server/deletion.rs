@@ -12,6 +12,7 @@ use super::catalog::{NotServed, metadata_failure};
 impl Server {
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known.
     pub(super) async fn delete_color(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
+        let _guard = self.catalog.changing.lock().await;
         let tombstones = operations::delete_color(&*self.metadata, color).await.map_err(metadata_failure)?;
         if tombstones.is_empty() {
             return Err(NotServed::NoSuchColor.failure(color));

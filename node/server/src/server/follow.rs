@@ -75,6 +75,7 @@ impl Follower<'_> {
             logging::info!("watching the metadata again");
         }
         loop {
+            server.catalog.applied.send_replace(self.after);
             if self.stale_bounds {
                 let bounds = bounds_of(metadata, self.trimmed_shard()).await?;
                 server.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
@@ -92,6 +93,7 @@ impl Follower<'_> {
                         match (&change.value, &change.key) {
                             (Some(value), _) => self.apply(value.clone()),
                             (None, Key::Replica(replica)) => self.remove(*replica),
+                            (None, Key::Color(color)) => server.color_forgotten(*color),
                             (None, _) => {}
                         }
                     }
@@ -100,7 +102,7 @@ impl Follower<'_> {
                 Event::Lagged { revision } => {
                     self.replace_tree(operations::tree(metadata).await?);
                     operations::cluster(metadata).await?.into_iter().for_each(|record| self.apply(record.into()));
-                    operations::tombstones(metadata).await?.iter().for_each(|record| server.color_deleted(record));
+                    server.replace_tombstones(&operations::tombstones(metadata).await?);
                     // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
                     self.after = revision;

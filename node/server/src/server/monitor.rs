@@ -122,7 +122,7 @@ impl Server {
             let answer = timeout(PROBE_EVERY, operations::cluster(&*self.metadata)).await;
             self.monitor.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
             if let Ok(Ok(Some(cluster))) = answer {
-                self.monitor.colors.set(Some(cluster.colors()));
+                self.monitor.colors.set(Some(cluster.live_colors(self.catalog.deleted())));
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Executes an operator's [`Operation`], and locates moved colors.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -64,6 +65,9 @@ impl Server {
     }
 
     pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
+        if json == super::forgetting::PROBE {
+            return reply(true);
+        }
         let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
         let operation = serde_json::from_slice(json).map_err(unknown)?;
         let metadata = &*self.metadata;
@@ -121,22 +125,20 @@ impl Server {
 
     /// Checks that all processes support shard commands, and records that in the metadata. An unreachable process is
     /// skipped: if it is of an older release, it will not start again.
-    async fn prepare(&self) -> Result<(), Failure> {
+    pub(super) async fn prepare(&self) -> Result<(), Failure> {
         if self.check_prepared().await.is_ok() {
             return Ok(());
         }
         if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
-            let tree = operations::tree(&*self.metadata).await.map_err(failure)?;
-            let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
-            let others = tree.replicas.iter().flat_map(|it| &it.addresses).chain(peers.standbys.values().flatten());
-            let all: std::collections::BTreeSet<&str> = positions.chain(others.map(String::as_str)).collect();
+            let all = self.process_addresses().await.map_err(failure)?;
             let own: Hello = hello(self.cluster, Role::Client);
             let outdated = async |address| {
                 let dialed = timeout(HELLO_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
                 let connection: ClientConnection = dialed.ok()?.ok()?;
                 (connection.hello.version < WIRE_VERSION).then_some(address)
             };
-            let outdated: Vec<&str> = join_all(all.into_iter().map(outdated)).await.into_iter().flatten().collect();
+            let outdated: Vec<&str> =
+                join_all(all.iter().map(String::as_str).map(outdated)).await.into_iter().flatten().collect();
             if !outdated.is_empty() {
                 return Err(Failure::Metadata(format!(
                     "this needs all processes to be updated, and those at {} are of an earlier release",
@@ -147,16 +149,27 @@ impl Server {
         operations::prepare(&*self.metadata).await.map_err(failure)
     }
 
+    /// The addresses of all processes of a multi-process cluster.
+    pub(super) async fn process_addresses(&self) -> Result<BTreeSet<String>, OperationError> {
+        let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) else { return Ok(BTreeSet::new()) };
+        let tree = operations::tree(&*self.metadata).await?;
+        let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
+        let others = tree.replicas.iter().flat_map(|it| &it.addresses).chain(peers.standbys.values().flatten());
+        Ok(positions.map(str::to_owned).chain(others.cloned()).collect())
+    }
+
     async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
-        let record = self.catalog.lookup(name, None).await?;
+        let record = self.catalog.lookup(name).await?;
         let metadata = &*self.metadata;
         let tree = operations::tree(metadata).await.map_err(failure)?;
         let placement = resolve(&tree, &record.name, target, Some(&record))?;
         if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
             return Ok(None);
         }
-        let transfer = operations::begin_transfer(metadata, &record.name, Some(record.color), &placement).await;
-        transfer.map(Some).map_err(failure)
+        let from = Some(record.color);
+        operations::try_begin_transfer(metadata, &record.name, from, &placement, self.deletions())
+            .await
+            .map_err(failure)
     }
 
     /// Starts a restore, abandoning any interrupted restore of the same name.
@@ -165,7 +178,9 @@ impl Server {
         let metadata = &*self.metadata;
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
-        let transfer = operations::begin_transfer(metadata, &name, None, &placement).await.map_err(failure)?;
+        let begin =
+            async |deletions| operations::try_begin_transfer(metadata, &name, None, &placement, deletions).await;
+        let transfer = self.take_name(&name, placement.owner, failure, begin).await?;
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
             self.free_if_abandoned(earlier.to).await?;
         }
@@ -182,7 +197,7 @@ impl Server {
         Ok(())
     }
 
-    async fn renew(self: &Rc<Self>, position: Position, above: Epoch) -> Result<Epoch, Failure> {
+    pub(super) async fn renew(self: &Rc<Self>, position: Position, above: Epoch) -> Result<Epoch, Failure> {
         let metadata = &*self.metadata;
         let record = operations::want_epoch(metadata, position, above).await.map_err(failure)?;
         let name = record.name.clone();

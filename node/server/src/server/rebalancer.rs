@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
-use flexlog_client::Client;
+use flexlog_client::{Client, ClientBuilder, Connect};
 use flexlog_protocol::Position;
 use flexlog_protocol::net::in_process;
 use flexlog_tree_config::{ClusterRecord, operations};
@@ -67,16 +67,22 @@ impl Server {
         }
     }
 
-    async fn rebalance(self: &Rc<Self>) -> Result<(), StartError> {
-        if !self.holds_root() || !operations::cluster(&*self.metadata).await?.as_ref().is_some_and(has_work) {
-            return Ok(());
-        }
+    /// The means to connect a client with a node's rights to this server.
+    pub(super) fn internal_client(self: &Rc<Self>) -> (ClientBuilder, impl Connect + use<>) {
         let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
         spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
         let mut builder = Client::builder();
         if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
             builder = builder.dialer(NodeDialer::new(peers.transport.clone(), self.access.key.clone()));
         }
+        (builder, connector)
+    }
+
+    async fn rebalance(self: &Rc<Self>) -> Result<(), StartError> {
+        if !self.holds_root() || !operations::cluster(&*self.metadata).await?.as_ref().is_some_and(has_work) {
+            return Ok(());
+        }
+        let (builder, connector) = self.internal_client();
         let mut thread = Threads::new(1);
         let changed = Arc::clone(&self.rebalancer.changed);
         thread.spawn("steward".to_owned(), async move |context| {

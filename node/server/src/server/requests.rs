@@ -73,7 +73,7 @@ impl Server {
                 outbox.wait_for_space().await;
             }
             match request {
-                DecodedRequest::Append(request) if request.appends.iter().all(|append| self.knows(append.color())) => {
+                DecodedRequest::Append(request) if self.knows_all(&request) => {
                     self.dispatch(client, DecodedRequest::Append(request));
                 }
                 DecodedRequest::Append(request) => {
@@ -175,7 +175,7 @@ impl Server {
     ) -> Result<Answer, Failure> {
         Ok(match request {
             MetadataRequest::Lookup { name, create, retention } => {
-                let mut record = self.catalog.lookup(&name, create).await?;
+                let mut record = self.find_or_create(&name, create).await?;
                 if !retention.is_nothing() {
                     record = self.set_retention(record.color, retention).await?;
                 }
@@ -264,6 +264,10 @@ impl Server {
     /// colors reach a replica.
     fn knows(&self, color: Color) -> bool {
         self.catalog.knows(color) || self.engine.borrow().knows(color) && !self.catalog.is_deleted(color)
+    }
+
+    fn knows_all(&self, request: &AppendRequest) -> bool {
+        request.appends.chunk_by(|one, next| one.color() == next.color()).all(|run| self.knows(run[0].color()))
     }
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {

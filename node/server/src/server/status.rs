@@ -63,7 +63,7 @@ impl Server {
             directory: self.directory.clone(),
             uptime_micros: self.driver.now().0,
             connections: self.connections.count() as u64,
-            colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(unnamed)),
+            colors: cluster.map_or(0, |cluster| cluster.live_colors(unnamed)),
             appends: engine.appends(),
             shards: engine.shards(),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))

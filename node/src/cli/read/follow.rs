@@ -75,6 +75,9 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
             presence.heard();
             color.next = number.above();
             color.stream.print(output, event)?;
+        } else if let Event::Progress { upto } = event {
+            // Otherwise the cursor of a quiet tag would fall below the trim point.
+            color.next = color.next.max(upto);
         }
     }
 }

@@ -68,6 +68,10 @@ impl TailArgs {
         tail: SeqNum,
         output: &mut Output,
     ) -> Result<SeqNum, Stop> {
+        self.start.check(&stream.log, tail).await?;
+        if let Some(saved) = saved.filter(|saved| *saved > tail && self.start.number().is_none()) {
+            stream.log.check_position(saved).await?;
+        }
         let last = self.last.or(self.cursor.is_none().then_some(LAST));
         Ok(match (self.start.number().or(saved), &self.since, last) {
             (Some(from), ..) => from,

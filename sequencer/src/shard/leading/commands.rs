@@ -40,7 +40,9 @@ enum Verdict {
 
 impl Commands {
     pub(super) fn new(recovered: Vec<PhaseChange>) -> Self {
-        Self { phases: recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect(), ..Self::default() }
+        let mut phases: BTreeMap<_, _> = recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect();
+        phases.retain(|_, (change, _)| !change.is_forget());
+        Self { phases, ..Self::default() }
     }
 
     pub(super) fn phase(&self, color: Color) -> Phase {
@@ -170,6 +172,7 @@ impl Leading {
         let known = self.commands.phases.get(&color).copied();
         let (phase, order) = known.map_or((Open, None), |(it, _)| (it.phase, Some(wanted.attempt.cmp(&it.attempt))));
         let is_allowed = match (phase, wanted.phase) {
+            _ if wanted.is_forget() => phase == Dropped,
             (Importing | Closed | Dropped, Dropped) => true,
             _ if wanted.phase != Dropped && order.is_some_and(|order| order.is_lt()) => false,
             (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
@@ -202,7 +205,10 @@ impl Leading {
         }
         let change = command.phase_change();
         let lsn = self.log.append(Body::Command(command));
-        if let Some(change) = change {
+        if let Some(change) = change.filter(|change| change.is_forget()) {
+            self.commands.phases.remove(&change.color);
+            self.numbering.forget(change.color);
+        } else if let Some(change) = change {
             self.commands.phases.insert(change.color, (change, lsn));
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);

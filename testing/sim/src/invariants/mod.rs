@@ -20,6 +20,7 @@ pub(crate) mod i13_in_their_order;
 pub(crate) mod i14_durable_gets_its_number;
 pub(crate) mod i15_moves_keep_everything;
 pub(crate) mod i16_cuts_are_consistent;
+pub(crate) mod i17_positions_are_not_reused;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -61,6 +62,8 @@ pub enum Invariant {
     MovesKeepEverything,
     /// I16: a cut is a state that the cluster could have been in, and its records stay readable.
     CutsAreConsistent,
+    /// I17: under one name, a saved position is never reused.
+    PositionsAreNotReused,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -97,6 +100,7 @@ impl fmt::Display for Invariant {
             Self::DurableGetsItsNumber => "I14 (durable gets its number)",
             Self::MovesKeepEverything => "I15 (moves keep everything)",
             Self::CutsAreConsistent => "I16 (cuts are consistent)",
+            Self::PositionsAreNotReused => "I17 (positions are not reused)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::Links => "links",
             Self::History => "history",

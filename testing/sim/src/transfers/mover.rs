@@ -74,7 +74,7 @@ impl Mover {
         }
         let trim = images.iter().filter_map(|image| image.trim).max();
         let end = images.iter().map(|image| image.end).max().unwrap_or_default();
-        let next = self.later_epoch(end.max(trim.unwrap_or_default()).epoch()).await?;
+        let next = later_epoch(port, source, target, end.max(trim.unwrap_or_default()).epoch()).await?;
         for (shard, copy) in onto.iter().zip(copies).filter(|(_, copy)| copy.phase == Phase::Importing) {
             // Every attempt must tell all shards of a wide color the same end, whatever an older one still adds.
             let end = if target.is_wide() { end } else { copy.end };
@@ -185,21 +185,20 @@ impl Mover {
         }
         self.port.command(&self.port.members(onto).await, Command::SetTags { color, attempt, tags }).await
     }
+}
 
-    /// Has the target's owner serve above all that the closed source has told anybody, and returns that epoch. A tail leaves no
-    /// trace in a log, so the epoch of the source's owner counts too.
-    async fn later_epoch(&self, known: Epoch) -> Step<Epoch> {
-        let Move { source, target, .. } = self.plan;
-        let holder = self.port.with(move |world| world.metadata.holders[place_of(source.owner())]).await;
-        let above = holder.ok_or(Stop::GivesUp)?.epoch.max(known);
-        for _ in 0..100 {
-            if let Some(next) = self.port.with(move |world| world.serves_above(target, above)).await? {
-                return Ok(next);
-            }
-            pause().await;
+/// Has the target's owner serve above all that the closed source has told anybody, and returns that epoch. A tail leaves no
+/// trace in a log, so the epoch of the source's owner counts too.
+pub(super) async fn later_epoch(port: &Port, source: Color, target: Color, known: Epoch) -> Step<Epoch> {
+    let holder = port.with(move |world| world.metadata.holders[place_of(source.owner())]).await;
+    let above = holder.ok_or(Stop::GivesUp)?.epoch.max(known);
+    for _ in 0..100 {
+        if let Some(next) = port.with(move |world| world.serves_above(target, above)).await? {
+            return Ok(next);
         }
-        Err(Stop::GivesUp)
+        pause().await;
     }
+    Err(Stop::GivesUp)
 }
 
 impl World {

@@ -77,6 +77,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
         Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
         Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],
+        Bug::RecreatedFromZero | Bug::RecreatedInOlderEpoch => &[I::PositionsAreNotReused],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
@@ -93,6 +94,11 @@ fn finds(bug: Bug) -> Option<String> {
     let found = violation.map(|violation| violation.invariant);
     let is_right = found.is_some_and(|found| broken_by(bug).contains(&found));
     (!is_right).then(|| format!("{bug:?} is found by {found:?}"))
+}
+
+#[test]
+fn reused_positions_are_caught() {
+    assert_eq!([Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch].map(finds), [None, None]);
 }
 
 #[test]

@@ -1,0 +1,131 @@
+//! Creates colors so that they number above everything that their name has had (I17).
+//!
+//! | the name may have belonged to | the new color |
+//! |---|---|
+//! | a deleted color of the same owner | is a successor, which that owner starts above all its numbers |
+//! | a deleted color of another owner | waits until its owner serves in a later epoch than that one |
+//! | a forgotten color, or one of a backup's cluster | waits until its owner serves above the epoch recorded for those |
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_protocol::api::{self, Failure};
+use flexlog_protocol::{Epoch, Position};
+use flexlog_tree_config::operations::{self, Deletions, OperationError};
+use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
+use tokio::time::timeout;
+
+use super::Server;
+use super::catalog::{color_name, metadata_failure, place};
+use crate::logging;
+
+/// How long a creation waits for the metadata watch to catch up.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Server {
+    /// Finds a color by name, or creates it if `create` gives a placement.
+    pub(super) async fn find_or_create(
+        self: &Rc<Self>,
+        name: &str,
+        create: Option<api::Placement>,
+    ) -> Result<ColorRecord, Failure> {
+        let requested = match (self.catalog.lookup(name).await, create) {
+            (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
+            (found, _) => return found,
+        };
+        let name = color_name(name)?;
+        let placement = place(&self.catalog.tree(), &name, &requested)?;
+        let failure = |error| match error {
+            // Clients retry until the restore has ended.
+            OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
+            error => metadata_failure(error),
+        };
+        let create =
+            async |deletions| operations::try_create_color(&*self.metadata, &name, &placement, deletions).await;
+        let record = self.take_name(&name, placement.owner, failure, create).await?;
+        // The color may belong to another shard.
+        let _ = self.catalog.admit(&record);
+        Ok(record)
+    }
+
+    /// Repeats `attempt`, which creates a color of this name and owner, until it returns a value. Before each attempt
+    /// it moves the owner to a later epoch if the name requires that.
+    pub(super) async fn take_name<T>(
+        self: &Rc<Self>,
+        name: &ColorName,
+        owner: Position,
+        failure: impl Fn(OperationError) -> Failure,
+        attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
+    ) -> Result<T, Failure> {
+        let mut passed = Epoch(0);
+        loop {
+            let guard = self.catalog.changing.lock().await;
+            let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
+            self.wait_for_watch(version).await?;
+            let earlier_owners = self.catalog.tombstones.borrow().owners_of(name);
+            let floor = self.epoch_to_pass(&cluster, owner, &earlier_owners).await.map_err(&failure)?;
+            if let Some(floor) = floor.filter(|floor| *floor > passed) {
+                // An owner that is down must not block the colors of others.
+                drop(guard);
+                self.pass_epoch(name, owner, floor).await?;
+                passed = floor;
+                continue;
+            }
+            let mut deletions = self.deletions();
+            deletions.version = Some(version);
+            deletions.has_name = earlier_owners.contains(&owner);
+            if let Some(created) = attempt(deletions).await.map_err(&failure)? {
+                return Ok(created);
+            }
+        }
+    }
+
+    /// The number of tombstones, for a new color whose name needs no check.
+    pub(super) fn deletions(&self) -> Deletions {
+        let mut deletions = Deletions::default();
+        deletions.tombstones = self.catalog.deleted();
+        deletions
+    }
+
+    async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
+        let found = self.metadata.get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
+        Ok((found.version, cluster))
+    }
+
+    /// Waits until the catalog has all tombstones up to `revision`. A cluster's only server writes them all itself.
+    async fn wait_for_watch(&self, revision: Revision) -> Result<(), Failure> {
+        let mut applied = self.catalog.applied.subscribe();
+        let caught_up = applied.wait_for(|applied| self.peers.is_none() || *applied >= revision);
+        let lagging = |_| Failure::NotReady(format!("'{}' is catching up with the metadata: try again", self.name));
+        timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
+    }
+
+    /// The latest epoch in which the name may have numbers unknown to `owner`, unless `owner` has served above it.
+    async fn epoch_to_pass(
+        &self,
+        cluster: &ClusterRecord,
+        owner: Position,
+        earlier_owners: &[Position],
+    ) -> Result<Option<Epoch>, OperationError> {
+        let mut floor = cluster.forgotten_epoch().max(cluster.restored_epoch());
+        for other in earlier_owners.iter().filter(|other| **other != owner) {
+            let holder = operations::position(&*self.metadata, *other).await?.holder;
+            floor = floor.max(holder.map_or(Epoch(0), |holder| holder.epoch));
+        }
+        let is_passed = floor == Epoch(0) || operations::position(&*self.metadata, owner).await?.served_epoch() > floor;
+        Ok((!is_passed).then_some(floor))
+    }
+
+    async fn pass_epoch(self: &Rc<Self>, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {
+        match self.prepare().await {
+            // Creating a color must keep working during a rolling upgrade.
+            Err(Failure::Metadata(why)) => {
+                logging::warn!(%name, why, "a recreated color may reuse its name's numbers; restart its readers at 0.0");
+                Ok(())
+            }
+            Err(why) => Err(why),
+            Ok(()) => self.renew(owner, floor).await.map(drop),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! A server's index of the tombstones in the metadata, by id and by name.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::hash::{BuildHasher, RandomState};
+
+use flexlog_protocol::{Color, Position};
+use flexlog_tree_config::{ColorName, ColorRecord};
+use rustc_hash::FxHashMap;
+
+#[derive(Clone, Copy)]
+enum Tombstone {
+    Moved,
+    /// A collision of hashes only makes a new color start at a higher number.
+    Deleted {
+        name_hash: u64,
+    },
+}
+
+/// The tombstones of all shards.
+#[derive(Default)]
+pub(super) struct Tombstones {
+    by_id: FxHashMap<Color, Tombstone>,
+    /// The number of deleted colors, by the hash of their name and their owner.
+    by_name: BTreeMap<(u64, Position), usize>,
+    hasher: RandomState,
+}
+
+impl Tombstones {
+    fn hash(&self, name: &ColorName) -> u64 {
+        self.hasher.hash_one(name.composed().as_str())
+    }
+
+    pub(super) fn colors(&self) -> impl ExactSizeIterator<Item = Color> {
+        self.by_id.keys().copied()
+    }
+
+    /// Whether a color was deleted rather than moved.
+    pub(super) fn is_deleted(&self, color: Color) -> bool {
+        matches!(self.by_id.get(&color), Some(Tombstone::Deleted { .. }))
+    }
+
+    /// The owners of the deleted colors of this name.
+    pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
+        let hash = self.hash(name);
+        self.by_name.range((hash, Position(0))..=(hash, Color::MAX_OWNER)).map(|((_, owner), _)| *owner).collect()
+    }
+
+    /// Returns whether the tombstone is new.
+    pub(super) fn insert(&mut self, record: &ColorRecord) -> bool {
+        if self.by_id.contains_key(&record.color) {
+            return false;
+        }
+        if record.moved_to().is_some() {
+            self.by_id.insert(record.color, Tombstone::Moved);
+        } else {
+            let name_hash = self.hash(&record.name);
+            *self.by_name.entry((name_hash, record.color.owner())).or_default() += 1;
+            self.by_id.insert(record.color, Tombstone::Deleted { name_hash });
+        }
+        true
+    }
+
+    pub(super) fn remove(&mut self, color: Color) {
+        if let Some(Tombstone::Deleted { name_hash }) = self.by_id.remove(&color)
+            && let Entry::Occupied(mut count) = self.by_name.entry((name_hash, color.owner()))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Creation of colors, and the choice of their ids.
+//!
+//! ```text
+//! serial:  successor (1 bit) | (tenure mark << 20) + count of all colors ever created (39 bits, wrapping)
+//! ```
+
+use flexlog_protocol::limits::MAX_COLORS;
+use flexlog_protocol::{Color, Epoch, Position};
+
+use super::{OperationError, Placement, check_placement, find_color, position, read, try_commit};
+use crate::key::Key;
+use crate::metadata::{Metadata, Revision};
+use crate::name::ColorName;
+use crate::record::{ClusterRecord, ColorRecord, PositionRecord};
+use crate::transaction::Transaction;
+
+/// The position of the tenure mark in a serial.
+const MARK_SHIFT: u32 = MAX_COLORS.ilog2();
+const MARKS: u64 = (Color::SUCCESSOR >> MARK_SHIFT) - 2;
+
+/// What the creator of a color knows of the tombstones. The metadata has no index of them, but every server has one.
+/// The default assumes that there are none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Deletions {
+    /// The version of the cluster's record for which this holds; `None` for any. Every deletion changes that version.
+    pub version: Option<Revision>,
+    /// The number of tombstones. They do not count against the limit of colors.
+    pub tombstones: u64,
+    /// Whether a deleted color had the name, which makes the new one a [successor](Color::is_successor).
+    pub has_name: bool,
+}
+
+impl Deletions {
+    pub(super) fn is_stale(&self, current: Revision) -> bool {
+        self.version.is_some_and(|version| version != current)
+    }
+}
+
+impl ClusterRecord {
+    /// The number of colors that are neither deleted nor moved away, given the number of tombstones.
+    #[must_use]
+    pub fn live_colors(&self, tombstones: u64) -> u64 {
+        self.colors().saturating_sub(self.forgotten()).saturating_sub(tombstones)
+    }
+}
+
+/// Returns the color of this name, and creates it if there is none. It ignores deleted colors; a server uses
+/// [`try_create_color`].
+///
+/// Concurrent callers all get the same color. Safe to repeat after a commit in doubt. The placement applies only to a
+/// new color.
+///
+/// # Errors
+/// [`OperationError::Missing`] without the cluster, the owner or a shard; [`OperationError::Transfer`] while a color of
+/// this name is being restored; [`OperationError::NotBelow`], [`OperationError::TooManyColors`]; read and commit errors.
+pub async fn create_color(
+    store: &dyn Metadata,
+    name: &ColorName,
+    placement: &Placement,
+) -> Result<ColorRecord, OperationError> {
+    loop {
+        if let Some(record) = try_create_color(store, name, placement, Deletions::default()).await? {
+            return Ok(record);
+        }
+    }
+}
+
+/// One attempt at [`create_color`]. Returns `None` after a conflict, or if `deletions` is stale.
+///
+/// # Errors
+/// As [`create_color`].
+pub async fn try_create_color(
+    store: &dyn Metadata,
+    name: &ColorName,
+    placement: &Placement,
+    deletions: Deletions,
+) -> Result<Option<ColorRecord>, OperationError> {
+    let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+    if let Some(record) = find_color(store, name).await? {
+        return Ok(Some(record));
+    }
+    if deletions.is_stale(version) {
+        return Ok(None);
+    }
+    // Concurrent creators write the same key, whichever Unicode form they use.
+    let name = name.composed();
+    if cluster.transfers().iter().any(|transfer| transfer.from.is_none() && transfer.name == name) {
+        let why = "it is being restored: wait for that. If the restore was interrupted, run it again, or cancel it \
+                   with `flexlog color move --cancel`";
+        return Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
+    }
+    let named = Key::ColorName(name.clone());
+    let (record, cluster) = new_color(store, cluster, name, placement, deletions).await?;
+    let transaction = Transaction::new()
+        .when_absent(named.clone())
+        .put(named, record.color)
+        .put(Key::Color(record.color), record.clone())
+        .replace(Key::Cluster, version, cluster);
+    Ok(try_commit(store, transaction).await?.then_some(record))
+}
+
+/// The next color's record, and the cluster's record that counts it. Deactivating a shard also changes the cluster's
+/// record, so a condition on that protects the placement.
+pub(super) async fn new_color(
+    store: &dyn Metadata,
+    mut cluster: ClusterRecord,
+    name: ColorName,
+    placement: &Placement,
+    deletions: Deletions,
+) -> Result<(ColorRecord, ClusterRecord), OperationError> {
+    let live = cluster.live_colors(deletions.tombstones);
+    if live >= MAX_COLORS as u64 {
+        return Err(OperationError::TooManyColors(live));
+    }
+    check_placement(store, placement).await?;
+    let tenure = tenure_mark(&position(store, Position(0)).await?);
+    let successor = if deletions.has_name { Color::SUCCESSOR } else { 0 };
+    loop {
+        let count = cluster.next_color.0;
+        cluster.next_color = Color(count + 1);
+        let serial = (((tenure << MARK_SHIFT) + count) % Color::SUCCESSOR).max(1);
+        let color = Color::new(placement.owner, placement.shards.len() > 1, successor | serial);
+        let color = color.ok_or(OperationError::Owner(placement.owner))?;
+        // Once the count carries into the mark, it can reach an id of another tenure.
+        if count < 1 << MARK_SHIFT || super::color(store, color).await?.is_none() {
+            return Ok((ColorRecord::new(color, name, placement.shards.clone()), cluster));
+        }
+        let forgotten = cluster.forgotten() + 1;
+        cluster = cluster.with_forgotten(forgotten);
+    }
+}
+
+/// The mark in the ids of all colors that are created under this holder of the root; 0 for the cluster's first.
+///
+/// Metadata that was rolled back repeats its counts. The root is then claimed by a process with another uuid, so new
+/// colors are not mistaken for the lost ones.
+fn tenure_mark(root: &PositionRecord) -> u64 {
+    match &root.holder {
+        Some(holder) if holder.epoch > Epoch(1) => 1 + holder.uuid.as_u64_pair().1 % MARKS,
+        _ => 0,
+    }
+}
