@@ -533,8 +533,20 @@ impl Sequencer {
         self.answer_local_queries(out);
     }
 
+    /// Must precede the first grant or tail of a color.
+    fn start_successor(&mut self, color: Color) {
+        if color.owner() == self.me.position
+            && color.is_successor()
+            && let Some(owner) = self.role.owner_of(color, &mut self.missing)
+            && let Some(first) = owner.start_successor(color)
+        {
+            self.wide.skip(color, first);
+        }
+    }
+
     /// Numbers a request for an owned color.
     fn grant(&mut self, origin: Origin, color: Color, count: u32, out: &mut Vec<Output>) {
+        self.start_successor(color);
         let Some(owner) = self.role.owner_of(color, &mut self.missing) else {
             if let Role::Recovering(recovery) = &mut self.role {
                 recovery.deferred.push((origin, color, count));
@@ -578,6 +590,7 @@ impl Sequencer {
 
     /// Leaves out the colors that wait for a missing shard, so that they hold up no others. Their leaders ask again.
     fn answer_query(&mut self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+        query.colors.iter().for_each(|color| self.start_successor(*color));
         let tail = |color: &Color| {
             let tail = if color.owner() == self.me.position {
                 self.role.owner_of(*color, &mut self.missing)?.tail(*color)

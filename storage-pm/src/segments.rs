@@ -89,6 +89,8 @@ pub(crate) struct Segment {
     pub(crate) given: Spans,
     /// Bytes of the staged appends in it that have no number.
     pub(crate) staged_bytes: u32,
+    /// All numbers that its entries assign, wherever the records are by now. Recovery looks for them.
+    pub(crate) assigned: Spans,
     /// The highest LSN in it.
     pub(crate) lsn: Lsn,
     /// The highest LSN of an entry that gave a record in it its number.
@@ -154,6 +156,12 @@ impl Segments {
         if by != slot {
             self.list[by].given.add(color, span);
         }
+    }
+
+    /// The colors that have numbers in a segment which is not free. They may repeat.
+    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
+        let used = self.list.iter().filter(|segment| segment.used != Use::Free);
+        used.flat_map(|segment| segment.own.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
     }
 
     /// The entries above `upto` were taken back.

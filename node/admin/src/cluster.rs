@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::operation::Operation;
+use crate::restore_epoch::RestoreEpoch;
 
 /// Timeout for connecting to a process that may be down, and again for its status.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,13 +24,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Cluster {
     client: Client,
     builder: ClientBuilder,
+    pub(crate) restore_epoch: RestoreEpoch,
 }
 
 impl Cluster {
     /// `builder` is the one that `client` came from.
     #[must_use]
     pub fn new(client: Client, builder: ClientBuilder) -> Self {
-        Self { builder: builder.cluster(client.cluster()), client }
+        Self { builder: builder.cluster(client.cluster()), client, restore_epoch: RestoreEpoch::default() }
     }
 
     /// Its client.
@@ -43,7 +45,7 @@ impl Cluster {
     /// # Errors
     /// It cannot be reached.
     pub async fn at(&self, address: &str) -> Result<Self, Error> {
-        Ok(Self { client: self.builder.clone().connect(address).await?, builder: self.builder.clone() })
+        Ok(Self { client: self.builder.clone().connect(address).await?, ..self.clone() })
     }
 
     /// Like [`Cluster::at`], with a short timeout. An empty address means the process that is already connected.

@@ -9,9 +9,11 @@
 mod access;
 mod catalog;
 mod connections;
+mod creation;
 mod deletion;
 mod driver;
 mod follow;
+mod forgetting;
 mod lost_shards;
 mod monitor;
 mod operations;
@@ -28,6 +30,7 @@ mod retention;
 mod siblings;
 mod status;
 mod throttle;
+mod tombstones;
 mod views;
 
 use std::cell::RefCell;
@@ -179,6 +182,7 @@ impl Server {
         }
         spawn_local(Rc::clone(&server).run_standby());
         spawn_local(Rc::clone(&server).run_rebalancer());
+        spawn_local(Rc::clone(&server).run_forgetting());
         Ok(server)
     }
 

@@ -136,4 +136,8 @@ pub enum Bug {
     FullWhileFreeingSpace,
     /// A member with a working medium stops when another member's store has failed.
     StopsWithAnotherStore,
+    /// A recreated color of the same owner is not marked as a successor.
+    RecreatedFromZero,
+    /// A recreated color of another owner does not wait for a later epoch.
+    RecreatedInOlderEpoch,
 }
