@@ -46,6 +46,8 @@ struct State {
     ends: Option<SeqNum>,
     /// A request did not fit. Smaller ones behind it get nothing either: answers are in request order.
     full: bool,
+    /// It is a successor whose first number is fixed.
+    is_started: bool,
 }
 
 impl Owner {
@@ -65,11 +67,7 @@ impl Owner {
     /// Adds colors with the ends of their earlier epochs. A color that it has already keeps its state.
     pub(super) fn add(&mut self, ends: impl IntoIterator<Item = (Color, SeqNum)>) {
         for (color, end) in ends {
-            self.colors.entry(color).or_insert(State {
-                next: 0,
-                ends: (end > SeqNum::MIN).then_some(end),
-                full: false,
-            });
+            self.colors.entry(color).or_insert(State { ends: (end > SeqNum::MIN).then_some(end), ..State::default() });
         }
     }
 
@@ -77,14 +75,15 @@ impl Owner {
         self.colors.contains_key(&color)
     }
 
-    /// Fixes the first number of a successor that is new to this owner, and returns it. `None` for any other color.
+    /// Fixes the first number of a successor that has no numbers yet, and returns it. `None` for any other color.
     pub(super) fn start_successor(&mut self, color: Color) -> Option<SeqNum> {
-        if !color.is_successor() || self.colors.contains_key(&color) {
+        let has_start = |state: &State| state.is_started || state.ends.is_some();
+        if !color.is_successor() || self.colors.get(&color).is_some_and(has_start) {
             return None;
         }
         let gap = SUCCESSOR_GAP.min(self.limit / 1024);
         let next = if self.highest == 0 { 0 } else { self.highest.saturating_add(gap).min(self.limit) };
-        self.colors.insert(color, State { next, ..State::default() });
+        self.colors.insert(color, State { next, is_started: true, ..State::default() });
         Some(SeqNum::new(self.epoch, next))
     }
 
@@ -152,6 +151,8 @@ mod tests {
         let successor = Color(Color::SUCCESSOR | 3);
         let mut owner = Owner::new(Epoch(7), u32::MAX, []);
         owner.grant(RED, 5);
+        // A position that serves without a shard adds each color before its first use.
+        owner.add([(successor, SeqNum::MIN)]);
         assert_eq!(owner.start_successor(BLUE), None);
         assert_eq!(owner.start_successor(successor), Some(n(7, 100_005)));
         owner.grant(RED, 5);
