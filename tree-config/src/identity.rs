@@ -1,16 +1,17 @@
-//! Whether a folder is the store that the cluster knows as a replica's.
+//! Verifies that a folder holds the current store of a replica.
 //!
-//! A replica acknowledges records that others rely on, so a store that lost some of its past must never come back
-//! under its old name. Each opening counts up, on both sides, in steps that survive a crash between any two of them:
+//! A replica acknowledges records that others rely on, so a store that has lost data must never rejoin under its old
+//! identity. Each open increments a counter in both the store and the metadata. The protocol survives a crash between
+//! any two steps:
 //!
-//! 1. the store makes `intent(n, nonce)` durable, `n` the times it was opened, the nonce fresh;
+//! 1. the store persists `intent(n, nonce)`, with its open count `n` and a fresh nonce;
 //! 2. [`crate::operations::begin_open`]: the metadata goes from `n` to `Opening{n, nonce}`;
-//! 3. the store makes `n + 1` durable, and keeps the nonce beside it;
+//! 3. the store persists `n + 1` together with the nonce;
 //! 4. [`crate::operations::finish_open`]: the metadata goes from `Opening{n, nonce}` to `n + 1`.
 //!
-//! Until step 4 is done the store accepts and reports nothing. After a crash the store says where to go on: with an
-//! intent, at step 2 with the *same* nonce; opened `n + 1` times, at step 4 with the nonce kept (it does no harm if
-//! that was done), and then at step 1. This module judges steps 2 and 4, as functions of what each side says.
+//! The store accepts and reports nothing until step 4 completes. After a crash, a store with an intent resumes at step
+//! 2 with the *same* nonce. A store with count `n + 1` repeats step 4, which is idempotent, with the saved nonce, and
+//! then starts at step 1. This module validates steps 2 and 4 as pure functions of both states.
 
 use flexlog_protocol::media::GIVE_UP;
 use flexlog_protocol::{ReplicaId, StoreId};
@@ -18,21 +19,21 @@ use uuid::Uuid;
 
 use crate::record::StoreState;
 
-/// What a store says of itself when it is opened.
+/// The identity that a store presents when it is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opening {
-    /// The store, as its superblock names it.
+    /// The store id from the superblock.
     pub store: StoreId,
-    /// How many times it was opened before this.
+    /// The open count before this open.
     pub n: u64,
-    /// Drawn for this opening.
+    /// A random value unique to this open.
     pub nonce: Uuid,
 }
 
-/// A store is not taken for the replica's. It MUST NOT accept or report anything.
+/// Why a store failed the identity check. Such a store MUST NOT accept or report anything.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityRefusal {
-    /// The folder holds a new store, while the cluster knows an old one: it was wiped, or is the wrong folder.
+    /// The folder holds a new store instead of the registered one: it was wiped, or is the wrong folder.
     #[error(
         "replica {replica}: its folder holds a new store ({found}), but the cluster knows store {known}, opened {opened} \
          times: the folder was wiped or is another one, so it cannot serve as replica {replica}: put \
@@ -43,12 +44,12 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store that was found.
         found: StoreId,
-        /// The store that the cluster knows.
+        /// The store registered in the metadata.
         known: StoreId,
-        /// How many times that one was opened.
+        /// The open count of the registered store.
         opened: u64,
     },
-    /// The folder holds a store with a past of its own.
+    /// The folder holds a different store that has been used before.
     #[error(
         "replica {replica}: its folder holds store {found} (opened {found_opened} times), but the cluster knows store \
          {known} (opened {opened} times): the folder is another replica's, so it cannot serve as replica {replica}: put \
@@ -59,14 +60,14 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store that was found.
         found: StoreId,
-        /// How many times that one was opened.
+        /// The open count of the store that was found.
         found_opened: u64,
-        /// The store that the cluster knows.
+        /// The store registered in the metadata.
         known: StoreId,
-        /// How many times that one was opened.
+        /// The open count of the registered store.
         opened: u64,
     },
-    /// The folder is the replica's as it once was.
+    /// The folder is an outdated copy of the replica's store.
     #[error(
         "replica {replica}: its folder holds store {store} as it was after {found_opened} openings, but the cluster has \
          seen {opened}: it is an older image or a copy and lacks what came since, so it cannot serve \
@@ -77,12 +78,12 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store.
         store: StoreId,
-        /// How many times the folder says it was opened.
+        /// The open count in the folder.
         found_opened: u64,
-        /// How many times the cluster has seen it opened, one that is under way included.
+        /// The open count in the metadata, including an open in progress.
         opened: u64,
     },
-    /// Another copy of the folder is being opened, or was when it stopped.
+    /// Another copy of the folder began an open and has not finished it.
     #[error(
         "replica {replica}: an opening of store {store} is under way that this folder knows nothing of (opened {n} times; \
          the cluster expects nonce {known}, the folder has {found}): the folder is a copy and the other copy went on, so \
@@ -93,14 +94,14 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store.
         store: StoreId,
-        /// How many times both say that it was opened.
+        /// The open count, which is the same on both sides.
         n: u64,
         /// The nonce of the folder.
         found: Uuid,
         /// The nonce that the cluster expects.
         known: Uuid,
     },
-    /// The store has seen more openings than the metadata: the metadata forgot.
+    /// The store's open count is higher than the metadata's, so the metadata has lost updates.
     #[error(
         "replica {replica}: its store {store} was opened {found_opened} times, but the metadata knows of {opened} only: \
          the metadata went back (a restored backup?), or the folder belongs to another cluster. Nothing is started: put the \
@@ -111,12 +112,12 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store.
         store: StoreId,
-        /// How many times the folder says it was opened.
+        /// The open count in the folder.
         found_opened: u64,
-        /// How many times the metadata says so.
+        /// The open count in the metadata.
         opened: u64,
     },
-    /// The store went through an opening that the metadata has not seen the end of: step 4 of it comes first.
+    /// The previous open is unfinished in the metadata. Its step 4 must run first.
     #[error(
         "replica {replica}: opening {n} of store {store} was never finished in the metadata: finish it first, with its \
          nonce {nonce}"
@@ -126,26 +127,26 @@ pub enum IdentityRefusal {
         replica: ReplicaId,
         /// The store.
         store: StoreId,
-        /// How many times it was opened before that opening.
+        /// The open count before the unfinished open.
         n: u64,
-        /// The nonce of that opening.
+        /// The nonce of the unfinished open.
         nonce: Uuid,
     },
 }
 
-/// What to do with the metadata for a step that is allowed.
+/// The metadata update that a valid step requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Go to this state, by compare-and-set.
+    /// Write this state with a compare-and-set.
     Write(StoreState),
-    /// It is there already: the step was done before, and its answer lost.
+    /// No update: the step was already applied, and its response was lost.
     Done,
 }
 
-/// Judges step 2.
+/// Validates step 2, which records the start of an open.
 ///
 /// # Errors
-/// Why the store is not the replica's.
+/// The reason why the store cannot serve as this replica.
 pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
     let before = StoreState::Opened { store, n };
@@ -161,10 +162,10 @@ pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<St
     }
 }
 
-/// Judges step 4: the store counts `seen.n + 1` now.
+/// Validates step 4, after the store has persisted the open count `seen.n + 1`.
 ///
 /// # Errors
-/// Why the store is not the replica's.
+/// The reason why the store cannot serve as this replica.
 pub fn finish(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
     let reached = n.saturating_add(1);
@@ -177,7 +178,7 @@ pub fn finish(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<S
     }
 }
 
-/// Why a store that counts `found_opened` openings does not fit what the metadata knows.
+/// Classifies a mismatch between the metadata and a store whose open count is `found_opened`.
 fn refusal(replica: ReplicaId, known: StoreState, seen: Opening, found_opened: u64) -> IdentityRefusal {
     let Opening { store, n, nonce } = seen;
     let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened, opened };
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_steps_in_order_go_well_and_may_be_repeated() {
+    fn steps_succeed_in_order_and_are_idempotent() {
         assert_eq!(begin(REPLICA, &StoreState::Fresh, seen(1, 0, 7)), Ok(Step::Write(opening(0, 7))));
         assert_eq!(begin(REPLICA, &opening(0, 7), seen(1, 0, 7)), Ok(Step::Done));
         assert_eq!(finish(REPLICA, &opening(0, 7), seen(1, 0, 7)), Ok(Step::Write(opened(1))));
@@ -265,7 +266,7 @@ mod tests {
             begin(REPLICA, &opened(4), seen(1, 3, 7)),
             Err(IdentityRefusal::OlderImage { found_opened: 3, opened: 4, .. })
         ));
-        // The newest copy has begun its fifth opening; this one was left behind before.
+        // The newest copy has begun its fifth open; this copy predates the fourth.
         assert!(matches!(
             begin(REPLICA, &opening(4, 1), seen(1, 3, 7)),
             Err(IdentityRefusal::OlderImage { found_opened: 3, opened: 5, .. })
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_folder_is_refused_once_the_other_copy_went_on() {
+    fn a_copied_folder_is_refused_once_the_other_copy_begins_to_open() {
         let expected =
             IdentityRefusal::CopiedFolder { replica: REPLICA, store: id(1), n: 4, found: nonce(8), known: nonce(7) };
         assert_eq!(begin(REPLICA, &opening(4, 7), seen(1, 4, 8)), Err(expected.clone()));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_that_forgot_is_refused() {
+    fn rolled_back_metadata_is_refused() {
         for (known, n, want) in [(StoreState::Fresh, 3, 0), (opened(2), 3, 2), (opening(1, 7), 3, 1)] {
             match begin(REPLICA, &known, seen(1, n, 7)) {
                 Err(IdentityRefusal::MetadataBehind { found_opened: 3, opened, .. }) => assert_eq!(opened, want),
@@ -297,7 +298,7 @@ mod tests {
                 "{known:?}"
             );
         }
-        // The intent is durable, the metadata knows nothing of the opening: it must not be finished.
+        // The intent is durable, but the metadata has not recorded the open, so finishing it must fail.
         assert!(matches!(finish(REPLICA, &opened(3), seen(1, 3, 7)), Err(IdentityRefusal::MetadataBehind { .. })));
     }
 
@@ -307,26 +308,26 @@ mod tests {
         assert_eq!(begin(REPLICA, &opening(4, 7), seen(1, 5, 8)), Err(expected));
     }
 
-    /// The store's half, as a superblock keeps it.
+    /// The store's side of the protocol, as persisted in its superblock.
     #[derive(Clone, Debug)]
     struct Folder {
         n: u64,
-        /// The nonce of the opening under way, or of the last.
+        /// The nonce of the current or most recent open.
         nonce: u128,
         intent: bool,
     }
 
     proptest! {
-        /// Copies of one folder, restarted and stopped at any step, in any order: whichever finishes an opening, none
-        /// that missed one ever finishes another.
+        /// Copies of one folder stop and restart at any step, in any order. Once one copy finishes an open, no copy
+        /// that missed it can finish another.
         #[test]
-        fn a_folder_that_missed_an_opening_never_comes_back(
+        fn a_folder_that_missed_an_open_never_rejoins(
             steps in proptest::collection::vec((0..3usize, 0..5u8), 1..60)
         ) {
             let mut known = StoreState::Fresh;
             let mut folders = vec![Folder { n: 0, nonce: 0, intent: false }];
             let mut fresh_nonce = 0u128;
-            // The nonces of the openings that the metadata saw finished, in order.
+            // The nonces of the opens that finished in the metadata, in order.
             let mut history: Vec<u128> = Vec::new();
             let mut pasts: Vec<Vec<u128>> = vec![Vec::new()];
             for (which, action) in steps {

@@ -1,4 +1,4 @@
-//! What a store of metadata maps from and to: typed keys, and the record that belongs under each.
+//! The typed keys and values of a metadata store.
 
 use std::fmt;
 
@@ -9,13 +9,13 @@ use crate::access::Policy;
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, PositionRecord, RecordError, ReplicaRecord, ShardRecord};
 
-/// Where a fact is kept. Ordered by kind, and within one by id (names: by their bytes).
+/// The key of a metadata record. Keys are ordered by kind, then by id or by the bytes of the name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
     /// The cluster itself.
     Cluster,
-    /// A place of the tree.
+    /// A position of the ordering tree.
     Position(Position),
     /// A shard.
     Shard(ShardId),
@@ -23,13 +23,13 @@ pub enum Key {
     Replica(ReplicaId),
     /// A color, by its id.
     Color(Color),
-    /// The color of this name.
+    /// An entry in the index from color names to ids.
     ColorName(ColorName),
-    /// The rights.
+    /// The access policy.
     Access,
 }
 
-/// A family of keys.
+/// The kind of a key, without its id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -49,7 +49,7 @@ pub enum Kind {
     Access,
 }
 
-/// A fact.
+/// A metadata record of any kind.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Value {
@@ -63,14 +63,14 @@ pub enum Value {
     Replica(ReplicaRecord),
     /// Under [`Key::Color`].
     Color(ColorRecord),
-    /// Under [`Key::ColorName`]: the color of that name.
+    /// Under [`Key::ColorName`]: the id of the color with that name.
     ColorName(Color),
     /// Under [`Key::Access`].
     Access(Policy),
 }
 
 impl Key {
-    /// The family that it belongs to.
+    /// The kind of this key.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -84,7 +84,7 @@ impl Key {
         }
     }
 
-    /// At or below every key of `kind`, above every key of the kinds before it: where a range over the kind starts.
+    /// The inclusive lower bound for a range scan over `kind`. It sorts after all keys of earlier kinds.
     #[must_use]
     pub fn lowest(kind: Kind) -> Self {
         match kind {
@@ -123,7 +123,7 @@ macro_rules! value {
             }
 
             impl TryFrom<Value> for $record {
-                /// A fact of another kind.
+                /// The original value, if it is of another kind.
                 type Error = Value;
 
                 fn try_from(value: Value) -> Result<Self, Value> {
@@ -148,7 +148,7 @@ value!(
 );
 
 impl Value {
-    /// Whether this fact belongs under `key`: of its kind, and about the very thing that the key names.
+    /// Whether this value may be stored under `key`: the kinds and the ids must match.
     #[must_use]
     pub fn belongs_under(&self, key: &Key) -> bool {
         match (self, key) {
@@ -162,10 +162,10 @@ impl Value {
         }
     }
 
-    /// Checks the record's own rules.
+    /// Validates the record on its own, without regard to other records.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first validation failure.
     pub fn check(&self) -> Result<(), RecordError> {
         match self {
             Self::Cluster(record) => record.check(),
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_key_of_a_kind_parts_it_from_the_kind_before() {
+    fn the_lowest_key_of_a_kind_sorts_after_the_previous_kind() {
         let kinds = [Kind::Cluster, Kind::Position, Kind::Shard, Kind::Replica, Kind::Color, Kind::ColorName];
         let highest = [
             Key::Cluster,
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_belongs_under_its_own_key_only() {
+    fn a_value_belongs_only_under_its_own_key() {
         let root = PositionRecord::new(Position(0), None, "a", "");
         let value = Value::from(root.clone());
         assert!(value.belongs_under(&Key::Position(Position(0))));

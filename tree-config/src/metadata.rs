@@ -1,8 +1,8 @@
-//! What a store of metadata does, whatever keeps it.
+//! The interface that every metadata backend implements.
 //!
-//! The semantics are those of compare-and-set with watch. All changes of a store form one order, counted by
-//! [`Revision`]; a transaction takes exactly one place in it. Backends MUST keep every word of the docs below; the
-//! suite in `conformance` checks what can be checked from outside.
+//! A store offers compare-and-set transactions and watches. Transactions are totally ordered, and each has exactly one
+//! [`Revision`]. Backends MUST provide every guarantee documented here. The `conformance` suite tests those that are
+//! externally observable.
 
 use std::fmt;
 
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::key::{Key, Kind, Value};
 use crate::transaction::{Transaction, TransactionError};
 
-/// A place in the order of a store's changes; 0 is before the first.
+/// The index of a transaction in a store's history. Revision 0 precedes the first transaction.
 ///
-/// The *version* of a key is the revision that wrote it last, so a key that was deleted and written again never has an
-/// old version again.
+/// The *version* of a key is the revision that last wrote it, so a key that is deleted and recreated never reuses a
+/// version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// The one after this.
+    /// The following revision.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -33,79 +33,80 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A fact, and when it was written.
+/// A value and its version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Versioned {
-    /// The revision that wrote it.
+    /// The revision that last wrote the value.
     pub version: Revision,
-    /// The fact.
+    /// The stored value.
     pub value: Value,
 }
 
-/// Part of a listing.
+/// One page of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Page {
-    /// In ascending order of their keys.
+    /// The entries, in ascending key order.
     pub entries: Vec<(Key, Versioned)>,
-    /// The revision at which all of them were read.
+    /// The revision at which the whole page was read.
     pub revision: Revision,
 }
 
-/// What happened to one key.
+/// A put or delete of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The key.
     pub key: Key,
-    /// What is there now; `None` when it was deleted.
+    /// The new value, or `None` if the key was deleted.
     pub value: Option<Value>,
 }
 
-/// What one transaction changed.
+/// The changes made by one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Changes {
-    /// Its revision: the version of every key that it put.
+    /// The transaction's revision, which is the new version of every key that it put.
     pub revision: Revision,
-    /// In the order of the transaction, puts first; a delete of an absent key is not among them.
+    /// The changes in transaction order, puts first. Deletes of absent keys are omitted.
     pub changes: Vec<Change>,
 }
 
-/// What a watcher is told.
+/// An event delivered to a watcher.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The transaction right after the one it was told of last.
+    /// The next transaction in revision order.
     Changes(std::sync::Arc<Changes>),
-    /// It fell behind what is kept for watchers, or asked for a place that the store never reached: it knows nothing of
-    /// what happened up to `revision`, and MUST read again what it cares for. It goes on behind that place.
+    /// The watcher fell behind the retained history, or asked for a revision that the store has not reached. It has
+    /// missed the changes up to `revision` and MUST reread the keys that it needs. The watch continues after
+    /// `revision`.
     Lagged {
         /// The newest revision.
         revision: Revision,
     },
 }
 
-/// Nothing could be read.
+/// A read or a watch failed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReadError {
-    /// The store does not answer any more: it failed, or was closed. Open it again.
+    /// The store has failed or was closed. Reopen it.
     #[error("{what} cannot be read: {why}")]
     Unavailable {
-        /// The store.
+        /// A description of the store.
         what: String,
-        /// Why, and what to do.
+        /// The cause and a next step.
         why: String,
     },
-    /// There are as many watchers as may be.
+    /// The limit on watchers has been reached.
     #[error("{what} has {limit} watchers, its limit: end one")]
     TooManyWatchers {
-        /// The store.
+        /// A description of the store.
         what: String,
-        /// The most it takes.
+        /// The maximum number of watchers.
         limit: usize,
     },
 }
 
 impl ReadError {
-    /// The same of a transaction that was not sent, since something had to be read first.
+    /// Converts this into the error of a transaction that was never sent because a preceding read failed.
     pub(crate) fn of_commit(self) -> CommitError {
         match self {
             Self::Unavailable { what, why } => CommitError::Unavailable { what, why },
@@ -116,42 +117,44 @@ impl ReadError {
     }
 }
 
-/// A transaction was not done, or may not have been.
+/// A transaction failed, or its outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum CommitError {
-    /// A condition did not hold. Nothing was changed; read again and decide anew.
+    /// A condition did not hold. Nothing was changed; read the current state before retrying.
     #[error("{key} was changed by another")]
     Conflict {
-        /// The first condition that did not hold, in the order of the transaction.
+        /// The key of the first failed condition, in transaction order.
         key: Key,
     },
-    /// No store takes such a transaction. Nothing was changed. Has no serialized form: each process checks for itself.
+    /// The transaction is invalid. Nothing was changed. This variant is never serialized, because each process
+    /// validates locally.
     #[serde(skip)]
     #[error(transparent)]
     Invalid(#[from] TransactionError),
-    /// The store could not take it, and goes on. Nothing was changed; the same may go well later.
+    /// The store rejected the transaction but is still running. Nothing was changed; a retry may succeed.
     #[error("{what} could not take the change: {why}")]
     Refused {
-        /// The store.
+        /// A description of the store.
         what: String,
-        /// Why, and what to do.
+        /// The cause and a next step.
         why: String,
     },
-    /// The store does not take anything any more. Nothing was changed.
+    /// The store no longer accepts transactions. Nothing was changed.
     #[error("{what} takes no changes: {why}")]
     Unavailable {
-        /// The store.
+        /// A description of the store.
         what: String,
-        /// Why, and what to do.
+        /// The cause and a next step.
         why: String,
     },
-    /// Whether it was done is not known. Until it is read back, both outcomes MUST be reckoned with.
+    /// The transaction may or may not have committed. The caller MUST allow for both outcomes until it reads the result
+    /// back.
     #[error("{what}: it is not known whether the change was made: {why}")]
     Unknown {
-        /// The store.
+        /// A description of the store.
         what: String,
-        /// Why, and what to do.
+        /// The cause and a next step.
         why: String,
     },
 }
@@ -161,31 +164,31 @@ pub enum CommitError {
 /// All methods are linearizable: one that starts after another has returned sees what that one saw or did.
 #[async_trait]
 pub trait Metadata: Send + Sync {
-    /// What it is, human-readable: `the metadata in ./flexlog-data/metadata`.
+    /// Describes the store for messages, such as `the metadata in ./flexlog-data/metadata`.
     fn describe(&self) -> String;
 
-    /// What is under `key`; `None` where there is nothing.
+    /// Returns the value of `key`, or `None` if the key is absent.
     ///
-    /// The answer MUST be durable: a fact that was shown to anyone is not taken back by a crash.
+    /// The result MUST be durable: a crash never undoes a value that was returned.
     ///
     /// # Errors
-    /// Any [`ReadError`]. A store that left a transaction in doubt MUST fail here until it knows, rather than show the
-    /// state without it.
+    /// Any [`ReadError`]. While a transaction is in doubt, the store MUST fail reads rather than return the state
+    /// without it.
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError>;
 
-    /// The keys of `kind` in ascending order, those above `after` only, at most `limit` (and at most
-    /// [`MAX_PAGE`]) of them.
+    /// Lists the keys of `kind` that sort after `after`, in ascending order. Returns at most `limit` entries, and never
+    /// more than [`MAX_PAGE`].
     ///
-    /// A page may be shorter than `limit` where that would be too much at once; only an empty one says that nothing
-    /// follows. A page is read at one revision; two pages may not be. To follow a listing without a gap, [`Metadata::watch`]
-    /// from the revision of its *first* page: what is told twice has a version to tell it by. An `after` of another
-    /// kind is taken as it is ordered.
+    /// A backend may return a shorter page to bound its size, so only an empty page marks the end. Each page is read at
+    /// one revision, which may differ between pages. To follow a listing without a gap, call [`Metadata::watch`] with
+    /// the revision of the *first* page, and detect duplicates by their versions. An `after` of another kind is
+    /// compared in the normal key order.
     ///
     /// # Errors
     /// As [`Metadata::get`].
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError>;
 
-    /// Makes all of a transaction's changes if all of its conditions hold, and answers with its revision: the version
+    /// Applies all changes of a transaction if all its conditions hold. Returns its revision, which is the new version
     /// of every key that it put.
     ///
     /// When this returns `Ok` the changes MUST be durable and visible to every later read. No other transaction comes
@@ -196,33 +199,33 @@ pub trait Metadata: Send + Sync {
     /// been sent, now and after a crash.
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError>;
 
-    /// Tells of every transaction behind `after`, in order, none left out silently.
+    /// Watches all transactions after the revision `after`, in order. Any gap is reported.
     ///
     /// # Errors
     /// Any [`ReadError`].
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError>;
 
-    /// Tells the store's server, where there is one, that the store knows less than it did. It may stop answering then.
+    /// Reports to the store's server, if it has one, that the store has lost data. The server may then stop serving.
     async fn dispute(&self) {}
 }
 
-/// The pause after a failure that `tries` others came before: 20 ms at first, twice as long each time, at most 500 ms.
+/// The retry delay after `tries` earlier failures. It starts at 20 ms and doubles up to 500 ms.
 #[cfg(any(feature = "etcd", feature = "served"))]
 pub(crate) fn backoff(tries: u32) -> std::time::Duration {
     std::time::Duration::from_millis((20 << tries.min(8)).min(500))
 }
 
-/// The most entries of a [`Page`].
+/// The maximum number of entries in a [`Page`].
 pub const MAX_PAGE: usize = 4096;
 
-/// A place in the order of a store's changes that moves with them.
+/// A stream of a store's changes, in revision order.
 ///
-/// What is kept for watchers is bounded; one that does not ask for long is told [`Event::Lagged`].
+/// The retained history is bounded. A watcher that falls too far behind receives [`Event::Lagged`].
 #[async_trait]
 pub trait Watch: Send {
-    /// The next event; waits for it. Dropping the future loses nothing.
+    /// Waits for the next event. Cancel safe: dropping the future loses no event.
     ///
     /// # Errors
-    /// Any [`ReadError`]. The watch is over then.
+    /// Any [`ReadError`], which ends the watch.
     async fn next(&mut self) -> Result<Event, ReadError>;
 }

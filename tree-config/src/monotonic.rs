@@ -1,14 +1,12 @@
-//! A store that is checked for going back in time.
+//! Detects that a metadata store has been rolled back or replaced.
 //!
-//! Metadata can become another one behind its address: the process that keeps it is started in another folder or with
-//! an earlier copy, an etcd is restored from a backup or emptied. A process that ran on would be told that colors which
-//! have records do not exist, and would make others. [`Monotonic`] remembers of what it is told the facts that only
-//! ever grow: which cluster it is, how many colors and replicas were numbered, the view of each shard, and the version of the rights.
-//! Once the
-//! store says less, nothing is asked of it any more but whether it is back. Epochs are left out: a holder whose epoch
-//! is too low claims again, and nothing is lost by it.
+//! The metadata at an address can be replaced: its host restarts with another folder or an older copy, or etcd is
+//! restored from a backup or wiped. A process that kept running would then find that colors with records do not exist,
+//! and would create new ones. [`Monotonic`] remembers the values that must never regress: the cluster id, the color and
+//! replica counters, each shard's view, and the version of the access policy. After a regression, requests fail until
+//! the store has recovered. Epochs are not tracked, because a holder whose epoch is too low claims again without loss.
 //!
-//! It relies on the store being linearizable: an answer is held against what was known when the question was asked.
+//! This relies on a linearizable store: each response is compared with what was known when its request was sent.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +22,7 @@ use crate::transaction::Transaction;
 #[derive(Clone)]
 pub struct Monotonic {
     store: Arc<dyn Metadata>,
-    /// How the store is brought back.
+    /// Recovery advice for error messages.
     advice: String,
     /// Shared with its watches.
     seen: Arc<Mutex<Seen>>,
@@ -33,11 +31,11 @@ pub struct Monotonic {
 #[derive(Default)]
 struct Seen {
     facts: BTreeMap<Key, Versioned>,
-    /// Whether the store forgot something, and does not know it again yet.
+    /// Whether the store has regressed and not yet recovered.
     is_behind: bool,
 }
 
-/// What `found` lacks of what was known, human-readable.
+/// Describes how `found` has regressed from `known`, if it has.
 fn lacks(known: &Value, found: &Value) -> Option<String> {
     match (known, found) {
         (Value::Cluster(known), Value::Cluster(found)) if known.id != found.id => {
@@ -71,19 +69,19 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
 }
 
 impl Monotonic {
-    /// Holds `store` to what it says from now on. `advice` says how to bring back what it forgot: the end of a sentence,
-    /// such as `put the newest copy of /var/flexlog back`.
+    /// Wraps `store` and checks all its responses from now on. `advice` is the clause in the error message that says
+    /// how to recover, such as `put the newest copy of /var/flexlog back`.
     #[must_use]
     pub fn new(store: Arc<dyn Metadata>, advice: String) -> Self {
         Self { store, advice, seen: Arc::default() }
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Nothing panics between two changes that belong together.
+        // Poisoning is harmless: nothing panics between related updates.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The store forgot something.
+    /// Records a regression, disputes the store the first time, and returns the error.
     async fn lost(&self, lost: &str) -> Result<(), ReadError> {
         let was_behind = std::mem::replace(&mut self.seen().is_behind, true);
         if !was_behind {
@@ -96,7 +94,7 @@ impl Monotonic {
         Err(ReadError::Unavailable { what: self.store.describe(), why })
     }
 
-    /// Takes in what the store says under `key`, which was `known` when it was asked.
+    /// Checks and remembers the value read for `key`. `known` is the value remembered when the request was sent.
     async fn take(&self, key: &Key, known: Option<&Versioned>, found: Option<&Versioned>) -> Result<(), ReadError> {
         match (known, found) {
             (None, None) => {}
@@ -115,20 +113,20 @@ impl Monotonic {
         }
         let mut seen = self.seen();
         let known = seen.facts.get(key);
-        // Answers may come in another order than they were given. Revisions do not tell: those of a store that went back and
-        // on from there are lower, and may know more.
+        // Responses may be reordered. Compare contents, not revisions: a store that was rolled back and then written
+        // again can hold newer data at a lower revision.
         if known.is_none_or(|known| lacks(&known.value, &found.value).is_none()) {
             seen.facts.insert(key.clone(), found.clone());
         }
     }
 
-    /// Takes in what changed.
+    /// Checks and remembers the changes of a watch event.
     async fn follow(&self, changes: &Changes) -> Result<(), ReadError> {
         for change in &changes.changes {
-            // A read may have told more already.
+            // A read may already have returned a newer version.
             let known = self.seen().facts.get(&change.key).filter(|known| known.version < changes.revision).cloned();
             match &change.value {
-                // These are never deleted, and all else that goes with them is no news of the cluster.
+                // These keys are never deleted in normal operation, so the rest of this event cannot be trusted either.
                 None if matches!(change.key, Key::Cluster | Key::Shard(_) | Key::Position(_)) => {
                     return self.lost(&format!("it has no record of {} any more", change.key)).await;
                 }
@@ -142,7 +140,7 @@ impl Monotonic {
         Ok(())
     }
 
-    /// Where the store had forgotten something: whether it knows it again.
+    /// Fails if the store has regressed and has not recovered since.
     async fn check(&self) -> Result<(), ReadError> {
         if self.seen().is_behind {
             self.compare().await?;
@@ -151,7 +149,7 @@ impl Monotonic {
         Ok(())
     }
 
-    /// Holds all that is known against the store.
+    /// Compares every remembered value with the store.
     async fn compare(&self) -> Result<(), ReadError> {
         let facts = self.seen().facts.clone();
         for (key, known) in &facts {
@@ -212,7 +210,7 @@ impl Metadata for Monotonic {
 struct Watched {
     store: Monotonic,
     watch: Box<dyn Watch>,
-    /// Kept until it was looked at, should the caller stop waiting.
+    /// The event being checked, saved in case the caller drops the future.
     next: Option<Event>,
 }
 
@@ -225,7 +223,7 @@ impl Watch for Watched {
         };
         match self.next.insert(event.clone()) {
             Event::Changes(changes) => self.store.follow(changes).await?,
-            // As after a place that the store never reached.
+            // A store that was rolled back past the watched revision also reports a lag.
             Event::Lagged { .. } => self.store.compare().await?,
         }
         self.next = None;

@@ -1,9 +1,9 @@
 //! Names of colors.
 //!
-//! A name is what people and programs type, so the rules keep out only what cannot be told apart in a terminal or would
-//! break a line of it: 1 to [`MAX_COLOR_NAME_BYTES`] bytes of UTF-8, no control characters, no whitespace at either end.
-//! Anything else goes, `/` and spaces inside included. Case counts. Systems type `ü` as one character or as two: new colors
-//! have the composed form (NFC), and a color is found by each of its [forms](ColorName::forms).
+//! The rules exclude only names that would be indistinguishable in a terminal or would garble its output. A name has 1
+//! to [`MAX_COLOR_NAME_BYTES`] bytes of UTF-8, no control characters, and no leading or trailing whitespace. Everything
+//! else is allowed, including `/` and inner spaces. Names are case-sensitive. Systems encode `ü` as one code point or
+//! two, so new colors use the composed form (NFC), and lookups try all [forms](ColorName::forms).
 
 use std::fmt;
 
@@ -11,41 +11,41 @@ use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization as _;
 
-/// The name of a color, known to be a good one. Ordered by its bytes.
+/// A validated color name, ordered by its bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ColorName(String);
 
-/// Why a text cannot name a color.
+/// Why a string is not a valid color name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ColorNameError {
-    /// There is nothing in it.
+    /// The name is empty.
     #[error("a name has at least one character")]
     Empty,
-    /// It has more than [`MAX_COLOR_NAME_BYTES`] bytes.
+    /// The name is longer than [`MAX_COLOR_NAME_BYTES`] bytes.
     #[error("it has {bytes} bytes, and a name has at most {MAX_COLOR_NAME_BYTES}")]
     TooLong {
-        /// How many it has.
+        /// The length in bytes.
         bytes: usize,
     },
-    /// It has a control character: a line break, a tab, an escape.
+    /// The name contains a control character, such as a line break, tab or escape.
     #[error("it has a control character (U+{code:04X}) at byte {at}: leave it out")]
     Control {
-        /// Which.
+        /// The character's code point.
         code: u32,
-        /// Where, in bytes from the start.
+        /// The character's byte offset.
         at: usize,
     },
-    /// It starts or ends with whitespace.
+    /// The name starts or ends with whitespace.
     #[error("it starts or ends with whitespace: leave that out")]
     Whitespace,
 }
 
 impl ColorName {
-    /// Takes a name that keeps to the rules of this module.
+    /// Validates a name, without normalizing it.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The name is empty or too long, contains a control character, or starts or ends with whitespace.
     pub fn new(name: impl Into<String>) -> Result<Self, ColorNameError> {
         let name = name.into();
         if name.is_empty() {
@@ -63,14 +63,14 @@ impl ColorName {
         Ok(Self(name))
     }
 
-    /// The name in the form that new colors have.
+    /// The name in composed form (NFC), which new colors use.
     #[must_use]
     pub fn composed(&self) -> Self {
-        // A few names are longer in this form, and may be too long then.
+        // Normalization lengthens a few names, possibly beyond the limit.
         Self::new(self.0.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
     }
 
-    /// The name as it is, composed and decomposed, each once: colors that were named in another form are there, too.
+    /// The name as given, composed and decomposed, without duplicates. An existing color may use any of these forms.
     #[must_use]
     pub fn forms(&self) -> Vec<Self> {
         let mut forms = vec![self.clone()];
@@ -85,7 +85,7 @@ impl ColorName {
         forms
     }
 
-    /// Below every name. Not a name itself: only a bound for ranges.
+    /// A lower bound for range scans. It is not a valid name.
     pub(crate) fn lowest() -> Self {
         Self(String::new())
     }
@@ -122,14 +122,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_names_are_taken_as_they_are() {
+    fn valid_names_are_accepted_unchanged() {
         for name in ["a", "orders", "shop/orders 2", "Grüße", "日本", ".", &"x".repeat(MAX_COLOR_NAME_BYTES)] {
             assert_eq!(ColorName::new(name).unwrap().as_str(), name);
         }
     }
 
     #[test]
-    fn a_name_has_the_forms_that_systems_type_it_in() {
+    fn forms_include_composed_and_decomposed_names() {
         let (composed, decomposed) = ("Z\u{fc}rich", "Zu\u{308}rich");
         let forms =
             |name: &str| ColorName::new(name).unwrap().forms().into_iter().map(String::from).collect::<Vec<_>>();
@@ -145,7 +145,7 @@ mod tests {
     fn bad_names_are_refused_for_the_right_reason() {
         assert_eq!(ColorName::new(""), Err(ColorNameError::Empty));
         assert_eq!(ColorName::new("x".repeat(257)), Err(ColorNameError::TooLong { bytes: 257 }));
-        // Bytes count, not characters.
+        // The limit is in bytes, not characters.
         assert_eq!(ColorName::new("ü".repeat(129)), Err(ColorNameError::TooLong { bytes: 258 }));
         assert_eq!(ColorName::new("a\nb"), Err(ColorNameError::Control { code: 10, at: 1 }));
         assert_eq!(ColorName::new("ü\u{1b}"), Err(ColorNameError::Control { code: 27, at: 2 }));

@@ -1,7 +1,7 @@
-//! The facts themselves, one type a kind, and the rules that each keeps on its own.
+//! The metadata record types and their validation.
 //!
-//! A record that breaks its rules is refused before it reaches a store ([`crate::Transaction::check`]), so
-//! readers may rely on them. Rules between records are kept by the [`crate::operations`] that write them.
+//! An invalid record is rejected before it reaches a store ([`crate::Transaction::check`]), so readers may assume that
+//! records are valid. The [`crate::operations`] maintain the invariants that span several records.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use uuid::Uuid;
 
 use crate::name::ColorName;
 
-/// The versions of the metadata that this program reads: of the records in this module, and of how stores write them. A store
-/// that holds another is refused as a whole.
+/// The metadata format versions that this release reads. A version covers both the records and their encoding in a
+/// store. A store with an unsupported version is refused as a whole.
 ///
-/// A field that programs without it may pass by needs no new version: see [`More`].
+/// A field that older releases can safely ignore needs no new version: see [`More`].
 pub const FORMATS: Versions = Versions::new(3, 3);
-/// The version that this program writes.
+/// The format version that this release writes.
 pub const FORMAT_VERSION: u32 = FORMATS.newest;
-/// The version in the record of a cluster of one process that has several shards. Nothing else differs, but an earlier program
-/// would serve the first shard alone, and show the colors of the others as empty.
+/// The format version of a single-process cluster with several shards. The records are the same, but an older release
+/// would serve only the first shard, and show the colors of the others as empty.
 pub const SHARDED_FORMAT: u32 = 4;
-/// The version in the record of a cluster that has, or had, rights. An earlier program would serve it to everybody.
+/// The format version of a cluster that has ever enabled access control, which an older release would not enforce.
 pub const ACCESS_FORMAT: u32 = 5;
 /// The version in the journal of a voter, which holds Raft's log. The records in it are of [`FORMAT_VERSION`].
 pub const VOTER_FORMAT: u32 = 6;
@@ -38,35 +38,36 @@ const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, CHANGES_FORMAT);
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
 pub const MAX_ADDRESSES: usize = 8;
-/// The longest name of a position, in bytes.
+/// The maximum length of a position's name, in bytes.
 pub const MAX_POSITION_NAME_BYTES: usize = 64;
-/// The widest a color can be, in shards.
+/// The maximum number of shards of a color.
 pub const MAX_WIDTH: u32 = 64;
 
-/// Fields of a record that a newer program has written and this one does not know. They stay with the record when this
-/// program writes it again. What stands in a field, such as a [`Holder`], gets no new fields: it is replaced as a whole.
+/// Extension fields of a record, including unknown ones written by a newer release. They are preserved when the record
+/// is rewritten. Nested values, such as a [`Holder`], cannot be extended: they are replaced as a whole.
 pub type More = BTreeMap<String, serde_json::Value>;
 
-/// The cluster as a whole: its id, and what it hands out next.
+/// The cluster's id, format version and allocation counters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterRecord {
-    /// The cluster.
+    /// The cluster id.
     pub id: ClusterId,
     /// [`FORMAT_VERSION`] of its records, [`SHARDED_FORMAT`], [`ACCESS_FORMAT`] or [`CHANGES_FORMAT`].
     pub format: u32,
-    /// The epoch that the next claim of any position is given.
+    /// The epoch for the next claim of any position.
     pub next_epoch: Epoch,
-    /// The serial ([`Color::serial`]) that the next color is given.
+    /// The serial ([`Color::serial`]) for the next color.
     pub next_color: Color,
-    /// The id that the next replica is given.
+    /// The id for the next replica.
     pub next_replica: ReplicaId,
-    /// What this program does not know.
+    /// Extension fields, preserved on rewrite.
     #[serde(flatten)]
     pub more: More,
 }
 
 impl ClusterRecord {
-    /// The processes that are to replicate the embedded metadata. None where the root's has it alone, or etcd.
+    /// The processes configured to replicate the embedded metadata. Empty if only the root's process, or etcd, stores
+    /// it.
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
         self.more.get(VOTERS).and_then(|voters| Vec::deserialize(voters).ok()).unwrap_or_default()
@@ -80,82 +81,82 @@ impl ClusterRecord {
     }
 }
 
-/// The field of [`ClusterRecord::voters`], which earlier programs pass by.
+/// The extension field for [`ClusterRecord::voters`], which older releases ignore.
 const VOTERS: &str = "voters";
 
 /// A process that has a copy of the replicated metadata.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Voter {
-    /// Its name in the cluster's file.
+    /// The process's name in the topology file.
     pub name: String,
-    /// Where it listens, `host:port`.
+    /// The listen address, as `host:port`.
     pub address: String,
 }
 
-/// A place in the ordering tree.
+/// A position (node) of the ordering tree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PositionRecord {
-    /// The place. The root is 0.
+    /// The position id. The root is 0.
     pub position: Position,
-    /// The place above it; `None` at the root alone.
+    /// The parent position; `None` only for the root.
     pub parent: Option<Position>,
-    /// Its name, unique in the cluster: a word, as [`is_word`] says.
+    /// The name, which is unique in the cluster and satisfies [`is_word`].
     pub name: String,
-    /// Where its process is to listen, `host:port`. Empty where everything shares one process.
+    /// The configured listen address, as `host:port`. Empty in a single-process cluster.
     pub address: String,
-    /// Its last holder; `None` before the first claim.
+    /// The most recent holder; `None` before the first claim.
     pub holder: Option<Holder>,
-    /// What this program does not know.
+    /// Extension fields, preserved on rewrite.
     #[serde(flatten)]
     pub more: More,
 }
 
-/// A process that claimed a position. With the position it makes an [`flexlog_protocol::Incarnation`].
+/// A process that has claimed a position. Holder and position together form an [`flexlog_protocol::Incarnation`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Holder {
-    /// Given to this claim alone.
+    /// The epoch, which is unique to this claim.
     pub epoch: Epoch,
-    /// Drawn by the process.
+    /// A random id generated by the process.
     pub uuid: Uuid,
-    /// Where it listens for its neighbours in the tree: `host:port`. Empty where all of them share its process.
+    /// The address for its parent and children, as `host:port`. Empty if they all run in the same process.
     pub address: String,
 }
 
-/// Replicas that hold the same records.
+/// A shard: a group of replicas that hold the same records.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardRecord {
     /// The shard.
     pub shard: ShardId,
     /// The position that leads it. Fixed at creation.
     pub leaf: Position,
-    /// The view decided last.
+    /// The most recently committed view.
     pub view: View,
-    /// The fewest members that a view may have, from 1 up.
+    /// The minimum number of members in a view; at least 1.
     pub min_view: u32,
-    /// What this program does not know.
+    /// Extension fields, preserved on rewrite.
     #[serde(flatten)]
     pub more: More,
 }
 
-/// A replica, and what its store must prove to be taken for it.
+/// A replica and the expected identity of its store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaRecord {
     /// The replica.
     pub replica: ReplicaId,
-    /// The shard that it holds, or is to hold.
+    /// The shard that the replica belongs to or is joining.
     pub shard: ShardId,
-    /// Where it listens, `host:port` each. None where everything shares one process.
+    /// The listen addresses, as `host:port`. Empty in a single-process cluster.
     pub addresses: Vec<String>,
-    /// Its store, as the cluster knows it.
+    /// The registered state of the replica's store.
     pub store: StoreState,
-    /// What this program does not know.
+    /// Extension fields, preserved on rewrite.
     #[serde(flatten)]
     pub more: More,
 }
 
-/// How far the cluster knows a replica's store. Moved by [`crate::operations::begin_open`] and
-/// [`crate::operations::finish_open`] alone:
+/// The state of a replica's store, as registered in the metadata. Only [`crate::operations::begin_open`] and
+/// [`crate::operations::finish_open`] advance it:
 ///
 /// ```text
 /// Fresh ──begin(n = 0)──▶ Opening{n, nonce} ──finish──▶ Opened{n + 1} ──begin──▶ Opening{n + 1, nonce'} ──▶ …
@@ -165,7 +166,7 @@ pub struct ReplicaRecord {
 pub enum StoreState {
     /// No store was ever opened for this replica.
     Fresh,
-    /// The store was opened `n` times, and is good at that count alone.
+    /// The store has been opened `n` times, and is accepted only with that count.
     Opened {
         /// The store.
         store: StoreId,
@@ -178,60 +179,61 @@ pub enum StoreState {
         store: StoreId,
         /// How many times it was opened before.
         n: u64,
-        /// Drawn for this opening, and written to the store first.
+        /// A random value unique to this open, which the store persists first.
         nonce: Uuid,
     },
 }
 
-/// A log of its own, and where it lives. All of it but its retention is fixed: a move makes another one.
+/// A color and its placement. Only the retention can change; a move creates a new record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ColorRecord {
     /// The color.
     pub color: Color,
     /// Its name, unique among the colors that are not deleted.
     pub name: ColorName,
-    /// The position that counts for it; none that there can be in a [tombstone](ColorRecord::is_tombstone).
+    /// The position that assigns the color's sequence numbers. A [tombstone](ColorRecord::is_tombstone) has a sentinel
+    /// here.
     pub owner: Position,
-    /// How many shards it is spread over, from 1 to [`MAX_WIDTH`].
+    /// The number of shards, from 1 to [`MAX_WIDTH`].
     pub width: u32,
-    /// Those shards, in ascending order: as many as its width.
+    /// Exactly `width` shards, in ascending order.
     pub shards: Vec<ShardId>,
     /// How long its records are kept.
     pub retention: Retention,
-    /// What this program does not know.
+    /// Extension fields, preserved on rewrite.
     #[serde(flatten)]
     pub more: More,
 }
 
-/// A record breaks a rule of its own.
+/// Why a record is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The records are of a version that this program does not know.
+    /// This release does not support the format version.
     #[error("the cluster's records have {0}")]
     Format(#[from] UnknownVersion),
-    /// A counter or id starts at 1, and this one is 0.
+    /// A counter or id that starts at 1 is 0.
     #[error("{what} is 0, and counts from 1")]
     Zero {
-        /// Which.
+        /// The name of the counter or id.
         what: &'static str,
     },
-    /// The position has no parent although it is not the root, or the other way round.
+    /// The root has a parent, or another position has none.
     #[error("position {0}: the root is position 0 and has no parent; every other position has one")]
     Root(Position),
     /// The position is its own parent.
     #[error("position {0} is its own parent")]
     OwnParent(Position),
-    /// The position's name is no word.
+    /// The position's name is invalid.
     #[error(
         "position {position}: invalid name '{name}': expected 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_'"
     )]
     Name {
         /// The position.
         position: Position,
-        /// As found.
+        /// The invalid name.
         name: String,
     },
-    /// The address cannot be one.
+    /// The address is invalid.
     #[error("'{0}' is not an address: write host:port, at most {MAX_ADDRESS_BYTES} bytes without spaces")]
     Address(String),
     /// The replica has too many addresses.
@@ -239,23 +241,23 @@ pub enum RecordError {
     TooManyAddresses {
         /// The replica.
         replica: ReplicaId,
-        /// How many it has.
+        /// The number of addresses.
         count: usize,
     },
-    /// The members are out of order, or one is there twice.
+    /// The view's members are unsorted or contain a duplicate.
     #[error("shard {0}: the members of its view must ascend, none twice")]
     ViewOrder(ShardId),
-    /// The view is smaller than the shard allows, or larger than any may be.
+    /// The view is smaller than the shard's minimum or larger than the global maximum.
     #[error("shard {shard}: its view has {members} members, and must have {min_view} to {MAX_VIEW_MEMBERS}")]
     ViewSize {
         /// The shard.
         shard: ShardId,
         /// How many members the view has.
         members: usize,
-        /// The fewest it may have.
+        /// The shard's minimum view size.
         min_view: u32,
     },
-    /// The width is none that this version knows, or the shards are not as many, or out of order.
+    /// The width is out of range or differs from the number of shards, or the shards are not strictly ascending.
     #[error(
         "color {color}: its width is {width} with {shards} shards; it must be 1 to {MAX_WIDTH}, with as many shards in ascending order"
     )]
@@ -264,7 +266,7 @@ pub enum RecordError {
         color: Color,
         /// The width.
         width: u32,
-        /// How many shards are named.
+        /// The number of shards listed.
         shards: usize,
     },
 }
@@ -280,8 +282,8 @@ fn address(text: &str) -> Result<(), RecordError> {
     Ok(())
 }
 
-/// Whether a text may name a position: 1 to [`MAX_POSITION_NAME_BYTES`] ASCII letters, digits, `-` and `_`, so that it
-/// can also name a folder, a file and a key.
+/// Whether `text` is a valid position name: 1 to [`MAX_POSITION_NAME_BYTES`] ASCII letters, digits, `-` and `_`. Such a
+/// name is safe to use in paths and keys.
 #[must_use]
 pub fn is_word(text: &str) -> bool {
     let fits = (1..=MAX_POSITION_NAME_BYTES).contains(&text.len());
@@ -289,7 +291,7 @@ pub fn is_word(text: &str) -> bool {
 }
 
 impl ClusterRecord {
-    /// A cluster that handed out nothing yet.
+    /// The record of a new cluster, with all counters at 1.
     #[must_use]
     pub fn new(id: ClusterId) -> Self {
         Self {
@@ -309,7 +311,7 @@ impl ClusterRecord {
         from_one("the next replica", self.next_replica.0.into())
     }
 
-    /// How many colors it ever had, deleted ones too: they are numbered from 1, and no number is used again.
+    /// The number of colors ever created, including deleted ones. Serials start at 1 and are never reused.
     #[must_use]
     pub fn colors(&self) -> u64 {
         self.next_color.0.saturating_sub(1)
@@ -345,7 +347,7 @@ impl ShardRecord {
         Self { shard, leaf, view: Self::first_view(members), min_view, more: More::new() }
     }
 
-    /// Checks the rules of this record: views count from 1, their members ascend and are at least `min_view`.
+    /// Validates the record: view numbers start at 1, and a view has at least `min_view` members in ascending order.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
         from_one("the view number", self.view.number.0.into())?;
         from_one("min_view", self.min_view.into())?;
@@ -359,7 +361,7 @@ impl ShardRecord {
         members.iter().try_for_each(|member| from_one("a member's replica id", member.0.into()))
     }
 
-    /// The first view of a shard with these members, put in order.
+    /// A shard's first view, with `members` sorted.
     #[must_use]
     pub fn first_view(mut members: Vec<ReplicaId>) -> View {
         members.sort_unstable();
@@ -398,21 +400,22 @@ impl ColorRecord {
         Self { color, name, owner: color.owner(), width, shards, retention: Retention::default(), more: More::new() }
     }
 
-    /// The owner of a tombstone. A field of its own would be plainer, but the first release refuses records with unknown fields.
+    /// The sentinel owner that marks a tombstone. A separate field would be clearer, but the first release refuses
+    /// records with unknown fields.
     const NO_OWNER: Position = Position(u32::MAX);
 
-    /// What stays of this color when it is deleted.
+    /// Converts the record into the tombstone that remains after deletion.
     pub(crate) fn into_tombstone(self) -> Self {
         Self { owner: Self::NO_OWNER, retention: Retention::default(), ..self }
     }
 
-    /// Whether the color is deleted: no name leads to it, and its records are to go.
+    /// Whether the color is deleted: no name resolves to it, and its records are to be trimmed.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.owner == Self::NO_OWNER
     }
 
-    /// Checks the rules of this record; its name was checked when it was made.
+    /// Validates the record. The name was already validated on construction.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
         from_one("the color id", self.color.0)?;
         let fits = (1..=MAX_WIDTH).contains(&self.width) && self.shards.len() == self.width as usize;
@@ -439,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_ascends_and_is_large_enough() {
+    fn a_view_must_be_sorted_and_within_size_limits() {
         assert_eq!(shard(&[1, 2, 3], 2).check(), Ok(()));
         assert_eq!(shard(&[7], 1).check(), Ok(()));
         assert_eq!(shard(&[2, 1], 1).check(), Err(RecordError::ViewOrder(ShardId(1))));
@@ -454,13 +457,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_view_is_put_in_order() {
+    fn the_first_view_is_sorted() {
         let view = ShardRecord::first_view(vec![ReplicaId(3), ReplicaId(1)]);
         assert_eq!(view, View { number: ViewNumber(1), members: vec![ReplicaId(1), ReplicaId(3)] });
     }
 
     #[test]
-    fn the_root_alone_has_no_parent() {
+    fn only_the_root_has_no_parent() {
         let at = |position, parent: Option<u32>| PositionRecord::new(Position(position), parent.map(Position), "a", "");
         assert_eq!(at(0, None).check(), Ok(()));
         assert_eq!(at(3, Some(0)).check(), Ok(()));
@@ -480,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_have_words_for_names() {
+    fn position_names_are_validated() {
         let named = |name: &str, address: &str| PositionRecord::new(Position(0), None, name, address);
         for name in ["a", "left-1", "Left_1", &"a".repeat(64)] {
             assert_eq!(named(name, "a:1").check(), Ok(()), "{name}");
@@ -493,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_words() {
+    fn replica_addresses_are_validated() {
         let replica = |addresses: &[&str]| ReplicaRecord {
             replica: ReplicaId(1),
             shard: ShardId(1),

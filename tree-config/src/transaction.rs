@@ -1,4 +1,4 @@
-//! What may be asked of a store at once: conditions, and changes that are made all together or not at all.
+//! Atomic, conditional updates of a metadata store.
 
 use std::collections::BTreeSet;
 
@@ -8,98 +8,98 @@ use crate::key::{Key, Value};
 use crate::metadata::Revision;
 use crate::record::RecordError;
 
-/// The most conditions of a transaction, and the most changes: etcd's own limit, as it comes, less the one that a backend
+/// The maximum number of conditions, and of changes, in a transaction: etcd's default limit, minus one that the backend
 /// adds.
 pub const MAX_OPERATIONS: usize = 127;
 
-/// Conditions and changes; made only if every condition holds, and then all at once.
+/// A set of changes that is applied atomically, and only if every condition holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Transaction {
-    /// Each key must be at this version, or absent where there is none. No key twice.
+    /// The required version of each key, or `None` if the key must be absent. Keys must be unique.
     pub conditions: Vec<(Key, Option<Revision>)>,
-    /// Facts to keep, in place of what is there. No key twice, here and in `deletes` together.
+    /// The values to insert or overwrite. Keys must be unique across `puts` and `deletes`.
     pub puts: Vec<(Key, Value)>,
-    /// Keys to forget; one that is absent already is passed by.
+    /// The keys to delete. Absent keys are ignored.
     pub deletes: Vec<Key>,
 }
 
-/// A transaction that no store takes.
+/// Why a transaction is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TransactionError {
-    /// It changes nothing.
+    /// The transaction has no changes.
     #[error("the transaction changes nothing")]
     Empty,
-    /// It is too large.
+    /// The transaction has too many conditions or changes.
     #[error(
         "the transaction has {conditions} conditions and {changes} changes, and may have {MAX_OPERATIONS} each: split it"
     )]
     TooLarge {
-        /// How many conditions it has.
+        /// The number of conditions.
         conditions: usize,
-        /// How many changes it makes.
+        /// The number of changes.
         changes: usize,
     },
-    /// Two conditions, or two changes, name one key.
+    /// Two conditions, or two changes, have the same key.
     #[error("the transaction names {0} twice")]
     Twice(Key),
-    /// The fact does not belong under its key.
+    /// A value does not match its key.
     #[error("the transaction puts a record of another thing under {0}")]
     Misplaced(Key),
-    /// A record breaks one of its own rules.
+    /// A record is invalid.
     #[error("{key} cannot be stored: {why}")]
     Record {
-        /// Where it was to go.
+        /// The record's key.
         key: Key,
-        /// The rule.
+        /// The validation failure.
         why: RecordError,
     },
 }
 
 impl Transaction {
-    /// A transaction without conditions or changes, to add to.
+    /// Creates an empty transaction.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Only if `key` is still at `version`.
+    /// Adds the condition that `key` is still at `version`.
     #[must_use]
     pub fn when(mut self, key: Key, version: Revision) -> Self {
         self.conditions.push((key, Some(version)));
         self
     }
 
-    /// Only if there is nothing under `key`.
+    /// Adds the condition that `key` is absent.
     #[must_use]
     pub fn when_absent(mut self, key: Key) -> Self {
         self.conditions.push((key, None));
         self
     }
 
-    /// Keep `value` under `key`.
+    /// Stores `value` under `key`.
     #[must_use]
     pub fn put(mut self, key: Key, value: impl Into<Value>) -> Self {
         self.puts.push((key, value.into()));
         self
     }
 
-    /// Keep `value` under `key`, only if that is still at `version`.
+    /// Stores `value` under `key`, on condition that the key is still at `version`.
     #[must_use]
     pub fn replace(self, key: Key, version: Revision, value: impl Into<Value>) -> Self {
         self.when(key.clone(), version).put(key, value)
     }
 
-    /// Forget what is under `key`.
+    /// Deletes `key`.
     #[must_use]
     pub fn delete(mut self, key: Key) -> Self {
         self.deletes.push(key);
         self
     }
 
-    /// Checks what every backend MUST check before it looks at the conditions: size, keys, and each record's rules.
+    /// Validates the size, the keys and each record. Every backend MUST call this before it evaluates the conditions.
     ///
     /// # Errors
-    /// The first rule that is broken. Nothing of such a transaction may be done.
+    /// The first validation failure. No part of an invalid transaction may be applied.
     pub fn check(&self) -> Result<(), TransactionError> {
         let (conditions, changes) = (self.conditions.len(), self.puts.len() + self.deletes.len());
         if changes == 0 {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_comes_once() {
+    fn duplicate_keys_are_refused() {
         let twice = Err(TransactionError::Twice(name(0)));
         let one = Transaction::new().put(name(0), Color(1));
         assert_eq!(one.clone().put(name(0), Color(2)).check(), twice);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn records_keep_their_rules_and_their_place() {
+    fn records_must_be_valid_and_match_their_keys() {
         let root = PositionRecord::new(Position(0), None, "a", "");
         let key = Key::Position(Position(1));
         let misplaced = Transaction::new().put(key.clone(), root.clone());

@@ -1,4 +1,4 @@
-//! A cluster and its topology file: the file makes the cluster once, and afterwards has to agree with it.
+//! Creates a cluster from its topology file, or checks an existing cluster against the file.
 
 use std::fmt::Display;
 
@@ -10,22 +10,23 @@ use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord};
 use crate::topology::Topology;
 
-/// Creates the cluster that the topology describes where there is none, with the id `id`. Where there is one, checks that
-/// it is the one of the topology, and writes down the addresses that are others now.
+/// Creates the cluster that the topology describes, with the id `id`. If a cluster exists, checks that it matches the
+/// topology, and stores any changed addresses.
 ///
-/// However many processes call this at once, the cluster is created once. May be called again after a commit in doubt,
-/// and is to be called again, in a moment, after [`OperationError::BeingCreated`].
+/// Concurrent calls create the cluster only once. The call is safe to retry after a commit in doubt, and should be
+/// retried shortly after [`OperationError::BeingCreated`].
 ///
 /// # Errors
-/// [`OperationError::Differs`] with every difference, before anything is changed; those of [`create_cluster`], reading
-/// and committing.
+/// [`OperationError::Differs`], listing every difference, before anything is changed. Also the errors of
+/// [`create_cluster`], and read and commit errors.
 pub async fn adopt(store: &dyn Metadata, id: ClusterId, topology: &Topology) -> Result<ClusterRecord, OperationError> {
     adopt_as(store, id, topology, |_| true).await
 }
 
-/// As [`adopt`], for a process that speaks only for those whose names are its own: the files of others may be newer.
+/// Like [`adopt`], but updates only the addresses of the names that `is_own` accepts, because other processes may have
+/// a newer file.
 ///
-/// Once the cluster's shape has been changed, the topology need agree only in that the cluster has those processes.
+/// Once the cluster has been reshaped, the topology may differ from it, provided that the cluster contains those names.
 ///
 /// # Errors
 /// As [`adopt`].
@@ -54,7 +55,7 @@ pub async fn adopt_as(
     }
 }
 
-/// Whether a cluster is the one of the topology, but for addresses.
+/// Checks that the cluster matches the topology, ignoring addresses.
 ///
 /// # Errors
 /// [`OperationError::Differs`] with every difference.
@@ -86,7 +87,7 @@ async fn move_addresses(
     Ok(())
 }
 
-/// What the file and the metadata do not agree on, with what to do about each. Addresses may differ.
+/// Describes each difference between the file and the metadata, with its remedy. Addresses are ignored.
 fn differences(tree: &Tree, topology: &Topology) -> Vec<String> {
     let file = topology.file.display();
     let mut found = Vec::new();

@@ -1,7 +1,8 @@
-//! Further shards of a cluster of one process, which is not serving meanwhile.
+//! Adds shards to a single-process cluster while it is not serving.
 //!
-//! The root leads shard 1, as in [`Layout::single`](super::Layout::single). Each further shard N has a leaf of its own below the
-//! root: position N - 1, called `shard-N`. Ids of colors name their owner, so rebuilt metadata must arrive at the same positions.
+//! The root leads shard 1, as in [`Layout::single`](super::Layout::single). Each additional shard N has its own leaf
+//! below the root: position N - 1, named `shard-N`. A color id encodes its owner, so a metadata rebuild must derive the
+//! same positions.
 
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 
@@ -15,10 +16,10 @@ fn leaf_of(shard: ShardId) -> Position {
     Position(shard.0.saturating_sub(1))
 }
 
-/// Adds a shard, its leaf, and these replicas with stores that were never opened, all in one transaction.
+/// Adds a shard, its leaf and its replicas in one transaction. The replicas start with unopened stores.
 ///
 /// # Errors
-/// A conflict where the cluster has one of them already; those of reading and committing.
+/// A conflict if any of them already exists; read and commit errors.
 pub async fn add_shard(
     store: &dyn Metadata,
     shard: ShardId,
@@ -41,10 +42,10 @@ pub async fn add_shard(
     Ok(())
 }
 
-/// Takes back an [`add_shard`]. The cluster must not have served since: a color may be on the shard then.
+/// Undoes an [`add_shard`]. The cluster must not have served since, or a color could have been placed on the shard.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn remove_shard(store: &dyn Metadata, shard: ShardId) -> Result<(), OperationError> {
     let tree = tree(store).await?;
     let replicas = tree.replicas_of(shard).map(|record| Key::Replica(record.replica));

@@ -1,4 +1,4 @@
-//! What a cluster starts with, and its creation.
+//! Creates a cluster from its initial layout.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
 
-/// What a cluster starts with.
+/// The initial positions, shards and replicas of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
-    /// The positions of its tree, one of them the root.
+    /// The positions of the tree, including the root.
     pub positions: Vec<PositionRecord>,
     /// Its shards.
     pub shards: Vec<ShardRecord>,
@@ -22,7 +22,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// One position, and one shard 1 under it with replicas 1 to `replicas`, all in one process.
+    /// A single-process layout: the root leads shard 1, which has the replicas 1 to `replicas`.
     #[must_use]
     pub fn single(replicas: u32, min_view: u32) -> Self {
         let (root, shard) = (Position(0), ShardId(1));
@@ -42,8 +42,8 @@ impl Layout {
         positions.chain(shards).chain(replicas).collect()
     }
 
-    /// Checks that the records fit together: parents lead to the root, leaves are there, and members are replicas of
-    /// the shard.
+    /// Checks the references between records: parents lead to the root, leaves exist, and members are replicas of their
+    /// shard.
     fn check(&self) -> Result<(), OperationError> {
         let wrong = |why: String| Err(OperationError::Layout(why));
         let position = |p: Position| self.positions.iter().find(|record| record.position == p);
@@ -83,11 +83,12 @@ impl Layout {
     }
 }
 
-/// Creates the cluster with all that it starts with: there is no cluster before all of it is there.
+/// Creates a cluster with this layout. The cluster does not exist until all its records are written.
 ///
 /// # Errors
-/// [`OperationError::Layout`]; [`OperationError::BeingCreated`] where another process began later; a [`CommitError::Conflict`] on [`Key::Cluster`] where there is a cluster already (after
-/// a commit in doubt: it was done); those of committing.
+/// [`OperationError::Layout`] for an inconsistent layout, and [`OperationError::BeingCreated`] if another process took
+/// over the creation. A [`CommitError::Conflict`] on [`Key::Cluster`] if a cluster exists, which after a commit in
+/// doubt means that it was created. Other commit errors.
 pub async fn create_cluster(
     store: &dyn Metadata,
     id: ClusterId,
@@ -102,8 +103,8 @@ pub async fn create_cluster(
     let cluster = ClusterRecord { next_replica, ..ClusterRecord::new(id) };
     let records = layout.records();
 
-    // Mostly all of it goes into one transaction. Every creation writes the root first, so where there is no root there
-    // is nothing that another one left.
+    // Most layouts fit into one transaction. Every creation writes the root first, so if the root is absent, no earlier
+    // attempt has left records.
     if records.len() < MAX_OPERATIONS {
         let all =
             Transaction { puts: records.clone(), ..Transaction::new().when_absent(Key::Cluster).when_absent(ROOT) };
@@ -118,8 +119,8 @@ pub async fn create_cluster(
 
 const ROOT: Key = Key::Position(Position(0));
 
-/// Writes the root, which stops any other process that is creating the cluster, then all else, and the cluster record
-/// last: before that there is no cluster. Everything is written on the condition that the root was not written again.
+/// Creates the cluster in several transactions. The root is written first, which fences any concurrent creator, because
+/// all later writes are conditional on its version. The cluster record is written last, as the commit point.
 async fn create_in_parts(
     store: &dyn Metadata,
     cluster: ClusterRecord,
@@ -128,7 +129,7 @@ async fn create_in_parts(
     let (roots, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|(key, _)| *key == ROOT);
     let root = store.commit(Transaction { puts: roots, ..Transaction::new().when_absent(Key::Cluster) }).await?;
     let ours = || Transaction::new().when_absent(Key::Cluster).when(ROOT, root);
-    // What a creation left that did not get to its end.
+    // Delete the records left by an interrupted creation.
     let Tree { positions, shards, replicas } = tree(store).await?;
     let mut left = Layout { positions, shards, replicas }.records();
     left.retain(|(key, _)| *key != ROOT && !others.iter().any(|(ours, _)| ours == key));
@@ -142,7 +143,7 @@ async fn create_in_parts(
     });
     for part in parts.chain([ours().put(Key::Cluster, cluster.clone())]) {
         match store.commit(part).await {
-            // To begin again at once would stop the other in turn, and so on for ever.
+            // An immediate retry would fence the other creator in turn, and could livelock.
             Err(CommitError::Conflict { key: ROOT }) => return Err(OperationError::BeingCreated),
             Err(error) => return Err(error.into()),
             Ok(_) => {}
@@ -156,12 +157,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_single_layout_fits_together() {
+    fn the_single_layout_is_consistent() {
         Layout::single(3, 2).check().unwrap();
     }
 
     #[test]
-    fn layouts_that_do_not_fit_are_refused() {
+    fn inconsistent_layouts_are_refused() {
         let at = |p, parent: Option<u32>| PositionRecord::new(Position(p), parent.map(Position), &format!("p{p}"), "");
         let with = |change: &dyn Fn(&mut Layout)| {
             let mut layout = Layout::single(3, 2);

@@ -1,4 +1,4 @@
-//! Putting a new replica in another one's place.
+//! Replaces a replica with a new one.
 
 use flexlog_protocol::ReplicaId;
 
@@ -8,15 +8,14 @@ use crate::metadata::Metadata;
 use crate::record::{ClusterRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
-/// Puts the replica `new`, at these addresses and with a store that was never opened, in the place of `old`: the shard's
-/// leaf takes it into the view, and puts `old` out of it. A replica that was replaced never comes back; neither does its number.
+/// Replaces the replica `old` with `new`, which has these addresses and an unopened store. The shard's leaf then adds
+/// `new` to the view and removes `old`. A replaced replica never rejoins, and its id is never reused.
 ///
-/// Done already, this changes nothing; so it may be called again after a commit in doubt.
+/// Idempotent, so it is safe to retry after a commit in doubt.
 ///
 /// # Errors
-/// [`OperationError::Missing`] without `old`, [`OperationError::LastCopy`] where no other member is left that the new
-/// one could copy from, [`OperationError::Taken`] where `new` is another shard's replica or was one
-/// before; those of reading and committing.
+/// [`OperationError::Missing`] if `old` does not exist, [`OperationError::LastCopy`] if no other member is left to copy
+/// from, and [`OperationError::Taken`] if the id `new` is or was in use. Also read and commit errors.
 pub async fn replace_replica(
     store: &dyn Metadata,
     old: ReplicaId,
@@ -25,7 +24,7 @@ pub async fn replace_replica(
 ) -> Result<ReplicaRecord, OperationError> {
     let (old_key, new_key) = (Key::Replica(old), Key::Replica(new));
     loop {
-        // First: another replacement that comes after this is a conflict.
+        // Read the cluster record first, so that any concurrent replacement causes a conflict.
         let (cluster_version, facts): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
         let known = tree(store).await?;
         match (known.replica(old), known.replica(new)) {
@@ -35,11 +34,11 @@ pub async fn replace_replica(
             (Some(_), None) => {}
         }
         let (old_version, gone): (_, ReplicaRecord) = read(store, &old_key).await?;
-        // Numbers below were given to replicas before.
+        // Lower ids have already been allocated.
         if new < facts.next_replica {
             return Err(OperationError::Taken(new));
         }
-        // The old replica is not to be found any more: another member must have its records.
+        // The old replica becomes unreachable, so another member must have its records.
         let shard_key = Key::Shard(gone.shard);
         let (shard_version, shard): (_, ShardRecord) = read(store, &shard_key).await?;
         if !shard.view.members.iter().any(|member| *member != old && known.replica(*member).is_some()) {

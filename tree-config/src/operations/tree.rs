@@ -1,4 +1,4 @@
-//! The whole tree at once: parents and children, and where wide colors go.
+//! An in-memory copy of the ordering tree, and the placement of colors on shards.
 
 use std::cmp::Reverse;
 
@@ -22,41 +22,41 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The position of this id.
+    /// Looks up a position by id.
     #[must_use]
     pub fn position(&self, position: Position) -> Option<&PositionRecord> {
         let at = self.positions.binary_search_by_key(&position, |record| record.position).ok()?;
         self.positions.get(at)
     }
 
-    /// The position of this name.
+    /// Looks up a position by name.
     #[must_use]
     pub fn position_named(&self, name: &str) -> Option<&PositionRecord> {
         self.positions.iter().find(|record| record.name == name)
     }
 
-    /// The shard of this id.
+    /// Looks up a shard by id.
     #[must_use]
     pub fn shard(&self, shard: ShardId) -> Option<&ShardRecord> {
         let at = self.shards.binary_search_by_key(&shard, |record| record.shard).ok()?;
         self.shards.get(at)
     }
 
-    /// The replica of this id.
+    /// Looks up a replica by id.
     #[must_use]
     pub fn replica(&self, replica: ReplicaId) -> Option<&ReplicaRecord> {
         let at = self.replicas.binary_search_by_key(&replica, |record| record.replica).ok()?;
         self.replicas.get(at)
     }
 
-    /// Forgets a replica that was replaced; returns what was known of it.
+    /// Removes a replaced replica and returns its record.
     pub fn remove_replica(&mut self, replica: ReplicaId) -> Option<ReplicaRecord> {
         let at = self.replicas.iter().position(|record| record.replica == replica)?;
         Some(self.replicas.remove(at))
     }
 
-    /// Takes a record in, in place of the one before. Says whether that is another one. Records of other kinds than a tree
-    /// is made of change nothing, nor does one that is older than the one before: of an earlier claim, or view.
+    /// Applies a record, and returns whether the tree changed. Ignores kinds that are not part of the tree, and stale
+    /// records from an earlier claim or view.
     pub fn take(&mut self, value: &Value) -> bool {
         match value {
             Value::Position(gone) if gone.stage() == Stage::Removed => {
@@ -79,12 +79,12 @@ impl Tree {
         }
     }
 
-    /// The positions right below one, but for those that are joining.
+    /// The direct children of a position, excluding those that are joining.
     pub fn children(&self, position: Position) -> impl Iterator<Item = &PositionRecord> {
         self.positions.iter().filter(move |record| record.parent == Some(position) && record.stage() != Stage::Joining)
     }
 
-    /// The shards that a position leads itself, but for those that are joining.
+    /// The shards that a position leads directly, excluding those that are joining.
     pub fn led_by(&self, position: Position) -> impl Iterator<Item = &ShardRecord> {
         self.shards.iter().filter(move |record| record.leaf == position && record.stage() != Stage::Joining)
     }
@@ -94,14 +94,14 @@ impl Tree {
         self.replicas.iter().filter(move |record| record.shard == shard)
     }
 
-    /// The positions from one up to the root, itself first.
+    /// The path from `position` up to the root, including both.
     pub fn path(&self, position: Position) -> impl Iterator<Item = &PositionRecord> {
         let above = |record: &&PositionRecord| record.parent.and_then(|parent| self.position(parent));
-        // Records that lead around in a cycle are refused at creation; should there be some, this ends all the same.
+        // Cycles are rejected at creation, but bound the walk anyway.
         std::iter::successors(self.position(position), above).take(self.positions.len())
     }
 
-    /// The shards at or below a position that take new colors, in ascending order.
+    /// The shards at or below a position that accept new colors, in ascending order.
     pub fn shards_below(&self, owner: Position) -> impl Iterator<Item = &ShardRecord> {
         self.shards.iter().filter(move |shard| {
             shard.stage() == Stage::Active
@@ -110,9 +110,10 @@ impl Tree {
         })
     }
 
-    /// The same in the order in which a color is drawn to them.
+    /// The shards at or below `owner` that accept new colors, in order of preference for `color`.
     ///
-    /// Rendezvous hashing: another shard in the tree takes its part of the new colors, and moves none between others.
+    /// Uses rendezvous hashing: an added shard gets its share of new colors, and does not change the order of the
+    /// others.
     #[must_use]
     pub fn ranked_shards(&self, owner: Position, color: Color) -> Vec<ShardId> {
         let mut shards: Vec<ShardId> = self.shards_below(owner).map(|record| record.shard).collect();
@@ -120,13 +121,13 @@ impl Tree {
         shards
     }
 
-    /// Shards for a color of this width below `owner`, in ascending order.
+    /// Chooses `width` shards below `owner` for a color, and returns them in ascending order.
     ///
-    /// Each color draws its own, so many colors use all shards alike; the same color draws the same ones each time.
-    /// `color` is the id that it is to have, or any other number that differs from color to color.
+    /// The choice is deterministic and spreads colors evenly over the shards. `color` is the future id of the color, or
+    /// any other number unique to it.
     ///
     /// # Errors
-    /// [`OperationError::Missing`] without the owner; [`OperationError::Width`], [`OperationError::TooWide`].
+    /// [`OperationError::Missing`] if the owner does not exist; [`OperationError::Width`], [`OperationError::TooWide`].
     pub fn place(&self, owner: Position, width: u32, color: Color) -> Result<Vec<ShardId>, OperationError> {
         let record = self.position(owner).ok_or(OperationError::Missing(Key::Position(owner)))?;
         let mut shards = self.ranked_shards(owner, color);
@@ -156,12 +157,12 @@ fn put<R: Clone + PartialEq, I: Ord>(
     true
 }
 
-/// How much a color is drawn to a shard.
+/// The rendezvous hash weight of a shard for a color.
 fn weight(color: Color, shard: ShardId) -> u64 {
     mix(color.0 ^ mix(u64::from(shard.0)))
 }
 
-/// Spreads the bits of a number over all of it: the finalizer of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+/// The SplitMix64 finalizer (Steele, Lea, Flood, OOPSLA 2014).
 fn mix(n: u64) -> u64 {
     let n = n.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -169,10 +170,11 @@ fn mix(n: u64) -> u64 {
     n ^ (n >> 31)
 }
 
-/// Reads the whole tree. Its records are not all of one moment: a shard or a replica may belong to something that was added meanwhile.
+/// Reads the whole tree. This is not a snapshot: a shard or replica may refer to a record that was added during the
+/// read.
 ///
 /// # Errors
-/// Those of reading.
+/// Read errors.
 pub async fn tree(store: &dyn Metadata) -> Result<Tree, OperationError> {
     Ok(Tree {
         positions: list(store, Kind::Position, |record: &PositionRecord| record.stage() != Stage::Removed).await?,
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_taken_in_unless_they_are_older() {
+    fn records_are_applied_unless_they_are_stale() {
         use flexlog_protocol::{Epoch, ViewNumber};
         use uuid::Uuid;
 
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn below_is_oneself_and_all_under_it() {
+    fn shards_below_covers_the_whole_subtree() {
         let tree = example();
         let below = |position| tree.shards_below(Position(position)).map(|s| s.shard.0).collect::<Vec<_>>();
         assert_eq!(below(0), (1..=9).collect::<Vec<_>>());
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn colors_are_spread_over_what_is_below_their_owner() {
+    fn colors_are_spread_evenly_below_their_owner() {
         let tree = example();
         let mut by_shard: BTreeMap<ShardId, usize> = BTreeMap::new();
         for color in (1..=4000).map(Color) {

@@ -1,4 +1,4 @@
-//! Naming the processes that replicate the metadata.
+//! Configures the processes that replicate the metadata.
 
 use super::{OperationError, read};
 use crate::key::Key;
@@ -6,11 +6,12 @@ use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, Voter};
 use crate::transaction::Transaction;
 
-/// Names as voters what `change` makes of the present ones, unless it gives none. Answers with those that are named then; the
-/// metadata's leader sees to the rest. `change` may be given its own result, and must keep it.
+/// Replaces the configured voters with the result of `change`, unless that is empty, and returns the resulting
+/// configuration. The metadata leader then carries out the membership change. `change` must be idempotent, because a
+/// retry may pass it its own result.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn set_voters(
     store: &dyn Metadata,
     change: impl Fn(&[Voter]) -> Vec<Voter>,
@@ -25,7 +26,7 @@ pub async fn set_voters(
         cluster.set_voters(&wanted);
         match store.commit(Transaction::new().replace(Key::Cluster, version, cluster)).await {
             Ok(_) => return Ok(wanted),
-            // The first voters end the root's connections, and often this one before its answer.
+            // Configuring the first voters closes the root's connections, often before this commit is answered.
             Err(CommitError::Conflict { .. } | CommitError::Unknown { .. }) => {}
             Err(error) => return Err(error.into()),
         }
