@@ -1,6 +1,6 @@
-//! What every backend must do, as checks that run against any of them.
+//! The conformance suite that every metadata backend must pass.
 //!
-//! A backend gives a [`Fixture`]; [`all`] runs every check, each on a store of its own. Checks panic with what they found.
+//! A backend provides a [`Fixture`], and [`all`] runs each check on a fresh store. A failed check panics.
 
 mod trees;
 
@@ -22,17 +22,17 @@ use crate::operations::{self, Layout, OperationError, Placement};
 use crate::record::{ClusterRecord, ColorRecord, PositionRecord, StoreState};
 use crate::{ColorName, IdentityRefusal, Key, Kind, Transaction, Value};
 
-/// A store that is being checked.
+/// A store under test.
 #[async_trait]
 pub trait Fixture: Send + Sync {
     /// The store.
     fn store(&self) -> &dyn Metadata;
 
-    /// Ends it, and opens it again where it was kept.
+    /// Closes the store, and reopens it on the same data.
     async fn reopen(&mut self);
 }
 
-/// Runs every check. `create` makes a store with nothing in it.
+/// Runs every check. `create` returns an empty store.
 pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
     versions(create().await.store()).await;
     conditions(create().await.store()).await;
@@ -54,7 +54,7 @@ pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
     trees::adoption(&mut create().await).await;
 }
 
-/// Polls all of them to their ends, in one task.
+/// Runs all futures concurrently in one task, and returns their outputs.
 pub async fn join<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut running: Vec<(Pin<Box<_>>, Option<T>)> = futures.into_iter().map(|f| (Box::pin(f), None)).collect();
     poll_fn(|context| {
@@ -92,7 +92,7 @@ async fn version(store: &dyn Metadata, key: &Key) -> Option<Revision> {
     store.get(key).await.unwrap().map(|found| found.version)
 }
 
-/// A put moves a key's version to the revision of its transaction, and no version ever comes again.
+/// A put sets the key's version to the transaction's revision, and versions are never reused.
 async fn versions(store: &dyn Metadata) {
     let versions = async || (version(store, &key("a")).await, version(store, &key("b")).await);
     assert_eq!(store.get(&key("a")).await, Ok(None));
@@ -107,7 +107,7 @@ async fn versions(store: &dyn Metadata) {
     assert_eq!((fourth > third, version(store, &key("a")).await), (true, Some(fourth)));
 }
 
-/// Changes are made only where all conditions hold, and then all.
+/// Changes are applied atomically, and only if all conditions hold.
 async fn conditions(store: &dyn Metadata) {
     let conflict = |text: &str| Err(CommitError::Conflict { key: key(text) });
     let v1 = store.commit(set("a", 1).when_absent(key("a"))).await.unwrap();
@@ -116,7 +116,7 @@ async fn conditions(store: &dyn Metadata) {
     let v2 = store.commit(set("a", 2).when(key("a"), v1)).await.unwrap();
     assert_eq!(store.commit(set("a", 3).when(key("a"), v1)).await, conflict("a"));
 
-    // Some hold, one does not: nothing of it is done, and the first that does not is named.
+    // If any condition fails, nothing is applied, and the error names the first that failed.
     let mixed = set("a", 9)
         .put(key("new"), Color(9))
         .when(key("a"), v2)
@@ -126,16 +126,16 @@ async fn conditions(store: &dyn Metadata) {
     assert_eq!(store.commit(mixed).await, conflict("c"));
     assert_eq!((value(store, "a").await, value(store, "new").await), (Some(2), None));
 
-    // A condition may be about what is not changed.
+    // A condition may refer to a key that the transaction does not change.
     store.commit(set("c", 1).when(key("a"), v2).when_absent(key("b"))).await.unwrap();
     assert_eq!(value(store, "c").await, Some(1));
-    // Deleted is absent, and the old version is gone for good.
+    // A deleted key is absent, and its old version never matches again.
     store.commit(Transaction::new().delete(key("a")).when(key("a"), v2)).await.unwrap();
     assert_eq!(store.commit(set("a", 5).when(key("a"), v2)).await, conflict("a"));
     store.commit(set("a", 5).when_absent(key("a"))).await.unwrap();
 }
 
-/// A transaction that breaks a rule changes nothing.
+/// An invalid transaction changes nothing.
 async fn refusals(store: &dyn Metadata) {
     let orphan = position(3, None);
     for transaction in [
@@ -185,7 +185,7 @@ async fn listings(store: &dyn Metadata) {
     assert!(store.list(Kind::ColorName, None, 0).await.unwrap().entries.is_empty());
 }
 
-/// What was answered is there after the store was opened again, versions included.
+/// Acknowledged commits and their versions survive a reopen.
 async fn durability(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let first = store.commit(set("a", 1).put(key("b"), Color(1))).await.unwrap();
@@ -197,10 +197,10 @@ async fn durability(fixture: &mut dyn Fixture) {
     assert_eq!(version(store, &key("b")).await, Some(second));
     assert!(store.commit(set("b", 3).when(key("b"), first)).await.is_err());
     let third = store.commit(set("b", 3).when(key("b"), second)).await.unwrap();
-    assert!(third > second.next(), "the delete's revision was given again");
+    assert!(third > second.next(), "the delete's revision was reused");
 }
 
-/// Of many that compare and set the same version one wins, so that counting up by it counts right.
+/// Exactly one concurrent compare-and-set on a version succeeds, so a counter built on it loses no increment.
 async fn races(store: &dyn Metadata) {
     const TASKS: u64 = 16;
     const EACH: u64 = 10;
@@ -224,7 +224,7 @@ async fn races(store: &dyn Metadata) {
     assert_eq!(value(store, "n").await, Some(1 + TASKS * EACH));
 }
 
-/// The next event, which must be of a transaction.
+/// The changes of the next event. Panics if the watch has lagged.
 async fn changes(watch: &mut Box<dyn Watch>) -> Changes {
     match watch.next().await.unwrap() {
         Event::Changes(changes) => Arc::unwrap_or_clone(changes),
@@ -232,12 +232,12 @@ async fn changes(watch: &mut Box<dyn Watch>) -> Changes {
     }
 }
 
-/// What a watch tells of [`set`].
+/// The change that a watch reports for [`set`].
 fn put(text: &str, n: u64) -> Change {
     Change { key: key(text), value: Some(Color(n).into()) }
 }
 
-/// A watch tells of all transactions behind its start, in order, with what each changed.
+/// A watch delivers the changes of all transactions after its start, in order.
 async fn watch_order(store: &dyn Metadata) {
     let start = store.commit(set("a", 1)).await.unwrap();
     let early = store.watch(start).await.unwrap();
@@ -257,12 +257,12 @@ async fn watch_order(store: &dyn Metadata) {
     }
 }
 
-/// A watch with nothing to tell waits, loses nothing when its future is dropped, and wakes.
+/// An idle watch waits, is cancel safe, and wakes on a commit.
 async fn watch_waits(store: &dyn Metadata) {
     let start = store.commit(set("a", 1)).await.unwrap();
     let mut watch = store.watch(start).await.unwrap();
     let now = poll_fn(|context| Poll::Ready(watch.next().as_mut().poll(context))).await;
-    assert!(now.is_pending(), "told of something that nobody did");
+    assert!(now.is_pending(), "an event arrived without a commit");
     let reads = async {
         for n in 2..=20 {
             assert_eq!(changes(&mut watch).await.changes, [put("a", n)]);
@@ -276,10 +276,10 @@ async fn watch_waits(store: &dyn Metadata) {
     join([pin!(reads) as Pin<&mut dyn Future<Output = ()>>, pin!(writes)]).await;
 }
 
-/// A watch that cannot be told everything is told so, and goes on from there.
+/// A watch that cannot deliver every change reports a lag, and then continues.
 async fn watch_lag(store: &dyn Metadata) {
     let now = store.commit(set("a", 1)).await.unwrap();
-    // A place that the store never reached: as after metadata went back.
+    // Watch a revision that the store has not reached, as happens after a rollback.
     let mut ahead = store.watch(Revision(now.0 + 1000)).await.unwrap();
     assert_eq!(ahead.next().await, Ok(Event::Lagged { revision: now }));
     let next = store.commit(set("a", 2)).await.unwrap();
@@ -312,7 +312,7 @@ fn position(position: u32, parent: Option<u32>) -> PositionRecord {
     PositionRecord::new(Position(position), parent.map(Position), &format!("p{position}"), "")
 }
 
-/// A cluster is created once, with all that it starts with.
+/// A cluster is created exactly once, with its whole layout.
 async fn clusters(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     assert_eq!(operations::cluster(store).await, Ok(None));
@@ -335,7 +335,7 @@ async fn clusters(fixture: &mut dyn Fixture) {
     assert_eq!(operations::replica(store, ReplicaId(2)).await.as_ref(), Ok(&layout.replicas[1]));
 }
 
-/// Claims are given epochs that grow, each once, in any interleaving of claims.
+/// Claims receive unique, increasing epochs under any interleaving.
 async fn claims(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
@@ -369,7 +369,7 @@ async fn claims(fixture: &mut dyn Fixture) {
     let holder = operations::position(store, Position(1)).await.unwrap().holder.unwrap();
     assert_eq!((holder.epoch, holder.uuid, holder.address.as_str()), (epoch, uuid, "here:2"));
 
-    // Of all that take over from one holder, one does; asked again, as after a commit in doubt, it claims nothing more.
+    // Exactly one concurrent takeover succeeds. Its retry, as after a commit in doubt, returns the same epoch.
     let rivals = (1..=5).map(Uuid::from_u128);
     let take = |uuid: Uuid| operations::take_over(store, Position(1), Some(epoch), uuid, "rival:1");
     let taken = join(rivals.clone().map(take)).await;
@@ -390,7 +390,7 @@ async fn claims(fixture: &mut dyn Fixture) {
     assert_eq!(refused, Err(OperationError::EpochsExhausted(Position(1))));
 }
 
-/// A name names one color for all callers, however many create it at once.
+/// Concurrent creations of one name all return the same color.
 async fn colors(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
@@ -405,7 +405,7 @@ async fn colors(fixture: &mut dyn Fixture) {
     }
     assert_eq!(ids.values().copied().collect::<BTreeSet<_>>(), (1..=3).map(Color).collect());
 
-    // Enough for several pages, some known, some twice.
+    // Enough names for several pages, including existing and repeated ones.
     let mut many: Vec<ColorName> = (0..150).map(|i| name(&format!("many/{i:03}"))).collect();
     many.extend([name("many/000"), name("x"), name("many/149"), name("many/149")]);
     let mut records = Vec::new();
@@ -418,7 +418,7 @@ async fn colors(fixture: &mut dyn Fixture) {
     let elsewhere = on(&[9]);
     let missing = Err(OperationError::Missing(Key::Shard(ShardId(9))));
     assert_eq!(operations::create_color(store, &name("new"), &elsewhere).await, missing);
-    // The placement counts for a new color alone.
+    // The placement is ignored for an existing color.
     assert_eq!(operations::create_color(store, &name("x"), &elsewhere).await.unwrap().shards, [ShardId(1)]);
 
     fixture.reopen().await;
@@ -434,7 +434,7 @@ async fn colors(fixture: &mut dyn Fixture) {
     assert_eq!(seen.len(), 153);
     assert!(seen.is_sorted());
 
-    // Systems type an accent on its own or with its letter; colors that were named so or so are found by both.
+    // Both the composed and the decomposed name find a color, whichever form is stored.
     let forms = ["Z\u{fc}rich", "Zu\u{308}rich"].map(name);
     let created = join(forms.iter().map(|form| operations::create_color(store, form, &place))).await;
     let created: Vec<ColorRecord> = created.into_iter().map(Result::unwrap).collect();
@@ -448,7 +448,7 @@ async fn colors(fixture: &mut dyn Fixture) {
     assert_eq!(operations::create_color(store, &composed, &on(&[1])).await, Ok(record));
 }
 
-/// A color goes with its cursors, once however many delete it, and leaves its name to another id.
+/// Deleting a color is idempotent, also deletes its cursors, and frees its name for a new id.
 async fn color_deletion(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
@@ -476,7 +476,7 @@ async fn color_deletion(fixture: &mut dyn Fixture) {
     assert_eq!(left.iter().map(|record| record.color).collect::<Vec<_>>(), [successor.color, ids[3]]);
 }
 
-/// Each bound of a retention is set on its own, however many set some at once; the rest of the color stays.
+/// Concurrent updates of different retention bounds all take effect, and leave the other fields unchanged.
 async fn color_retention(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
@@ -509,7 +509,7 @@ async fn color_retention(fixture: &mut dyn Fixture) {
     assert_eq!(operations::set_retention(store, Color(9), none).await, missing);
 }
 
-/// A cluster that has all its colors says so, and still finds them.
+/// A cluster at the color limit refuses new colors, but still finds existing ones.
 async fn color_limit(store: &dyn Metadata) {
     let record = cluster(store).await;
     let almost = ClusterRecord { next_color: Color(MAX_COLORS as u64), ..record };
@@ -521,7 +521,7 @@ async fn color_limit(store: &dyn Metadata) {
     assert_eq!(operations::create_color(store, &name("a"), &on(&[1])).await, Ok(last));
 }
 
-/// A replica's store is opened in steps, each of which may be repeated; another store is refused and changes nothing.
+/// Each step of opening a replica's store is idempotent. A different store is refused and changes nothing.
 async fn store_opening(fixture: &mut dyn Fixture) {
     cluster(fixture.store()).await;
     let (replica, id) = (ReplicaId(2), StoreId(Uuid::from_u128(5)));
@@ -555,12 +555,12 @@ async fn store_opening(fixture: &mut dyn Fixture) {
     assert_eq!(behind, IdentityRefusal::MetadataBehind { replica, store: id, found_opened: 4, opened: 3 });
     assert_eq!(store.get(&Key::Replica(replica)).await, before);
 
-    // Two copies of the folder at once: one goes on.
+    // If two copies of the folder open concurrently, only one succeeds.
     let copies = join([21, 22].map(|n| operations::begin_open(store, replica, id, 3, nonce(n)))).await;
     assert_eq!(copies.iter().filter(|result| result.is_ok()).count(), 1);
     let loser = copies.into_iter().find(Result::is_err).unwrap();
     assert!(matches!(refused(loser), IdentityRefusal::CopiedFolder { .. }));
-    // The others are as they were.
+    // Other replicas are unaffected.
     assert_eq!(operations::replica(store, ReplicaId(1)).await.unwrap().store, StoreState::Fresh);
     let missing = operations::begin_open(store, ReplicaId(9), id, 0, nonce(9)).await;
     assert_eq!(missing, Err(OperationError::Missing(Key::Replica(ReplicaId(9)))));

@@ -1,4 +1,4 @@
-//! What every backend must do with the tree of a cluster: creating one of any size, adopting it by its file, reading it.
+//! Conformance checks for creating, adopting and reading a cluster's tree.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ async fn adopt(store: &dyn Metadata, text: &str) -> Result<(), OperationError> {
 /// A tree of any size is created as a whole, once, and read as it was written.
 pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     let store = fixture.store();
-    // More than one transaction takes; an earlier creation got as far as its root and two positions more.
+    // The layout exceeds one transaction, and an interrupted creation has left its root and two other positions.
     let file = topology(&wide(70));
     let left = Transaction::new()
         .put(Key::Position(Position(0)), position(0, None))
@@ -56,7 +56,7 @@ pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     let cluster = operations::cluster(store).await.unwrap().unwrap();
     assert_eq!(cluster.next_replica, ReplicaId(141));
     assert_eq!(operations::adopt(store, id(9), &file).await, Ok(cluster));
-    // A color that is as wide as any can be.
+    // A color of the maximum width.
     let shards = written.place(Position(0), 64, Color(1)).unwrap();
     let placement = Placement { owner: Position(0), shards };
     let color = operations::create_color(store, &name("wide"), &placement).await.unwrap();
@@ -68,7 +68,7 @@ pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     assert_eq!(operations::create_color(store, &name("x"), &elsewhere).await, Err(not_below));
 }
 
-/// A cluster is created from its file by the first process; afterwards the file may move addresses and nothing else.
+/// The first process creates the cluster from its file. Later adoptions may change only addresses.
 pub(super) async fn adoption(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let text = wide(2);
@@ -82,7 +82,7 @@ pub(super) async fn adoption(fixture: &mut dyn Fixture) {
     adopt(store, &text).await.unwrap();
     assert_eq!(operations::tree(store).await.unwrap(), before, "nothing changed");
 
-    // Two processes live elsewhere now; what they are stays. The order of the file does not count.
+    // Two processes change their addresses and keep their identities. The order in the file is irrelevant.
     let (root, rest) = text.split_once("[[sequencer]]\nname = \"leaf-1\"").unwrap();
     let (one, two) = rest.split_once("[[sequencer]]").unwrap();
     let turned = format!("[[sequencer]]{two}[[sequencer]]\nname = \"leaf-1\"{one}{root}");
@@ -101,7 +101,7 @@ pub(super) async fn adoption(fixture: &mut dyn Fixture) {
         }
         other => panic!("{other:?}"),
     };
-    // Each difference alone, with what is said of it.
+    // One difference at a time, with its expected message.
     let replica_4 = "[[shard.replica]]\nid = 4\naddress = \"h:1008\"\n";
     let fifth = "[[shard.replica]]\nid = 5\naddress = \"h:5\"\n";
     let cases = [
@@ -121,7 +121,7 @@ pub(super) async fn adoption(fixture: &mut dyn Fixture) {
         let found = differs(&changed).await;
         assert!(found.iter().any(|difference| difference.contains(says)), "{says} in {found:#?}");
     }
-    // All at once: another name is one sequencer gone, one come, and a shard that is led by another.
+    // A rename causes three differences: a removed sequencer, an added one, and a shard with another leaf.
     let renamed = differs(&text.replace("leaf-2", "other")).await;
     for says in [
         "sequencer 'leaf-2' is in the metadata and not in c.toml: put it back, or remove sequencers with",

@@ -1,4 +1,4 @@
-//! The rules between the parts of a topology: nothing twice, one root, no cycles, a shard below every sequencer.
+//! Validates a topology as a whole: no duplicates, one root, no cycles, and a shard below every sequencer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub(super) fn check(all: &Section<'_>, sequencers: &[ParsedSequencer<'_>], shard
         );
         return shards.iter().for_each(replica_count);
     };
-    // Of each sequencer that has a parent that is known.
+    // The index of each sequencer's parent, if it resolves.
     let parents: Vec<Option<usize>> = sequencers
         .iter()
         .map(|(section, sequencer)| look_up(sequencers, section, "parent", sequencer.parent.as_deref()?))
@@ -37,13 +37,13 @@ pub(super) fn check(all: &Section<'_>, sequencers: &[ParsedSequencer<'_>], shard
     }
 }
 
-/// The first sequencer of this name.
+/// The index of the first sequencer with this name.
 fn named(sequencers: &[ParsedSequencer<'_>], name: &str) -> Option<usize> {
     sequencers.iter().position(|(_, sequencer)| sequencer.name == name)
 }
 
-/// The sequencer that a key names, or is likely to mean: then what else is wrong is not due to that typo. `None` where
-/// there is nothing to go by.
+/// Resolves the sequencer that `key` names. An unknown name is reported and resolved to the closest match, so that one
+/// typo causes no further errors. Returns `None` if nothing matches.
 fn look_up(sequencers: &[ParsedSequencer<'_>], section: &Section<'_>, key: &str, name: &str) -> Option<usize> {
     if name.is_empty() && (!section.has(key) || section.is_reported(key)) {
         return None;
@@ -62,7 +62,7 @@ fn look_up(sequencers: &[ParsedSequencer<'_>], section: &Section<'_>, key: &str,
     named(sequencers, guess?)
 }
 
-/// Reports what may be there once and was there before.
+/// Reports `value` if it is a duplicate, and remembers it otherwise.
 fn unique<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, value: K, what: String, section: &Section<'_>, key: &str) {
     if let Some((other, first)) = seen.get(&value) {
         return section.report(key, format!("{what} is that of {other} in line {first} too: write another one"));
@@ -73,7 +73,7 @@ fn unique<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, value: K, what: Strin
 
 fn duplicates(sequencers: &[ParsedSequencer<'_>], shards: &[ParsedShard<'_>]) {
     let (mut names, mut addresses) = (BTreeMap::new(), BTreeMap::new());
-    // Hosts are the same in either case.
+    // Host names are case-insensitive.
     let mut address = |section: &Section<'_>, key: &str, text: &str, of: String| {
         if !text.is_empty() {
             unique(&mut addresses, text.to_lowercase(), format!("address '{text}' of {of}"), section, key);
@@ -104,7 +104,7 @@ fn duplicates(sequencers: &[ParsedSequencer<'_>], shards: &[ParsedShard<'_>]) {
     }
 }
 
-/// Reports each cycle once; says whether there is one.
+/// Reports each cycle once, and returns whether there was any.
 fn cycles(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>]) -> bool {
     let mut done = vec![false; sequencers.len()];
     let mut found = false;
@@ -116,7 +116,7 @@ fn cycles(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>]) -> bool
             path.push(i);
             at = parents[i];
         }
-        // The way up ended where it had been before: what lies between is a cycle.
+        // If the walk returned to its own path, the part from there on is a cycle.
         let Some(from) = at.and_then(|i| path.iter().position(|seen| *seen == i)) else { continue };
         found = true;
         let cycle = &path[from..];
@@ -133,7 +133,7 @@ fn cycles(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>]) -> bool
 fn roots(sequencers: &[ParsedSequencer<'_>], has_cycle: bool) {
     let mut roots = sequencers.iter().filter(|(_, sequencer)| sequencer.parent.is_none());
     let Some((first, Sequencer { name: root, .. })) = roots.next() else {
-        // A cycle says as much, and where.
+        // A reported cycle already explains the missing root.
         if let Some((section, _)) = sequencers.first().filter(|_| !has_cycle) {
             section.report("parent", "no sequencer is the root: leave parent out in one");
         }
@@ -150,7 +150,7 @@ fn roots(sequencers: &[ParsedSequencer<'_>], has_cycle: bool) {
 fn replica_count(ParsedShard { section, shard, .. }: &ParsedShard<'_>) {
     let (replicas, min_view) = (shard.replicas.len(), shard.min_view);
     if replicas == 0 {
-        // One that is written wrongly was reported.
+        // A malformed `replica` key has already been reported.
         if section.line_of("replica") == section.line {
             let message = "the shard has no replica: write [[shard.replica]] below it, with id = 1 and address = \"127.0.0.1:7411\"";
             section.report_table(message);
@@ -171,7 +171,7 @@ fn replica_count(ParsedShard { section, shard, .. }: &ParsedShard<'_>) {
     }
 }
 
-/// Reports sequencers below which there is no shard, the highest of each branch.
+/// Reports the top sequencer of each subtree that has no shard.
 fn without_shards(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>], leaves: &[usize]) {
     let mut has_shards = BTreeSet::new();
     for leaf in leaves {
@@ -181,7 +181,7 @@ fn without_shards(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>],
         }
     }
     for (i, (section, sequencer)) in sequencers.iter().enumerate() {
-        // One whose name another has is not the one that shards name; that was reported.
+        // Shards resolve a duplicate name to its first sequencer, and the duplicate has already been reported.
         let is_meant = named(sequencers, &sequencer.name) == Some(i);
         let is_highest = parents[i].is_none_or(|parent| has_shards.contains(&parent));
         if !has_shards.contains(&i) && is_highest && is_meant && !sequencer.name.is_empty() {

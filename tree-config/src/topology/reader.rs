@@ -1,4 +1,4 @@
-//! Tables of a TOML file, taken apart key by key. What is wrong is reported with its line, and reading goes on.
+//! Reads TOML tables key by key, collecting all problems with their line numbers.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +11,9 @@ use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::{Problem, Problems};
 
-/// What is wrong so far. All sections of a file add to it.
+/// The problems found so far, shared by all sections of a file.
 pub(super) struct Report {
-    /// Where each line begins, in bytes.
+    /// The byte offset of each line.
     lines: Vec<usize>,
     problems: RefCell<BTreeSet<Problem>>,
 }
@@ -32,7 +32,7 @@ impl Report {
         self.problems.borrow_mut().insert(Problem { line, message: message.into() });
     }
 
-    /// Fails with all that was reported of `file`, if anything was.
+    /// Fails with all problems reported for `file`, if there are any.
     pub(super) fn result(&self, file: &Path) -> Result<(), Problems> {
         let problems = Vec::from_iter(self.problems.take());
         if problems.is_empty() { Ok(()) } else { Err(Problems { file: file.to_owned(), problems }) }
@@ -41,18 +41,18 @@ impl Report {
 
 /// A table of the file.
 ///
-/// Values are asked for by key, with an `example` for the message. One that is wrong is reported, and taken as not there.
+/// Getters take a key and an `example` for the error message. An invalid value is reported and treated as absent.
 pub(super) struct Section<'d> {
-    /// As the file writes it: `[storage]`.
+    /// The table's header, such as `[storage]`.
     what: &'static str,
-    /// Where it begins.
+    /// The table's first line.
     pub(super) line: usize,
     values: BTreeMap<&'d str, (usize, &'d DeValue<'d>)>,
     report: &'d Report,
 }
 
 impl<'d> Section<'d> {
-    /// The table; keys that are none of `known` are reported.
+    /// Opens a table, and reports keys that are not in `known`.
     pub(super) fn open(
         what: &'static str,
         line: usize,
@@ -72,7 +72,7 @@ impl<'d> Section<'d> {
         Self { what, line, values, report }
     }
 
-    /// The line of a key, or of the table where it is not there.
+    /// The line of `key`, or of the table if the key is absent.
     pub(super) fn line_of(&self, key: &str) -> usize {
         self.values.get(key).map_or(self.line, |(line, _)| *line)
     }
@@ -100,7 +100,7 @@ impl<'d> Section<'d> {
         self.report.problems.borrow().iter().any(|problem| problem.line == self.line_of(key))
     }
 
-    /// Reports where a key that must be there is not.
+    /// Reports `key` if it is missing.
     pub(super) fn must_have(&self, key: &str, example: &str) {
         if !self.has(key) {
             self.report_table(format!("{} has no {key}: write {key} = {example}", self.what));
@@ -132,7 +132,7 @@ impl<'d> Section<'d> {
         self.typed(key, "a boolean", "true", |value| value.as_bool().or_else(|| amount::flag(value.as_str()?)))
     }
 
-    /// A whole number in these bounds, the ends included.
+    /// An integer within these inclusive bounds.
     pub(super) fn number<T>(&self, key: &str, (least, most): (T, T), example: &str) -> Option<T>
     where
         T: TryFrom<u64> + Copy + Ord + Display,
@@ -143,7 +143,7 @@ impl<'d> Section<'d> {
         number.or_else(|| self.mismatch(key, &integer.to_string(), &format!("{least} to {most}"), example))
     }
 
-    /// A size, which `read` reads: text, or a whole number of bytes.
+    /// A size parsed by `read`, written as a string or as an integer number of bytes.
     pub(super) fn size(&self, key: &str, example: &str, read: fn(&str) -> Result<u64, String>) -> Option<u64> {
         let (found, size) = match self.value(key)? {
             DeValue::String(text) => (format!("'{text}'"), read(text)),
@@ -160,12 +160,12 @@ impl<'d> Section<'d> {
         self.typed(key, "an array of strings", example, all).unwrap_or_default()
     }
 
-    /// A table below this one.
+    /// A nested table.
     pub(super) fn table(&self, key: &str, what: &'static str, known: &[&str]) -> Option<Self> {
         self.below(&format!("{key} is"), self.line_of(key), self.value(key)?, what, known)
     }
 
-    /// The tables of an array of them.
+    /// An array of tables.
     pub(super) fn tables(&self, key: &str, what: &'static str, known: &[&str]) -> Vec<Self> {
         let Some(value) = self.value(key) else { return Vec::new() };
         let Some(items) = value.as_array() else {
@@ -176,7 +176,7 @@ impl<'d> Section<'d> {
         items.filter_map(|(line, item)| self.below(&format!("{key} holds"), line, item, what, known)).collect()
     }
 
-    /// Opens a value that must be a table; `subject` begins the message where it is none.
+    /// Opens a value that must be a table. If it is not, the error message starts with `subject`.
     fn below(
         &self,
         subject: &str,

@@ -22,7 +22,7 @@ fn parse(text: &str) -> Result<Topology, Problems> {
     Topology::parse(Path::new("etc/c.toml"), text)
 }
 
-/// The lines and messages of what is wrong with `text`.
+/// The line and message of each problem in `text`.
 fn wrong(text: &str) -> Vec<(usize, String)> {
     let problems = match parse(text) {
         Err(Problems { file, problems }) => {
@@ -35,7 +35,7 @@ fn wrong(text: &str) -> Vec<(usize, String)> {
     problems.into_iter().map(|problem| (problem.line, problem.message)).collect()
 }
 
-/// `text` has one thing wrong with it, in this line, and what is said of it has all these words.
+/// Asserts that `text` has exactly one problem, at `line`, with a message that contains all `words`.
 #[track_caller]
 fn one(text: &str, line: usize, words: &[&str]) {
     let found = wrong(text);
@@ -88,7 +88,7 @@ fn the_example_is_read() {
 }
 
 #[test]
-fn what_is_left_out_has_its_default() {
+fn omitted_keys_have_defaults() {
     let topology = parse(SMALL).unwrap();
     assert_eq!((&topology.cluster, &topology.transport), (&None, &Transport::Tcp));
     assert_eq!((&topology.metadata, &topology.storage), (&MetadataPlace::Embedded, &Storage::default()));
@@ -155,7 +155,7 @@ fn values_of_another_type_are_refused() {
 }
 
 #[test]
-fn what_a_page_or_a_word_processor_made_of_a_line_is_named() {
+fn typographic_quotes_and_spaces_are_diagnosed() {
     for (line, words) in [
         ("cluster = \u{201c}t\u{201d}", &["invalid TOML", "quotation mark \u{201c}", "write \""][..]),
         ("cluster\u{a0}= \"t\"", &["U+00A0", "type it again"]),
@@ -252,7 +252,7 @@ fn standbys_are_checked_as_other_processes_are() {
 }
 
 #[test]
-fn what_belongs_together_is_asked_for() {
+fn dependent_settings_are_validated_together() {
     one(&format!("transport = \"quic\"\n{SMALL}"), 1, &["needs certificates", "[certificates]"]);
     one(&format!("transport = \"quic\"\n{SMALL}[certificates]\n"), 11, &["[certificates] has no directory"][..0]);
     let metadata = |lines: &str| format!("{SMALL}[metadata]\n{lines}\n");
@@ -285,7 +285,7 @@ fn led_by(leaf: &str, id: u32) -> String {
 }
 
 #[test]
-fn nothing_is_there_twice() {
+fn duplicates_are_refused() {
     let other = |replica: &str| format!("{SMALL}[[shard]]\nid = 2\nleaf = \"root\"\n[[shard.replica]]\n{replica}");
     one(&other("id = 1\naddress = \"h:3\"\n"), 14, &["the id 1 of a replica", "line 8 too"]);
     one(&other("id = 2\naddress = \"H:2\"\n"), 15, &["address 'H:2' of replica 2", "replica 1 in line 9 too"]);
@@ -296,7 +296,7 @@ fn nothing_is_there_twice() {
 }
 
 #[test]
-fn the_tree_is_one() {
+fn sequencers_must_form_one_tree() {
     let bearing = |more: &[(&str, Option<&str>)]| {
         let shards: String = more.iter().zip(2..).map(|((name, _), id)| led_by(name, id)).collect();
         tree(more) + &shards
@@ -307,7 +307,7 @@ fn the_tree_is_one() {
     one(&bearing(&[("a", Some("elsewhere"))]), 13, &["parent = 'elsewhere'", "write one of root, a"]);
     one(&bearing(&[("a", Some("b")), ("b", Some("a"))]), 13, &["'a' is below 'b' is below 'a', a circle"]);
     one(&bearing(&[("a", Some("a"))]), 13, &["'a' is below 'a', a circle"]);
-    // A way into a circle is no part of it.
+    // A path that leads into a cycle is not reported as part of it.
     one(&bearing(&[("c", Some("a")), ("a", Some("b")), ("b", Some("a"))]), 17, &["'a' is below 'b' is below 'a'"]);
     let no_root = with("\"h:1\"", "\"h:1\"\nparent = \"root\"");
     one(&no_root, 4, &["'root' is below 'root', a circle"]);
@@ -322,13 +322,13 @@ fn every_sequencer_has_a_shard_below_it() {
     let (sequencer, _) = SMALL.split_once("[[shard]]").unwrap();
     one(sequencer, 1, &["there is no shard", "write [[shard]]"]);
     one(&tree(&[("a", Some("root"))]), 10, &["no shard is below sequencer 'a'", "leaf = \"a\""]);
-    // The highest of a branch alone; and a misspelled name counts as the one that was meant.
+    // Only the top of a subtree is reported, and a misspelled name resolves to its closest match.
     one(&tree(&[("a", Some("root")), ("b", Some("a"))]), 10, &["below sequencer 'a'"]);
     one(&(tree(&[("alpha", Some("root"))]) + &led_by("alhpa", 2)), 16, &["leaf = 'alhpa'", "did you mean alpha?"]);
 }
 
 #[test]
-fn views_can_be_formed() {
+fn replica_counts_and_min_view_are_validated() {
     let (without, _) = SMALL.split_once("[[shard.replica]]").unwrap();
     one(without, 4, &["no replica", "[[shard.replica]]"]);
     one(&with("id = 1", "id = 1\nmin_view = 2"), 6, &["min_view is 2", "1 replicas", "min_view = 1"]);
@@ -342,7 +342,7 @@ fn views_can_be_formed() {
 }
 
 #[test]
-fn everything_wrong_is_said_at_once_in_order() {
+fn all_problems_are_reported_in_line_order() {
     let text = SMALL
         .replace("\"h:1\"", "\"h\"")
         .replace("leaf = \"root\"", "leaf = \"rot\"\nmin_view = 9")

@@ -1,4 +1,4 @@
-//! etcd's messages, generated from `proto/etcd/rpc.proto`, and short ways to make and read them.
+//! etcd's messages, generated from `proto/etcd/rpc.proto`, with constructors and accessors.
 
 include!("etcdserverpb.rs");
 
@@ -34,7 +34,7 @@ impl RequestOp {
 }
 
 impl ResponseOp {
-    /// What the operation has read.
+    /// The key-value pairs that the operation read.
     pub(super) fn kvs(&self) -> &[KeyValue] {
         self.range.as_ref().map_or(&[], |found| &found.kvs)
     }

@@ -1,16 +1,16 @@
-//! What the facts are called in etcd.
+//! The encoding of metadata keys as etcd keys.
 //!
-//! | name, behind the prefix and a `/` | what it is |
+//! | etcd key, after the prefix and a `/` | contents |
 //! |---|---|
 //! | `format` | the gate, see [`super`] |
-//! | `place` | written by a transaction that may have nothing else to write; of no meaning |
+//! | `place` | a dummy write, so that a transaction that may change nothing still gets a revision |
 //! | `0/` | the cluster |
 //! | `1/`, `2/`, `3/` and ten digits | a position, a shard, a replica |
 //! | `4/` and twenty digits | a color |
 //! | `5/` and a name | the color of that name |
-//! | `6/` | the rights |
+//! | `6/` | the access policy |
 //!
-//! Digits are decimal with leading zeros, so that etcd's order, that of the bytes, is the order of the keys.
+//! Ids are zero-padded decimals, so that etcd's byte order matches the order of the metadata keys.
 
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 
@@ -42,7 +42,7 @@ fn number(text: &str, width: usize) -> Option<u64> {
 }
 
 impl Keys {
-    /// Names below `prefix`, or what is wrong with it.
+    /// Validates `prefix`, and creates the encoding for keys under it.
     pub(super) fn new(prefix: &str) -> Result<Self, String> {
         let prefix = prefix.trim_end_matches('/');
         if prefix.is_empty()
@@ -64,7 +64,7 @@ impl Keys {
         format!("{}place", self.prefix).into_bytes()
     }
 
-    /// Where all names begin and, excluded, end.
+    /// The half-open range of all keys under the prefix.
     pub(super) fn all(&self) -> (Vec<u8>, Vec<u8>) {
         (self.prefix.clone().into_bytes(), after_slash(self.prefix.clone().into_bytes()))
     }
@@ -104,7 +104,7 @@ impl Keys {
         }
     }
 
-    /// Where the keys of `kind` above `after` begin and, excluded, end.
+    /// The half-open range of the keys of `kind` that sort after `after`.
     pub(super) fn range(&self, kind: Kind, after: Option<&Key>) -> (Vec<u8>, Vec<u8>) {
         let start = self.start(kind);
         let from = match after {
@@ -119,7 +119,7 @@ impl Keys {
     }
 }
 
-/// Above all names that begin with this one, which ends with a slash.
+/// The exclusive upper bound of all keys that start with `name`, which must end with a slash.
 fn after_slash(mut name: Vec<u8>) -> Vec<u8> {
     if let Some(last) = name.last_mut() {
         *last = b'/' + 1;
@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_are_read_back_and_ordered_as_keys(a in any_key(), b in any_key()) {
+        fn encoded_keys_round_trip_and_keep_their_order(a in any_key(), b in any_key()) {
             let keys = Keys::new("flexlog/demo").unwrap();
             prop_assert_eq!(keys.parse(&keys.of(&a)), Some(a.clone()));
             prop_assert_eq!(keys.of(&a).cmp(&keys.of(&b)), a.cmp(&b));
@@ -157,19 +157,19 @@ mod tests {
         }
 
         #[test]
-        fn a_range_has_what_is_above_and_of_the_kind(a in any_key(), after in proptest::option::of(any_key()), k in 0..6usize) {
+        fn a_range_covers_the_later_keys_of_its_kind(a in any_key(), after in proptest::option::of(any_key()), k in 0..6usize) {
             let kind = [Kind::Cluster, Kind::Position, Kind::Shard, Kind::Replica, Kind::Color, Kind::ColorName][k];
             let keys = Keys::new("p").unwrap();
             let (from, to) = keys.range(kind, after.as_ref());
             let inside = from <= keys.of(&a) && keys.of(&a) < to;
-            // At `lowest` itself nothing is asked for; no name is as low as the bound of the names.
+            // An `after` below the kind's lower bound excludes no key of that kind.
             let above = after.as_ref().is_none_or(|after| *after < Key::lowest(kind) || a > *after);
             prop_assert_eq!(inside, a.kind() == kind && above);
         }
     }
 
     #[test]
-    fn what_others_write_is_no_key() {
+    fn foreign_keys_are_not_parsed() {
         let keys = Keys::new("p/").unwrap();
         assert_eq!(keys.parse(b"p/1/0000000007"), Some(Key::Position(Position(7))));
         let foreign: [&[u8]; 9] = [

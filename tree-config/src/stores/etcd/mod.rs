@@ -1,21 +1,20 @@
-//! The metadata in an etcd cluster, under a prefix of its keys.
+//! A metadata store in an etcd cluster, under a key prefix.
 //!
-//! A fact is one key with the same JSON that the embedded store writes; see `keys` for the names. Beside the facts
-//! there is one key, the *gate*: it holds the version of the records ([`crate::record::FORMAT_VERSION`]), and every read
-//! and every transaction looks at it, so a program of another version never misreads anything. A transaction also has
-//! the condition that the gate was not written since this store saw it last. That is how a doubt ends: etcd may still
-//! do a transaction whose answer was lost, long after the caller gave up. Before this store answers the next read it
-//! writes the gate once more; whatever is still under way from before cannot be done any more, and what was done is
-//! seen. Other stores of the same prefix notice that the gate moved, and send their transaction again.
+//! Each record is one etcd key (see `keys`), with the same JSON as in the embedded store. An extra key, the *gate*,
+//! holds the format version ([`crate::record::FORMAT_VERSION`]). Every read and transaction checks it, so no release
+//! misreads another format. The gate also fences commits in doubt, which etcd could otherwise apply long after the
+//! caller timed out. Every transaction is conditional on the last seen revision of the gate, and after a lost response
+//! this store rewrites the gate before its next read. The lost transaction is then either visible or can never commit.
+//! Other clients of the prefix notice the new gate revision and retry their transactions.
 //!
-//! An etcd that is out of space refuses every transaction that could write, whether it would or not, and answers reads. So
-//! nothing is written that need not be, and what is in doubt while it is full is read: it cannot be done as long as that lasts,
-//! and the gate is written once there is room again.
+//! When etcd is out of space, it serves reads but refuses every transaction that contains a write, even in a branch
+//! that is not taken. This store therefore avoids needless writes, and allows reads despite a commit in doubt: that
+//! commit cannot be applied while etcd is full, and the gate is rewritten once there is space.
 //!
-//! A version is etcd's mod_revision. Revisions have gaps, as other prefixes and the gate have their share of them.
+//! A version is etcd's mod_revision. Revisions have gaps, because other prefixes and the gate also consume them.
 //!
-//! It relies on a tokio runtime with its I/O and time drivers. Every request has a time limit, and every call a patience
-//! within which it tries again, at another endpoint where there are several. TLS to etcd is not supported yet.
+//! Requires a tokio runtime with the I/O and time drivers. Each request has a timeout, and each call retries until its
+//! deadline, at other endpoints if there are several. TLS to etcd is not supported yet.
 
 mod api;
 mod keys;
@@ -41,27 +40,27 @@ use keys::Keys;
 use rpc::{Fault, Rpc};
 use watch::Watcher;
 
-/// The most watchers at once.
+/// The maximum number of concurrent watchers.
 const MAX_WATCHERS: usize = 1024;
 const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a gate of an older format is written anew in `Shared::begin`");
-// The condition on the gate is one more than the caller's; etcd takes 128 unless it is told otherwise.
+// The gate adds one condition to the caller's, and etcd allows 128 by default.
 const _: () = assert!(MAX_OPERATIONS < 128);
 
-/// How to reach the metadata.
+/// Connection settings for etcd.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where etcd listens for clients: `http://host:port` each.
+    /// etcd's client endpoints, each as `http://host:port`.
     pub endpoints: Vec<String>,
-    /// What the names of all keys begin with, such as `flexlog/demo`. Clusters of different prefixes share an etcd.
+    /// The prefix of all keys, such as `flexlog/demo`. Clusters with different prefixes can share one etcd.
     pub prefix: String,
-    /// How long one request may take.
+    /// The timeout of a single request.
     pub timeout: Duration,
-    /// How long a call tries until it gives up.
+    /// The total time allowed for a call, including retries.
     pub patience: Duration,
 }
 
 impl Options {
-    /// These endpoints and this prefix, 2 s for a request and 5 s for a call.
+    /// Creates options with the default timeouts: 2 s per request and 5 s per call.
     #[must_use]
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>, prefix: impl Into<String>) -> Self {
         Self {
@@ -73,18 +72,18 @@ impl Options {
     }
 }
 
-/// The metadata cannot be used.
+/// The etcd store could not be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The options cannot be right.
+    /// The options are invalid.
     #[error("{what} cannot be opened: {why}")]
     Options {
-        /// The metadata.
+        /// A description of the store.
         what: String,
         /// Which option, and what to write instead.
         why: String,
     },
-    /// It cannot be read, or has another format.
+    /// The metadata is unreadable or has an unsupported format.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
@@ -98,16 +97,16 @@ struct Shared {
     rpc: Rpc,
     keys: Keys,
     what: String,
-    /// The mod_revision of the gate, as seen last.
+    /// The last seen mod_revision of the gate.
     gate: AtomicI64,
-    /// How many commits were in doubt so far, and how many of these doubts are over.
+    /// The number of commits that have been in doubt. `settled` counts those that are resolved.
     doubts: AtomicU64,
     settled: Mutex<u64>,
     watchers: Arc<Semaphore>,
 }
 
 impl Etcd {
-    /// Opens the metadata under the prefix, and marks it as of this format where there is none yet.
+    /// Opens the metadata under the prefix, and writes the format version if there is none yet.
     ///
     /// # Errors
     /// Any [`OpenError`].
@@ -130,8 +129,8 @@ impl Etcd {
     }
 }
 
-/// A commit whose outcome is not known unless this is told otherwise: an error on the way, or a caller that stopped
-/// waiting, leave it so.
+/// A guard that counts a commit as in doubt when dropped, unless `is_over` is set. It covers both transport errors and
+/// cancellation.
 struct Doubt<'a> {
     shared: &'a Shared,
     is_over: bool,
@@ -150,7 +149,7 @@ fn revision(header: Option<ResponseHeader>) -> i64 {
 }
 
 fn to_revision(raw: i64) -> Revision {
-    // etcd counts from 1 up; never below 0.
+    // etcd's revisions are never negative.
     Revision(u64::try_from(raw).unwrap_or(0))
 }
 
@@ -167,25 +166,25 @@ impl Shared {
         FORMAT_VERSION.to_string()
     }
 
-    /// Looks at the gate, and puts it up where there is none.
+    /// Checks the gate, creating it if it is absent.
     async fn begin(&self) -> Result<(), ReadError> {
         let gate = self.keys.gate();
         let found = self.repeat(TxnRequest::always(vec![RequestOp::get(gate.clone())]), self.deadline()).await?;
         if found.responses.iter().all(|answer| answer.kvs().is_empty()) {
             let compare = vec![Compare::mod_revision(gate.clone(), 0)];
             let put = TxnRequest { compare, ..TxnRequest::always(vec![RequestOp::put(gate, Self::format())]) };
-            // May be done twice: the second time there is a gate.
+            // Safe to retry: the condition fails once the gate exists.
             self.repeat(put, self.deadline()).await?;
         }
         self.newest().await.map(drop)
     }
 
-    /// Sends a transaction that may be done twice until it is answered.
+    /// Sends an idempotent transaction, retrying until the deadline.
     async fn repeat(&self, txn: TxnRequest, deadline: Instant) -> Result<TxnResponse, ReadError> {
         self.rpc.txn(txn, deadline, Fault::may_go_well_later).await.map_err(|fault| self.unavailable(fault))
     }
 
-    /// Looks at the gate as it was read.
+    /// Validates the gate's format version, and remembers its revision.
     fn check_gate(&self, kvs: &[KeyValue]) -> Result<(), ReadError> {
         let Some(kv) = kvs.first() else {
             return Err(self.unavailable(
@@ -195,29 +194,29 @@ impl Shared {
         let found = str::from_utf8(&kv.value).ok().and_then(|text| text.parse().ok());
         let found = found.ok_or_else(|| self.unavailable("its format mark is none: put a backup back"))?;
         FORMATS.check(found).map_err(|unknown| self.unavailable(format!("its records have {unknown}")))?;
-        // Whatever was seen last will do: a transaction that has an old one is told the new one.
+        // Storing a stale revision is harmless: the next transaction fails its condition and reads the current one.
         self.gate.store(kv.mod_revision, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Makes an end of the doubts there are, or says why they end only when etcd has room again.
+    /// Resolves all commits in doubt by rewriting the gate. Returns the fault if that must wait until etcd has space.
     async fn settle(&self, deadline: Instant) -> Result<Option<Fault>, ReadError> {
         let late = || self.unavailable("a change before this is in doubt, and etcd does not answer: check etcd");
         let doubts = self.doubts.load(Ordering::SeqCst);
         let mut settled = tokio::time::timeout_at(deadline, self.settled.lock()).await.map_err(|_| late())?;
-        // Others may have made an end of it meanwhile.
+        // Another task may have resolved them while this one waited for the lock.
         if *settled >= doubts {
             return Ok(None);
         }
         let doubts = self.doubts.load(Ordering::SeqCst);
-        // Written only where it is what it was: another program's format is not ours to overwrite.
+        // The write is conditional, so that it never overwrites another release's format version.
         let gate = self.keys.gate();
         let txn = TxnRequest {
             compare: vec![Compare::value(gate.clone(), Self::format())],
             success: vec![RequestOp::put(gate.clone(), Self::format())],
             failure: vec![RequestOp::get(gate)],
         };
-        // Writing it twice does no harm.
+        // The write is safe to retry.
         let response = match self.rpc.txn(txn, deadline, Fault::may_go_well_later).await {
             Ok(response) => response,
             Err(full @ Fault::Full(_)) => return Ok(Some(full)),
@@ -267,8 +266,8 @@ impl Shared {
         Ok(page.entries.pop().map(|(_, found)| found))
     }
 
-    /// Whether a transaction that etcd has ended with may have been done. It was not where something that it would have
-    /// written is at the version of its condition.
+    /// Whether a transaction that etcd has finished processing may have been applied. It was not if a key that it
+    /// writes is still at the version in its condition.
     async fn was_done(&self, transaction: &Transaction) -> bool {
         let written =
             |key: &Key| transaction.puts.iter().any(|(put, _)| put == key) || transaction.deletes.contains(key);
@@ -298,14 +297,15 @@ impl Shared {
         Ok(Versioned { version: to_revision(kv.mod_revision), value })
     }
 
-    /// The transaction as etcd has it, under the condition that the gate is at `gate`.
+    /// Encodes a transaction for etcd, adding the condition that the gate is at revision `gate`.
     fn txn(&self, transaction: &Transaction, gate: i64) -> Result<TxnRequest, String> {
         let mut compares = vec![Compare::mod_revision(self.keys.gate(), gate)];
-        // Read where it is not done: to say which condition did not hold.
+        // These reads run on failure, to identify the failed condition.
         let mut reads = vec![RequestOp::get(self.keys.gate())];
         for (key, wanted) in &transaction.conditions {
             let name = self.keys.of(key);
-            // The mod_revision of an absent key is 0. No fact ever has that version, or one that does not fit.
+            // A mod_revision of 0 would match an absent key, so map version 0 and out-of-range versions to one that
+            // never matches.
             let wanted = match wanted {
                 None => 0,
                 Some(Revision(0)) => i64::MAX,
@@ -321,7 +321,7 @@ impl Shared {
         }
         operations.extend(transaction.deletes.iter().map(|key| RequestOp::delete(self.keys.of(key))));
         if transaction.puts.is_empty() {
-            // Deletes of absent keys are no change to etcd, and have no place in its order.
+            // Deleting absent keys creates no revision in etcd, so force one with a dummy write.
             operations.push(RequestOp::put(self.keys.place(), ""));
         }
         Ok(TxnRequest { compare: compares, success: operations, failure: reads })
@@ -340,7 +340,7 @@ impl Metadata for Etcd {
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
         let (from, to) = self.shared.keys.range(kind, after);
-        // To etcd a limit of 0 is none, and an empty range is a single key.
+        // etcd treats a limit of 0 as unlimited, and an empty range as a single key.
         let is_empty = limit == 0 || from >= to;
         let limit = limit.min(MAX_PAGE) as i64;
         let range = RangeRequest { key: from.into(), range_end: to.into(), limit, keys_only: false };
@@ -354,7 +354,7 @@ impl Metadata for Etcd {
         let refused = |why| CommitError::Refused { what: what(), why };
         let deadline = shared.deadline();
         loop {
-            // Or what is in doubt could come behind this one.
+            // Resolve commits in doubt first, or one of them could be applied after this one.
             if let Some(full) = shared.settle(deadline).await.map_err(ReadError::of_commit)? {
                 return Err(refused(full.to_string()));
             }
@@ -378,7 +378,7 @@ impl Metadata for Etcd {
             if response.succeeded {
                 return Ok(to_revision(revision(response.header)));
             }
-            // The order of the answers is that of the conditions, the gate first.
+            // The responses are in the order of the conditions, starting with the gate.
             let mut found = response.responses.iter().map(ResponseOp::kvs);
             let before = shared.gate.load(Ordering::SeqCst);
             shared.check_gate(found.next().unwrap_or(&[])).map_err(ReadError::of_commit)?;
@@ -387,7 +387,7 @@ impl Metadata for Etcd {
                     return Err(CommitError::Conflict { key: key.clone() });
                 }
             }
-            // All conditions held but the one on the gate: the next try knows where it is.
+            // Only the gate's condition failed. Retry with its new revision.
             if Instant::now() >= deadline {
                 let why = format!(
                     "its format mark moves all the time (it was at {before}): does something else write there?"

@@ -1,4 +1,4 @@
-//! One request to etcd: how long it may take, when it is tried again, and what its failure means.
+//! Requests to etcd: timeouts, retries and the classification of failures.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -16,49 +16,49 @@ use super::Options;
 use super::api::{TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::metadata::backoff;
 
-/// How long an answer may be: a page of the largest records there are.
+/// The maximum response size, enough for a page of the largest records.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// After this long without a sign of life etcd is asked for one. It refuses to be asked more than every 5 s.
+/// The keepalive interval. etcd rejects pings that are less than 5 s apart.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Why a request was not done, or may not have been.
+/// A failed request, classified by whether it may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Fault {
-    /// No etcd was reached.
+    /// No endpoint was reachable, so the request was not sent.
     #[error("no etcd answers there ({0}): check that it runs, and the endpoints")]
     NotSent(String),
-    /// etcd took it and refused it. Nothing was changed.
+    /// etcd rejected the request. Nothing was changed.
     #[error("etcd refuses it ({0}): check how etcd is set up")]
     Refused(String),
-    /// etcd takes no changes now. It may have taken this one, but has ended with it: nothing comes later.
+    /// etcd is out of space. The request may have been applied already, but will not be applied later.
     #[error(
         "etcd takes no changes ({0}): free space (`etcdctl compact`, then `etcdctl defrag`) or give it a higher \
          --quota-backend-bytes, then `etcdctl alarm disarm`"
     )]
     Full(String),
-    /// Anything else: it may have been done.
+    /// Any other failure. The request may have been applied.
     #[error("etcd did not say what became of it ({0}): check that etcd is healthy, then read again")]
     InDoubt(String),
 }
 
 impl Fault {
-    /// Whether a request that may be done twice should be tried again.
+    /// Whether an idempotent request should be retried.
     pub(super) fn may_go_well_later(&self) -> bool {
         !matches!(self, Self::Refused(_) | Self::Full(_))
     }
 
-    /// Whether a request that may not be done twice can be tried again.
+    /// Whether a non-idempotent request is safe to retry.
     pub(super) fn was_not_sent(&self) -> bool {
         matches!(self, Self::NotSent(_))
     }
 }
 
-/// What this failure of a request means for what it was to do.
+/// Classifies a gRPC error.
 pub(super) fn judge(status: &Status) -> Fault {
     let mut why = status.message().to_owned();
     let mut source = status.source();
     while let Some(cause) = source {
-        // The request is still here.
+        // A connect error means that the request was never sent.
         if cause.is::<tonic::ConnectError>() {
             return Fault::NotSent(cause.to_string());
         }
@@ -68,15 +68,15 @@ pub(super) fn judge(status: &Status) -> Fault {
         source = cause.source();
     }
     match status.code() {
-        // These are said before anything is done.
+        // etcd returns these before it applies anything.
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => Fault::Refused(why),
-        // A database that is full may have taken the transaction that filled it.
+        // A full database may have applied the transaction that filled it.
         Code::ResourceExhausted => Fault::Full(why),
         _ => Fault::InDoubt(why),
     }
 }
 
-/// The way to etcd.
+/// A gRPC channel to etcd, with its timeouts.
 pub(super) struct Rpc {
     channel: Channel,
     timeout: Duration,
@@ -84,7 +84,7 @@ pub(super) struct Rpc {
 }
 
 impl Rpc {
-    /// Connects when something is asked, not yet here. Says what is wrong with the options.
+    /// Validates the endpoints. The connection is made lazily, by the first request.
     pub(super) fn new(options: &Options) -> Result<Self, String> {
         if options.endpoints.is_empty() {
             return Err("it has no endpoints: name at least one, for example http://127.0.0.1:2379".to_owned());
@@ -96,11 +96,12 @@ impl Rpc {
             let endpoint = Endpoint::from_shared(url.clone());
             Ok(endpoint
                 .map_err(|error| format!("its endpoint '{url}' cannot be used: {error}"))?
-                // So that a request hears that it was not sent, in place of being late itself.
+                // Shorter than the request timeout, so that a failed connect leaves the request unsent rather than in
+                // doubt.
                 .connect_timeout(options.timeout / 2)
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(options.patience)
-                // etcd ends idle connections that ask.
+                // etcd closes idle connections that send pings.
                 .keep_alive_while_idle(false))
         };
         let endpoints = options.endpoints.iter().map(endpoint).collect::<Result<Vec<_>, String>>()?;
@@ -117,7 +118,7 @@ impl Rpc {
 
     /// Starts a stream of the changes of a range.
     pub(super) async fn watch(&self, range: WatchCreateRequest) -> Result<Streaming<WatchResponse>, Fault> {
-        // The requests do not end, or etcd might end the answers.
+        // Keep the request stream open, or etcd might close the response stream.
         let requests = stream::iter([WatchRequest { create_request: Some(range) }]).chain(stream::pending());
         within(self.timeout, async {
             let method = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
@@ -126,7 +127,7 @@ impl Rpc {
         .await
     }
 
-    /// Sends a transaction, and again after a fault that `again` accepts, until the deadline.
+    /// Sends a transaction, and retries the faults that `again` accepts until the deadline.
     pub(super) async fn txn(
         &self,
         txn: TxnRequest,
@@ -150,14 +151,14 @@ impl Rpc {
     }
 }
 
-/// A request that a member without a leader refuses, in place of keeping it waiting.
+/// Builds a request that fails immediately if the etcd member has no leader.
 fn with_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     request
 }
 
-/// The outcome of a request that may take this long.
+/// Runs a request with a timeout.
 async fn within<T>(time: Duration, request: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Fault> {
     match timeout(time, request).await {
         Ok(done) => done.map(Response::into_inner).map_err(|status| judge(&status)),

@@ -1,5 +1,5 @@
-//! The store against the common suite and a real etcd: killed, stopped, compacted, of another format. Each test has a
-//! server of its own, in a temporary folder, on free ports of the loopback.
+//! Tests against a real etcd: conformance, crashes, pauses, compaction and unsupported formats. Each test starts its
+//! own server in a temporary folder, on free loopback ports.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::*;
 use crate::Event;
 use crate::conformance::{self, Fixture, key, set};
 
-/// An etcd of one member. Killed when dropped.
+/// A single-member etcd, killed on drop.
 struct Server {
     folder: TempDir,
     ports: [u16; 2],
@@ -58,7 +58,7 @@ impl Server {
         }
     }
 
-    /// Waits until it answers; `false` where it ended, as when somebody else took a port.
+    /// Waits until etcd responds. Returns `false` if it exited, for example because a port was taken.
     async fn is_ready(&mut self) -> bool {
         loop {
             match Etcd::open(self.options("is-ready")).await {
@@ -81,7 +81,7 @@ impl Server {
         Etcd::open(self.options("flexlog/test")).await.unwrap()
     }
 
-    /// What `etcdctl` says.
+    /// Runs `etcdctl` and returns its output.
     fn ctl(&self, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new("etcdctl");
         command.args(["--command-timeout=60s", "--endpoints", &self.endpoint()]).args(words);
@@ -101,7 +101,7 @@ impl Server {
         assert!(self.is_ready().await);
     }
 
-    /// Stops it where it is; all of its threads have stopped when this returns.
+    /// Pauses etcd with SIGSTOP, and waits until all its threads have stopped.
     fn stop(&self) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::STOP).unwrap();
@@ -121,7 +121,7 @@ impl Drop for Server {
     }
 }
 
-/// Runs a test that needs etcd, or says that it does not.
+/// Runs a test that needs etcd, or reports it as skipped.
 fn with_etcd(test: impl Future<Output = ()>) {
     let is_there = |program| Command::new(program).arg("--help").output().map(drop);
     if let Err(error) = is_there("etcd").and(is_there("etcdctl")) {
@@ -163,7 +163,7 @@ fn the_common_suite() {
     });
 }
 
-/// Whether nothing was changed, for sure.
+/// Whether the error guarantees that nothing was changed.
 fn is_certain(error: &CommitError) -> bool {
     !matches!(error, CommitError::Unknown { .. })
 }
@@ -172,7 +172,7 @@ fn number(found: &Versioned) -> u64 {
     Color::try_from(found.value.clone()).unwrap().0
 }
 
-/// What is there, as soon as etcd answers.
+/// Reads a key, retrying until etcd responds.
 async fn patient_get(store: &Etcd, text: &str) -> Option<Versioned> {
     loop {
         match store.get(&key(text)).await {
@@ -208,7 +208,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         let ((answered, error), ()) = tokio::join!(commits, kill);
         assert!(matches!(error, CommitError::Unknown { .. } | CommitError::Unavailable { .. }), "{error}");
         assert!(error.to_string().contains(&server.endpoint()), "{error}");
-        // Nobody listens there now: nothing was sent, and that is known.
+        // Nothing is listening now, so the request is known to be unsent.
         let impatient = Options { patience: Duration::from_millis(300), ..server.options("flexlog/test") };
         let refused = Etcd::open(impatient).await.map(|_| ()).unwrap_err().to_string();
         assert!(refused.contains(&server.endpoint()) && refused.contains("no etcd answers there"), "{refused}");
@@ -217,7 +217,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         let found = number(&patient_get(&store, "n").await.unwrap());
         let possible = if is_certain(&error) { answered..=answered } else { answered..=answered + 1 };
         assert!(possible.contains(&found), "{found} is there, {answered} were answered, then {error}");
-        // The same watch tells all of it, over the break.
+        // The original watch delivers every change across the restart.
         for n in 1..=found {
             match told.next().await.unwrap() {
                 Event::Changes(changes) => {
@@ -252,7 +252,7 @@ fn a_commit_to_a_stopped_etcd_is_in_doubt_and_the_doubt_ends_before_anything_is_
             let unread = store.get(&key("a")).await.unwrap_err();
             assert!(unread.to_string().contains("in doubt"), "{unread}");
             server.go_on();
-            // From the first answer on it is settled: done, or never to be done.
+            // After the first successful read, the commit is either applied or never will be.
             let found = patient_get(&store, "a").await;
             let now = found.as_ref().map(|found| found.version);
             assert_eq!(now != before, found.as_ref().is_some_and(|found| number(found) == round));
@@ -263,7 +263,7 @@ fn a_commit_to_a_stopped_etcd_is_in_doubt_and_the_doubt_ends_before_anything_is_
                     Err(CommitError::Unavailable { .. } | CommitError::Unknown { .. })
                         if patient_get(&store, "a").await.map(|found| found.version) == now => {}
                     Err(CommitError::Unknown { .. }) => break,
-                    Err(error) => panic!("what was in doubt came later: {error}"),
+                    Err(error) => panic!("the commit in doubt was applied late: {error}"),
                 }
             }
         }
@@ -277,17 +277,17 @@ fn what_was_sent_before_a_doubt_ended_is_not_done_any_more() {
         let server = Server::start().await;
         let (store, other) = (server.open().await, server.open().await);
         store.commit(set("a", 1)).await.unwrap();
-        // It is on its way, and its caller has given up.
+        // Simulate a transaction that is still in flight after its caller timed out.
         let late = store.shared.txn(&set("a", 2), store.shared.gate.load(Ordering::SeqCst)).unwrap();
         drop(Doubt { shared: &store.shared, is_over: false });
         assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
         let deadline = store.shared.deadline();
         assert!(!store.shared.rpc.txn(late, deadline, Fault::was_not_sent).await.unwrap().succeeded);
         assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
-        // The others only notice that the gate has moved.
+        // Other clients just retry with the new gate revision.
         other.commit(set("a", 3)).await.unwrap();
         store.commit(set("a", 4)).await.unwrap();
-        // A caller that stops waiting leaves a doubt as well.
+        // A cancelled commit is also in doubt.
         {
             let mut dropped = std::pin::pin!(store.commit(set("a", 5)));
             std::future::poll_fn(|context| {
@@ -343,7 +343,7 @@ fn another_format_is_refused_whatever_is_asked() {
         }
         let refused = store.commit(set("a", 2)).await.unwrap_err();
         assert!(is_certain(&refused) && refused.to_string().contains(&words), "{refused}");
-        // A doubt does not write over it.
+        // Resolving a commit in doubt does not overwrite the format version.
         drop(Doubt { shared: &store.shared, is_over: false });
         assert!(store.get(&key("a")).await.is_err());
         assert_eq!(server.ctl(&["get", &gate, "--print-value-only"]).unwrap(), "99\n");
@@ -397,7 +397,7 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
             assert!(refused.to_string().contains("etcdctl alarm disarm"), "{refused}");
             assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
         }
-        // A doubt from before does not stand in the way of reading, nor does a start need to write.
+        // An earlier commit in doubt does not block reads, and opening needs no write.
         drop(Doubt { shared: &store.shared, is_over: false });
         assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
         let again = server.open().await;
@@ -410,7 +410,7 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
         server.ctl(&["defrag"]).unwrap();
         server.ctl(&["alarm", "disarm"]).unwrap();
         store.commit(set("a", 2).when(key("a"), first)).await.unwrap();
-        assert_eq!(*store.shared.settled.lock().await, 1, "the doubt is over as well");
+        assert_eq!(*store.shared.settled.lock().await, 1, "the commit in doubt is resolved too");
     });
 }
 
@@ -419,7 +419,7 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
 fn an_endpoint_that_is_silent_leaves_nothing_in_doubt() {
     with_etcd(async {
         let server = Server::start().await;
-        // Its queue is full, so it answers nobody who wants to connect.
+        // Fill the listen backlog, so that further connects hang.
         let silent =
             rustix::net::socket(rustix::net::AddressFamily::INET, rustix::net::SocketType::STREAM, None).unwrap();
         rustix::net::bind(&silent, &std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -471,7 +471,7 @@ fn the_largest_transaction_fits() {
 }
 
 #[test]
-fn options_that_cannot_be_right_are_refused_in_words() {
+fn invalid_options_are_refused_with_a_reason() {
     let said = |endpoints: &[&str], prefix: &str| {
         let options = Options::new(endpoints.iter().copied(), prefix);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

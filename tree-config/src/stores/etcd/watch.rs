@@ -1,4 +1,4 @@
-//! Following the changes under the prefix.
+//! Watches the changes under the prefix.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use super::rpc::judge;
 use super::{Shared, revision, to_revision};
 use crate::metadata::{Change, Changes, Event, ReadError, Revision, Watch, backoff};
 
-/// A place in the order of changes, and the stream that tells what follows.
+/// A watch over an etcd stream, which resumes after a disconnect.
 pub(super) struct Watcher {
     shared: Arc<Shared>,
-    /// One of the watchers that there may be.
+    /// Counts this watch against the limit on watchers.
     _place: OwnedSemaphorePermit,
-    /// All up to here was told, or is in `ready`.
+    /// All changes up to this revision have been delivered or are in `ready`.
     seen: Revision,
-    /// Told next. As much as one answer of etcd had.
+    /// Undelivered events, from at most one etcd response.
     ready: VecDeque<Event>,
-    /// `None` before the first use and after a break.
+    /// `None` before the first use and after a disconnect.
     stream: Option<Streaming<WatchResponse>>,
 }
 
 impl Watcher {
-    /// Tells what comes after `after`, where the newest revision was `newest`.
+    /// Creates a watch of the changes after `after`. `newest` is etcd's current revision.
     pub(super) fn new(shared: Arc<Shared>, place: OwnedSemaphorePermit, after: Revision, newest: Revision) -> Self {
         let mut watcher = Self { shared, _place: place, seen: after, ready: VecDeque::new(), stream: None };
         watcher.look_ahead(newest);
         watcher
     }
 
-    /// Says so where etcd is behind what was told: as after it was put back from a backup.
+    /// Reports a lag if etcd is behind this watch, as happens after a restore from a backup.
     fn look_ahead(&mut self, newest: Revision) {
         if self.seen > newest {
             self.lag(newest);
@@ -54,7 +54,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Starts the stream behind what was told. Does nothing where that is not possible any more: then `ready` says so.
+    /// Opens the stream after the last seen revision. If etcd has not reached it, queues a lag event in `ready`
+    /// instead.
     async fn connect(&mut self) -> Result<(), ReadError> {
         let newest = self.shared.newest().await?;
         self.look_ahead(newest);
@@ -70,17 +71,17 @@ impl Watcher {
         Ok(())
     }
 
-    /// Takes in what etcd says.
+    /// Converts an etcd response into events.
     async fn take(&mut self, response: &WatchResponse) -> Result<(), ReadError> {
         if response.compact_revision > 0 || response.canceled {
-            // What followed is forgotten there, or cannot be told.
+            // The next revisions were compacted, or etcd cancelled the watch.
             return self.skip_to_newest().await;
         }
         let (gate, place) = (self.shared.keys.gate(), self.shared.keys.place());
         let events = response.events.iter().filter_map(|event| Some((event.kv.as_ref()?, event.kind())));
         let news: Vec<_> =
             events.filter(|(kv, _)| to_revision(kv.mod_revision) > self.seen && kv.key != gate).collect();
-        // All of a revision comes in one answer.
+        // All events of a revision arrive in one response.
         for transaction in news.chunk_by(|(a, _), (b, _)| a.mod_revision == b.mod_revision) {
             let mut changes = Vec::new();
             for (kv, kind) in transaction.iter().filter(|(kv, _)| kv.key != place) {
@@ -91,7 +92,7 @@ impl Watcher {
             let revision = to_revision(transaction[0].0.mod_revision);
             self.ready.push_back(Event::Changes(Arc::new(Changes { revision, changes })));
         }
-        // An answer without events tells how far all was told, and one with events is complete up to its last.
+        // A response without events is a progress notification. One with events is complete up to its last event.
         let told = match response.events.last().and_then(|event| event.kv.as_ref()) {
             Some(kv) => kv.mod_revision,
             None if response.created => 0,
@@ -105,7 +106,7 @@ impl Watcher {
 #[async_trait]
 impl Watch for Watcher {
     async fn next(&mut self) -> Result<Event, ReadError> {
-        // Since when nothing came although it was asked for.
+        // When the current outage began.
         let mut broken: Option<Instant> = None;
         let mut tries = 0;
         loop {
@@ -123,7 +124,7 @@ impl Watch for Watcher {
                         self.take(&response).await?;
                         continue;
                     }
-                    // More at once than is taken. What it was has to be read.
+                    // The response exceeds the size limit. Report a lag, so that the caller rereads.
                     Err(status) if status.code() == Code::OutOfRange => {
                         self.skip_to_newest().await?;
                         continue;

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use flexlog_protocol::{UnknownVersion, disk};
 
-/// The metadata store cannot be opened. Its journal is as it was.
+/// The metadata store could not be opened. Its journal is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it, or another store of this one.
+    /// The folder is locked by another process, or by another store in this process.
     #[error("the metadata folder {} is in use by another process: stop that one, or use another folder", folder.display())]
     Locked {
         /// The folder.
         folder: PathBuf,
     },
-    /// It cannot be written.
+    /// The folder is not writable.
     #[error(
         "the metadata folder {} cannot be written ({source}): make it writable for this user, or use another folder",
         folder.display()
@@ -22,18 +22,18 @@ pub enum OpenError {
     ReadOnly {
         /// The folder.
         folder: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The journal is of a version that this program does not know.
+    /// This release does not support the journal's format version.
     #[error("{} has {source}. Nothing was changed", file.display())]
     UnknownFormat {
         /// The journal.
         file: PathBuf,
-        /// Its version.
+        /// The version found, and the supported ones.
         source: UnknownVersion,
     },
-    /// The journal is damaged where no crash can damage it.
+    /// The journal has corruption that a crash cannot explain.
     #[error(
         "{}, line {line} is damaged: {why}. Nothing was changed: put the newest copy of the file back, and check the disk",
         file.display()
@@ -41,12 +41,12 @@ pub enum OpenError {
     Damaged {
         /// The journal.
         file: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: String,
     },
-    /// A voter's journal is damaged where no crash can damage it.
+    /// A voter's journal has corruption that a crash cannot explain.
     #[error(
         "{}, line {line} is damaged: {why}. Nothing was changed: check the disk, and move the file away. The process then gets a new \
          copy from the other voters",
@@ -55,44 +55,45 @@ pub enum OpenError {
     DamagedCopy {
         /// The journal.
         file: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: String,
     },
-    /// Something is not a voter's copy that can be exported.
+    /// The path does not hold a voter's copy that can be exported.
     #[error("cannot export {}: {why}", path.display())]
     NotExported {
-        /// What was named.
+        /// The path that was given.
         path: PathBuf,
-        /// Why, and what to do.
+        /// The cause and a next step.
         why: &'static str,
     },
-    /// A journal was to be begun where there is one.
+    /// A journal cannot be created because one already exists.
     #[error("{} has metadata already: move the folder away first", folder.display())]
     Exists {
         /// The folder.
         folder: PathBuf,
     },
-    /// The system refused something else.
+    /// Any other I/O error.
     #[error("cannot {doing} {}: {source}{}", path.display(), disk::advice(source))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         doing: &'static str,
-        /// On what.
+        /// The affected file or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// What the system refused, told apart where a user can do something about it.
+    /// Wraps an I/O error with its operation and path.
     pub(in crate::stores) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io { doing, path: path.to_owned(), source }
     }
 
-    /// As [`OpenError::io`], for what writes to `folder`. What is not there could not be made, and that is up to the folder.
+    /// Like [`OpenError::io`], for writes in `folder`. A permission error on a path that does not exist is attributed
+    /// to the folder.
     pub(in crate::stores) fn writing(doing: &'static str, folder: &Path, path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem if path == folder || !path.exists() => {

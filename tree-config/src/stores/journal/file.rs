@@ -1,4 +1,4 @@
-//! The journal file of the metadata, format 3: its layout, how it is appended to, and how it is read after a crash.
+//! The metadata journal file, format 3: layout, appends and crash recovery.
 //!
 //! Lines of text, each `crc json\n`: eight hex digits of CRC32C over the JSON, a space, the JSON without line breaks.
 //!
@@ -8,12 +8,12 @@
 //! | 2 … E + 1 | `[key, version, value]`: the state at revision R, in order of the keys |
 //! | every other | `{"revision":N,"durable":D,"put":[[key, value], …],"delete":[key, …]}`: one transaction each, N contiguous from R + 1 |
 //!
-//! The first E + 1 lines are durable before the file has its name, so a crash cannot damage them. Transactions are
-//! appended; several may be on their way to the disk at once, and a crash may leave any part of them there. `durable` is
-//! the length of the file that was known durable when the line was written. So a bad line below the highest `durable` of
-//! the good lines is damage, and reported. At or above it, it is what a crash left if it looks like that: it has no end, or
-//! a part of it is not there and reads as zeros ([`CELL_BYTES`]). Then it and all that follows were never answered, and are
-//! dropped. A line that was written to its end and is another one now is damage wherever it stands.
+//! The first E + 1 lines are synced before the file is renamed into place, so a crash cannot damage them. Transactions
+//! are appended in batches, and a crash may persist any part of a batch. `durable` is the file length known to be
+//! durable when the line was written, so an invalid line below the highest `durable` of any valid line is reported as
+//! corruption. At or above that offset, an invalid line is a torn write if it lacks its newline or has a zeroed cell
+//! ([`CELL_BYTES`]). That line and all later ones were never acknowledged, and are dropped. A completely written line
+//! that has since changed is corruption at any offset.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -33,7 +33,8 @@ use crate::transaction::Transaction;
 const _: () =
     assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older format is written anew when it is opened");
 
-/// What a medium writes at least as a whole, at multiples of it: a line of persistent memory. Sectors and pages are multiples.
+/// The smallest aligned unit that a device writes: a cache line of persistent memory. Sectors and pages are multiples
+/// of it.
 const CELL_BYTES: usize = 64;
 
 #[derive(Serialize, Deserialize)]
@@ -60,14 +61,14 @@ pub(in crate::stores) fn push(to: &mut Vec<u8>, json: &impl Serialize) -> io::Re
     to.extend_from_slice(b"00000000 ");
     serde_json::to_writer(&mut *to, json)?;
     let crc = crc32c(&to[start + 9..]);
-    // Eight digits over the eight zeros.
+    // Replace the placeholder with the checksum.
     let digits = format!("{crc:08x}");
     to[start..start + 8].copy_from_slice(digits.as_bytes());
     to.push(b'\n');
     Ok(())
 }
 
-/// The JSON of a line without its end, or what is wrong with the line.
+/// Verifies the checksum of a line without its newline, and returns the JSON.
 fn json(line: &[u8]) -> Result<&[u8], String> {
     let (crc, json) = line.split_at_checked(9).ok_or("it is too short")?;
     let written = std::str::from_utf8(&crc[..8])
@@ -83,7 +84,7 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// What a line with its end says, or what is wrong with it.
+/// Verifies and decodes a line, including its newline.
 pub(in crate::stores) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
     let line = piece.strip_suffix(b"\n").ok_or("it has no end")?;
     serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
@@ -100,15 +101,15 @@ pub(in crate::stores) fn push_transaction(
     push(to, &Line { revision, durable, put, delete: transaction.deletes.iter().collect() })
 }
 
-/// How many bytes this fact takes of a snapshot.
+/// The size of this entry in a snapshot, in bytes.
 pub(in crate::stores) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
     let mut line = Vec::with_capacity(256);
-    // Writing to memory does not fail, and records are plain enough for JSON.
+    // Cannot fail: the target is memory, and all records serialize to JSON.
     let _ = push(&mut line, &(key, version, value));
     line.len() as u64
 }
 
-/// Writes a journal of `state` alone, and answers how long it is.
+/// Writes a journal that holds only a snapshot of `state`, and returns its length in bytes.
 pub(in crate::stores) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
     let mut line = Vec::with_capacity(1024);
     push(&mut line, &Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })?;
@@ -123,16 +124,17 @@ pub(in crate::stores) fn write_snapshot(state: &State, to: &mut dyn Write) -> io
     Ok(size)
 }
 
-/// Reads the bytes of the journal `file`: its state, and how many of them are good. What follows those is to be dropped.
+/// Replays the bytes of the journal `file`. Returns the state and the length of the valid prefix. The caller must
+/// truncate the rest.
 pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError> {
     let damage = |line, why| OpenError::Damaged { file: file.to_owned(), line, why };
-    // Pieces with their line end, but for a last one that lacks it.
+    // Each piece includes its newline, except perhaps the last.
     let mut pieces = bytes.split_inclusive(|b| *b == b'\n');
     let mut good = 0;
     let mut required = || pieces.next().inspect(|piece| good += piece.len()).ok_or_else(|| "it is missing".to_owned());
 
     let first: serde_json::Value = required().and_then(parse).map_err(|why| damage(1, why))?;
-    // The version first: a later one may have anything else in this line.
+    // Check the version first: a newer format may change everything else in this line.
     let format = first.get("flexlog-metadata").and_then(serde_json::Value::as_u64);
     let format = format.ok_or_else(|| damage(1, "it is not the first line of a metadata journal".to_owned()))?;
     let known = FORMATS.check(u32::try_from(format).unwrap_or(u32::MAX));
@@ -171,24 +173,24 @@ pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64),
     Ok((state, good as u64))
 }
 
-/// Whether a bad piece that begins at the byte `at` can be what a crash left of a line. It lacks its end then, or cells.
+/// Whether an invalid line at byte offset `at` can be a torn write: it is cut short or has a zeroed cell.
 pub(in crate::stores) fn is_torn(piece: &[u8], at: usize) -> bool {
     let (first, others) = piece.split_at((CELL_BYTES - at % CELL_BYTES).min(piece.len()));
     let mut cells = std::iter::once(first).chain(others.chunks(CELL_BYTES));
     let lacks_cells = cells.any(|cell| cell.iter().all(|byte| *byte == 0));
-    // All of a line, and something else where its end was.
+    // A valid line whose newline was overwritten is corrupt, not cut short.
     let is_whole = piece.split_last().is_some_and(|(end, line)| *end != b'\n' && json(line).is_ok());
     lacks_cells || (piece.last() != Some(&b'\n') && !is_whole)
 }
 
-/// The highest `durable` of the good lines in `rest`, whose JSON begins with `start`.
+/// The highest `durable` among the valid lines in `rest`. The JSON of such lines begins with `start`.
 pub(in crate::stores) fn durable(rest: &[u8], start: &[u8]) -> u64 {
     #[derive(Deserialize)]
     struct Any {
         durable: u64,
     }
     let of_line = |piece: &[u8]| parse::<Any>(piece).ok().map(|line| line.durable);
-    // Damage to the end of a line joins it with the next, so lines are looked for inside of a bad piece too.
+    // A corrupt newline joins two lines, so also search for lines inside an invalid piece.
     let swallowed = |piece: &[u8]| {
         let candidates = piece.windows(start.len()).enumerate().filter(|(at, window)| *at >= 9 && *window == start);
         candidates.filter_map(|(at, _)| of_line(&piece[at - 9..])).max()
@@ -207,33 +209,33 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
     Ok(())
 }
 
-/// The journal in force, open for appending.
+/// The current journal, open for appending.
 #[derive(Debug)]
 pub(in crate::stores) struct Journal {
     file: File,
-    /// How long it is; all of it is durable between two appends.
+    /// The file length in bytes. Between appends, the whole file is durable.
     size: u64,
-    /// What the tests have go wrong next.
+    /// The next fault to inject in tests.
     #[cfg(test)]
     pub(in crate::stores) fault: Option<Fault>,
 }
 
-/// What a disk may do to an append.
+/// A disk fault injected into an append.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stores) enum Fault {
-    /// The disk takes this many bytes and is full then.
+    /// The disk fills up after this many bytes.
     Full(usize),
-    /// What was written cannot be made durable.
+    /// The sync fails.
     Sync,
 }
 
-/// An append that did not go well.
+/// A failed append.
 #[derive(Debug)]
 pub(in crate::stores) enum AppendError {
-    /// Nothing of it is there, and never will be.
+    /// The append was durably rolled back.
     Undone(io::Error),
-    /// Any part of it may be there, or come to be there.
+    /// Any part of the append may be, or may become, durable.
     InDoubt(io::Error),
 }
 
@@ -254,7 +256,7 @@ impl Journal {
     /// Appends whole lines and makes them durable.
     pub(in crate::stores) fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
         if let Err(error) = self.write(lines) {
-            // Such as a full disk. The part that was written must not come back after a crash.
+            // The disk may be full. Truncate the partial write, so that it cannot reappear after a crash.
             return match self.file.set_len(self.size).and_then(|()| self.file.sync_all()) {
                 Ok(()) => Err(AppendError::Undone(error)),
                 Err(_) => Err(AppendError::InDoubt(error)),

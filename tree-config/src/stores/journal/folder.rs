@@ -1,10 +1,10 @@
-//! The folder: its lock, and which of its files is the journal.
+//! The metadata folder: locking, and atomic replacement of the journal.
 //!
-//! | file | what it is |
+//! | file | contents |
 //! |---|---|
-//! | `journal` | the facts, see [`super::file`] |
-//! | `journal.new` | the next journal, before it is whole; of no meaning after a crash |
-//! | `lock` | empty; locked by the process that has the folder |
+//! | `journal` | the records, see [`super::file`] |
+//! | `journal.new` | a replacement journal being written; discarded after a crash |
+//! | `lock` | empty; locked by the process that uses the folder |
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -16,12 +16,12 @@ use super::error::OpenError;
 use super::file::{self, Journal};
 use super::state::State;
 
-/// Writes a whole journal, and answers how long it is.
+/// Writes a complete journal, and returns its length in bytes.
 pub(in crate::stores) trait WriteJournal: FnOnce(&mut dyn io::Write) -> io::Result<u64> {}
 
 impl<F: FnOnce(&mut dyn io::Write) -> io::Result<u64>> WriteJournal for F {}
 
-/// A folder that this process has for itself.
+/// A folder that this process has locked exclusively.
 #[derive(Debug)]
 pub(in crate::stores) struct Folder {
     path: PathBuf,
@@ -30,15 +30,15 @@ pub(in crate::stores) struct Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // A child that this process has just forked has the file too, until it runs its own program: closing is not enough.
+        // Closing is not enough: a forked child shares the descriptor until it calls exec.
         let _ = self.lock.unlock();
     }
 }
 
 impl Folder {
-    /// Creates the folder if it is not there, and locks it.
+    /// Creates the folder if necessary, and locks it.
     pub(in crate::stores) fn lock(path: &Path) -> Result<Self, OpenError> {
-        // Durable, or the folder itself could be gone after a crash, and all that was promised with it.
+        // Create it durably, or a crash could lose the folder with all acknowledged commits.
         disk::make_folder(path).map_err(|e| OpenError::writing("create the folder", path, path, e))?;
         let file = path.join("lock");
         let lock = OpenOptions::new()
@@ -66,7 +66,7 @@ impl Folder {
         !fs::metadata(self.journal()).is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Reads the journal, or begins one.
+    /// Reads the journal, or creates an empty one.
     pub(in crate::stores) fn open_journal(&self) -> Result<(Journal, State), OpenError> {
         if self.has_journal() {
             return self.read_journal(file::scan);
@@ -75,7 +75,7 @@ impl Folder {
         Ok((self.create_journal(|file| file::write_snapshot(&state, file))?, state))
     }
 
-    /// Begins a journal with what `write` writes, where there is none.
+    /// Creates a journal with the output of `write`. Fails if one exists.
     pub(in crate::stores) fn create_journal(&self, write: impl WriteJournal) -> Result<Journal, OpenError> {
         if self.has_journal() {
             return Err(OpenError::Exists { folder: self.path.clone() });
@@ -84,13 +84,13 @@ impl Folder {
         begun.map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e))
     }
 
-    /// Reads the journal with `scan`, which also says how many bytes are good. What a crash left half written is cut off.
+    /// Reads the journal with `scan`, which also returns the length of the valid prefix, and truncates any torn tail.
     pub(in crate::stores) fn read_journal<T>(
         &self,
         scan: impl FnOnce(&Path, &[u8]) -> Result<(T, u64), OpenError>,
     ) -> Result<(Journal, T), OpenError> {
         let path = self.journal();
-        // Only what is durable counts: after a sync that failed, the journal can be read as it was written, and the disk has less.
+        // Read only durable data: after a failed sync, the page cache may hold writes that the disk lacks.
         let bytes = disk::read(&path).map_err(|e| OpenError::io("read", &path, e))?;
         let (state, good) = scan(&path, &bytes)?;
         let file =
@@ -98,7 +98,7 @@ impl Folder {
         if good < bytes.len() as u64 {
             file.set_len(good).map_err(|e| OpenError::io("shorten", &path, e))?;
         }
-        // It is shown from now on, so it must be there, and under this name.
+        // Readers will see this state, so both the file and its directory entry must be durable.
         let synced = file.sync_all().and_then(|()| disk::sync_folder(&self.path));
         synced.map_err(|e| OpenError::io("make durable", &path, e))?;
         match fs::remove_file(self.next_journal()) {
@@ -107,7 +107,7 @@ impl Folder {
         }
     }
 
-    /// Writes the next journal beside the one in force, durable. An error leaves that one in force.
+    /// Writes and syncs a replacement journal. The current journal stays valid, even after an error.
     pub(in crate::stores) fn write_next(&self, write: impl WriteJournal) -> io::Result<Journal> {
         let path = self.next_journal();
         let written = File::create(&path).and_then(|file| {
@@ -117,11 +117,12 @@ impl Folder {
             file.sync_all()?;
             Ok(Journal::new(file, size))
         });
-        // It holds space that the disk may be short of; it means nothing where it stays.
+        // Remove the partial file to free space. It is harmless if that fails.
         written.inspect_err(|_| drop(fs::remove_file(&path)))
     }
 
-    /// Puts what [`Folder::write_next`] wrote in force. After an error it is not known which of the two a crash leaves.
+    /// Installs the journal from [`Folder::write_next`]. After an error, either journal may be the one that survives a
+    /// crash.
     pub(in crate::stores) fn install(&self) -> io::Result<()> {
         fs::rename(self.next_journal(), self.journal())?;
         disk::sync_folder(&self.path)

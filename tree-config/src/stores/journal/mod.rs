@@ -1,12 +1,12 @@
-//! The metadata store of one process: a folder with a journal in it.
+//! A single-process metadata store, backed by a journal file in a folder.
 //!
-//! Everything is in memory as well, so reads never touch the disk. A thread of the store's own writes: it takes what
-//! waits, up to a bound, writes one line a transaction, makes all of them durable with one `fdatasync`, and only then
-//! publishes and answers them. A failed `fdatasync` is final: what the disk holds is not known from then on, so the store
-//! stops answering, reads included, until it is opened again.
+//! The whole state is also in memory, so reads never touch the disk. A dedicated thread does group commit: it takes a
+//! bounded batch of transactions, writes one line for each, calls `fdatasync` once, and only then publishes and
+//! acknowledges them. A failed `fdatasync` leaves the disk contents unknown, so all requests, including reads, fail
+//! until the store is reopened.
 //!
-//! The folder belongs to one process at a time (an exclusive lock on the file `lock`) and must be on a local disk.
-//! Dropping the store writes what waits, then lets go of the folder.
+//! The folder must be on a local disk. An exclusive lock on the file `lock` restricts it to one process. Dropping the
+//! store commits the queued transactions and then releases the lock.
 
 mod error;
 pub(super) mod file;
@@ -34,14 +34,14 @@ use crate::transaction::Transaction;
 use state::State;
 use worker::{Job, Worker};
 
-/// The most transactions that wait for the store's thread; more callers wait for a place.
+/// The capacity of the writer thread's queue. Callers wait while it is full.
 const MAX_WAITING: usize = 1024;
-/// How many of the last transactions are kept for watchers.
+/// The number of recent transactions retained for watchers.
 const HISTORY: usize = 1024;
-/// The most watchers at once.
+/// The maximum number of concurrent watchers.
 const MAX_WATCHERS: usize = 1024;
 
-/// Why a store without its thread does nothing.
+/// The reason reported once the writer thread has exited.
 pub(super) const GONE: &str = "it was closed, or its thread failed: open it again";
 
 /// A metadata store in one process, kept in memory and in a journal file.
@@ -53,13 +53,13 @@ pub struct Embedded {
     worker: Option<JoinHandle<()>>,
 }
 
-/// What the store's thread writes and everyone reads.
+/// State shared between the writer thread and readers.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) path: PathBuf,
-    /// Written by the store's thread alone.
+    /// Modified only by the writer thread.
     inner: RwLock<Inner>,
-    /// Told after each change of `inner` that a watcher could wait for.
+    /// Wakes watchers after a change to `inner`.
     pub(super) wake: watch::Sender<()>,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Inner {
     pub(super) state: State,
     /// The newest transactions, in order, the last of them at the state's revision.
     history: VecDeque<Arc<Changes>>,
-    /// Why nothing is answered any more.
+    /// Why the store has stopped, if it has.
     pub(super) stopped: Option<String>,
 }
 
@@ -77,7 +77,7 @@ impl Inner {
         Self { state, history: VecDeque::new(), stopped: None }
     }
 
-    /// Makes a transaction's changes, and keeps them for watchers. Its conditions were looked at by the caller.
+    /// Applies a transaction, and retains its changes for watchers. The caller has checked its conditions.
     pub(super) fn apply(&mut self, transaction: Transaction) -> Revision {
         if self.history.len() == HISTORY {
             self.history.pop_front();
@@ -101,7 +101,7 @@ impl Shared {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Inner> {
-        // Nothing panics between two changes that belong together.
+        // Poisoning is harmless: nothing panics between related updates.
         self.inner.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -122,7 +122,7 @@ impl Shared {
         }
     }
 
-    /// Stops answering, for good. The first reason stays.
+    /// Stops the store permanently. Only the first reason is kept.
     pub(super) fn stop(&self, why: &str) {
         self.write().stopped.get_or_insert_with(|| why.to_owned());
         self.wake.send_replace(());
@@ -130,13 +130,12 @@ impl Shared {
 }
 
 impl Embedded {
-    /// Opens the store in `folder`, and creates both where they are not there.
+    /// Opens the store in `folder`, creating both if necessary.
     ///
-    /// Blocks on the disk: for when a process starts. What a crash left half written is dropped: it was never
-    /// acknowledged.
+    /// Does blocking I/O, so call it at startup. Torn writes from a crash are discarded: they were never acknowledged.
     ///
     /// # Errors
-    /// Any [`OpenError`]. The journal is then as it was.
+    /// Any [`OpenError`]. The journal is left unchanged.
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, OpenError> {
         let worker = Worker::open(folder.as_ref())?;
         let shared = Arc::clone(&worker.shared);
@@ -151,10 +150,10 @@ impl Embedded {
 
 impl Drop for Embedded {
     fn drop(&mut self) {
-        // Without senders the thread writes what waits, and ends.
+        // Closing the channel makes the thread drain its queue and exit.
         self.jobs = None;
         if let Some(worker) = self.worker.take() {
-            // A panic there has nothing left to stop here.
+            // Ignore a panic of the thread: the store is closing anyway.
             let _ = worker.join();
         }
     }
@@ -189,16 +188,16 @@ impl Metadata for Embedded {
     }
 }
 
-/// A place in the history. It holds nothing of the history itself, so a slow one costs nothing.
+/// A cursor into the shared history. It buffers no events, so a slow watcher uses no extra memory.
 struct Watcher {
     shared: Arc<Shared>,
     wake: watch::Receiver<()>,
-    /// The revision told last.
+    /// The last revision delivered.
     seen: Revision,
 }
 
 impl Watcher {
-    /// The next event, if it is there.
+    /// The next event, if one is ready.
     fn poll_event(&mut self) -> Result<Option<Event>, ReadError> {
         let inner = self.shared.readable()?;
         let newest = inner.state.revision();
@@ -218,12 +217,12 @@ impl Watcher {
 impl Watch for Watcher {
     async fn next(&mut self) -> Result<Event, ReadError> {
         loop {
-            // Marked before polling, so that what comes after the poll wakes this again.
+            // Mark before polling, so that a change after the poll is not missed.
             self.wake.mark_unchanged();
             if let Some(event) = self.poll_event()? {
                 return Ok(event);
             }
-            // The sender lives in what this holds; it cannot be gone.
+            // Cannot fail: `self.shared` keeps the sender alive.
             let _ = self.wake.changed().await;
         }
     }

@@ -1,4 +1,4 @@
-//! [`crate::monotonic`] over stores that become others.
+//! Tests of [`crate::monotonic`] over stores that are rolled back or replaced.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use crate::metadata::{CommitError, Page, ReadError, Revision, Versioned, Watch};
 use crate::operations::{self, Layout, OperationError, Placement};
 use crate::{ColorName, Embedded, Key, Kind, Metadata, Monotonic, Transaction};
 
-/// The store that is there now.
+/// A proxy whose underlying store can be swapped.
 struct Behind(Mutex<Option<Arc<dyn Metadata>>>);
 
 impl Behind {
@@ -23,7 +23,7 @@ impl Behind {
     }
 
     fn open(&self, folder: &Path) {
-        // The folder may be the same.
+        // Release the lock first, in case the folder is the same.
         *self.0.lock().unwrap() = None;
         *self.0.lock().unwrap() = Some(Arc::new(Embedded::open(folder).unwrap()));
     }
@@ -87,7 +87,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn what_went_back_is_asked_nothing_until_it_is_the_newest_again() {
+async fn a_rolled_back_store_is_refused_until_it_recovers() {
     let cluster = async |folder: &Path| {
         let store = Embedded::open(folder).unwrap();
         operations::create_cluster(&store, ClusterId(Uuid::new_v4()), &Layout::single(3, 2)).await.unwrap();
@@ -108,12 +108,12 @@ async fn what_went_back_is_asked_nothing_until_it_is_the_newest_again() {
         (&empty, "it has no record of the cluster record any more"),
     ] {
         behind.open(folder.path());
-        // Claims move it on, so that its revisions alone say nothing.
+        // A claim advances the revision, so revisions alone cannot reveal the rollback.
         let claimed = conformance::claim(&*behind.now(), Position(0), Uuid::new_v4(), "").await;
         assert_eq!(claimed.is_ok(), folder.path() != empty.path());
         let error = create(&store, "invoices").await.unwrap_err().to_string();
         assert!(error.contains(says) && error.contains("put the newest copy back"), "{error}");
-        // What has no counter is not told wrong either.
+        // Reads of untracked keys fail too, instead of returning stale data.
         let name = ColorName::new("orders").unwrap();
         assert!(operations::find_color(&store, &name).await.is_err());
         assert!(store.watch(revision).await.is_err());
@@ -124,7 +124,7 @@ async fn what_went_back_is_asked_nothing_until_it_is_the_newest_again() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_nothing_of_another_history() {
+async fn a_watch_fails_on_a_rolled_back_store() {
     let [newest, older] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let behind = Arc::new(Behind(Mutex::default()));
     behind.open(newest.path());
@@ -143,7 +143,7 @@ async fn a_watch_tells_nothing_of_another_history() {
 }
 
 #[tokio::test]
-async fn deleted_facts_are_no_news() {
+async fn a_watch_fails_if_the_cluster_record_is_deleted() {
     let folder = tempfile::tempdir().unwrap();
     let behind = Arc::new(Behind(Mutex::default()));
     behind.open(folder.path());
@@ -160,7 +160,7 @@ async fn deleted_facts_are_no_news() {
 enum Act {
     /// This process creates a color.
     Create(usize),
-    /// This process is started again, and knows nothing.
+    /// This process restarts and loses its memory.
     Restart(usize),
     Copy,
     /// The root is started with one of the copies.
@@ -177,8 +177,8 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
     proptest::collection::vec(act, 1..40)
 }
 
-/// However the metadata goes back, whichever process was started again: no two colors are given one id, and a process that knew more
-/// creates none.
+/// Under any rollbacks and restarts, color ids stay unique, and a process that has seen newer metadata creates no
+/// color.
 fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -225,9 +225,9 @@ fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn what_is_learned_at_a_lower_revision_counts_too() {
+fn newer_data_at_a_lower_revision_is_remembered() {
     use Act::{Copy, Create, GoBack};
-    // Process 0 creates the first color at a higher revision than, after the metadata went back, the second.
+    // Process 0 creates one color, and after a rollback a second one at a lower revision.
     let first = [GoBack(0), Copy, GoBack(1), Copy, GoBack(2), Create(0)];
     let second = [GoBack(0), Create(1), Copy, Create(0)];
     create_and_go_back([&first[..], &second, &[GoBack(3), Create(0)]].concat()).unwrap();
@@ -237,7 +237,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn no_id_is_given_twice(acts in acts()) {
+    fn color_ids_are_never_reused(acts in acts()) {
         create_and_go_back(acts)?;
     }
 }

@@ -1,4 +1,4 @@
-//! All facts in memory, as of one revision.
+//! The in-memory state of the metadata at one revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,11 +11,11 @@ use crate::transaction::Transaction;
 #[derive(Debug)]
 struct Entry {
     fact: Versioned,
-    /// What it takes of a snapshot.
+    /// The entry's size in a snapshot.
     bytes: u64,
 }
 
-/// The facts, and how much of a journal they need.
+/// All records, with their total encoded size.
 #[derive(Debug, Default)]
 pub(in crate::stores) struct State {
     entries: BTreeMap<Key, Entry>,
@@ -24,7 +24,7 @@ pub(in crate::stores) struct State {
 }
 
 impl State {
-    /// Nothing, as of `revision`.
+    /// An empty state at `revision`.
     pub(in crate::stores) fn at(revision: Revision) -> Self {
         Self { revision, ..Self::default() }
     }
@@ -37,7 +37,7 @@ impl State {
         self.entries.len()
     }
 
-    /// How long a journal of this alone would be, but for its first line.
+    /// The size of a snapshot of this state in bytes, excluding its header.
     pub(in crate::stores) fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
@@ -70,7 +70,7 @@ impl State {
         Page { entries, revision: self.revision }
     }
 
-    /// Takes a fact from a snapshot. The revision stays.
+    /// Inserts an entry from a snapshot, without advancing the revision.
     pub(in crate::stores) fn restore(&mut self, key: Key, version: Revision, value: Value) {
         let bytes = entry_bytes(&key, version, &value);
         self.live_bytes += bytes;
@@ -79,7 +79,7 @@ impl State {
         }
     }
 
-    /// Makes a transaction's changes at the next revision; its conditions were looked at by the caller.
+    /// Applies a transaction at the next revision. The caller has checked its conditions.
     pub(in crate::stores) fn apply(&mut self, transaction: Transaction) -> Changes {
         self.revision = self.revision.next();
         let mut changes = Vec::with_capacity(transaction.puts.len() + transaction.deletes.len());

@@ -1,4 +1,4 @@
-//! The embedded store against the common suite, against crashes at every byte, and against a disk that fails.
+//! Tests of the embedded store: conformance, crashes at every byte, and disk faults.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -70,7 +70,7 @@ fn journal_of(folder: &Path) -> Vec<u8> {
     fs::read(folder.join("journal")).unwrap()
 }
 
-/// A folder with this journal, opened.
+/// Opens a store in a new folder that holds this journal.
 fn open_with(journal: &[u8]) -> (TempDir, Result<Embedded, OpenError>) {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("journal"), journal).unwrap();
@@ -78,7 +78,7 @@ fn open_with(journal: &[u8]) -> (TempDir, Result<Embedded, OpenError>) {
     (folder, store)
 }
 
-/// The journal after these transactions, with its length after each: the first is that of the empty one.
+/// Returns the journal after these transactions, and its length at the start and after each of them.
 fn journal_after(transactions: &[Transaction]) -> (Vec<u8>, Vec<usize>) {
     let folder = tempfile::tempdir().unwrap();
     let store = Embedded::open(folder.path()).unwrap();
@@ -107,7 +107,7 @@ fn a_crash_at_any_byte_of_a_transaction_leaves_all_of_it_or_nothing() {
         };
         assert_eq!(contents(&store), *expected, "cut at {end}");
         assert_eq!(journal_of(folder.path()), journal[..good], "cut at {end}");
-        // It goes on as if nothing had been, and what it writes then is kept.
+        // The recovered store accepts new commits, and they survive a reopen.
         block_on(store.commit(set("z", 9).when_absent(key("z")))).unwrap();
         let expected = (contents(&store), journal_of(folder.path()));
         drop(store);
@@ -117,7 +117,7 @@ fn a_crash_at_any_byte_of_a_transaction_leaves_all_of_it_or_nothing() {
 }
 
 #[test]
-fn a_crash_may_leave_any_part_of_what_was_on_its_way() {
+fn a_batch_torn_at_any_cache_line_is_recovered() {
     let (journal, lengths) = journal_after(&[set("a", 1)]);
     let mut batch = Vec::new();
     let mut ends = Vec::new();
@@ -127,7 +127,7 @@ fn a_crash_may_leave_any_part_of_what_was_on_its_way() {
         ends.push(batch.len());
     }
     assert_eq!(lengths[1], journal.len());
-    // Each line of memory may be the one that is not there; what follows it may be.
+    // Any cache line may be lost, even if later ones were persisted.
     let start = journal.len();
     let mut from = 0;
     while from < batch.len() {
@@ -142,14 +142,14 @@ fn a_crash_may_leave_any_part_of_what_was_on_its_way() {
 }
 
 #[test]
-fn a_changed_bit_is_damage_in_the_last_line_too() {
+fn a_bit_flip_in_the_last_line_is_reported_as_damage() {
     let (journal, lengths) = journal_after(&[set("a", 1), set("a b@", 2)]);
     for at in lengths[1]..journal.len() {
         for bit in 0..8 {
             let mut damaged = journal.clone();
             damaged[at] ^= 1 << bit;
             let (folder, store) = open_with(&damaged);
-            // A digit of the checksum may be written in two ways.
+            // The checksum's hex digits are case-insensitive.
             let is_same = damaged[at].eq_ignore_ascii_case(&journal[at]) && at < lengths[1] + 8;
             let is_refused = matches!(store, Err(OpenError::Damaged { line: 3, .. }));
             assert!(is_refused != is_same, "byte {at}, bit {bit}: {store:?}");
@@ -161,7 +161,7 @@ fn a_changed_bit_is_damage_in_the_last_line_too() {
 #[test]
 fn damage_that_no_crash_explains_is_reported_and_left_alone() {
     let (journal, lengths) = journal_after(&[set("a", 1), set("b", 2), set("c", 3)]);
-    // Every byte that a later line relies on.
+    // Corrupt each byte that a later line declares durable.
     for at in 0..lengths[2] {
         let mut damaged = journal.clone();
         damaged[at] ^= 1;
@@ -175,7 +175,7 @@ fn damage_that_no_crash_explains_is_reported_and_left_alone() {
         }
         assert_eq!(journal_of(folder.path()), damaged);
     }
-    // A line that is missing from the middle has no bad byte.
+    // A missing line is detected although all checksums are valid.
     let (_folder, gap) = open_with(&[&journal[..lengths[1]], &journal[lengths[2]..]].concat());
     let text = gap.unwrap_err().to_string();
     assert!(text.contains("line 3") && text.contains("transaction 3, and 2 comes next"), "{text}");
@@ -183,7 +183,7 @@ fn damage_that_no_crash_explains_is_reported_and_left_alone() {
     assert!(matches!(empty, Err(OpenError::Damaged { line: 1, .. })));
 }
 
-/// A line as the journal has it.
+/// Encodes a journal line with its checksum.
 fn line(json: &str) -> String {
     format!("{:08x} {json}\n", crc32c(json.as_bytes()))
 }
@@ -203,9 +203,9 @@ fn another_format_is_refused_by_name_and_left_alone() {
     }
 }
 
-/// What a newer program has added to a record without a new format stays there, also where this program changes the record.
+/// Fields that a newer release added within the same format survive when this release rewrites the record.
 #[test]
-fn fields_that_are_not_known_stay_with_their_record() {
+fn unknown_fields_are_preserved() {
     let record = |holder: &str| {
         format!(
             r#"{{"position":{{"position":0,"parent":null,"name":"root","address":"","holder":{holder},"zone":{{"rack":7}}}}}}"#
@@ -226,7 +226,7 @@ fn fields_that_are_not_known_stay_with_their_record() {
 }
 
 #[test]
-fn a_journal_of_format_3_is_read_and_written_as_ever() {
+fn the_encoding_of_format_3_is_stable() {
     let uuid = "00000000-0000-0000-0000-000000000007";
     let cluster = format!(r#"{{"id":"{uuid}","format":3,"next_epoch":3,"next_color":2,"next_replica":4}}"#);
     let holder = format!(r#"{{"epoch":2,"uuid":"{uuid}","address":""}}"#);
@@ -260,7 +260,7 @@ fn a_journal_of_format_3_is_read_and_written_as_ever() {
 }
 
 #[test]
-fn a_folder_is_opened_once_at_a_time() {
+fn a_folder_is_locked_while_it_is_open() {
     let folder = tempfile::tempdir().unwrap();
     let store = Embedded::open(folder.path()).unwrap();
     let text = match Embedded::open(folder.path()) {
@@ -273,7 +273,7 @@ fn a_folder_is_opened_once_at_a_time() {
 }
 
 #[test]
-fn a_folder_is_created_with_those_above_it() {
+fn a_folder_is_created_with_its_parents() {
     let above = tempfile::tempdir().unwrap();
     let folder = above.path().join("a/b");
     drop(Embedded::open(&folder).unwrap());
@@ -282,7 +282,7 @@ fn a_folder_is_created_with_those_above_it() {
 
 #[test]
 fn a_folder_that_cannot_be_written_is_named() {
-    // Permissions do not bind root, and nobody at all may create files there.
+    // Root bypasses permissions, but even root cannot create files in /sys.
     let folder = Path::new("/sys");
     match Embedded::open(folder) {
         Err(error @ OpenError::ReadOnly { .. }) => {
@@ -294,7 +294,7 @@ fn a_folder_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn a_journal_is_replaced_when_most_of_it_is_history() {
+fn a_journal_is_compacted_when_most_of_it_is_obsolete() {
     let folder = tempfile::tempdir().unwrap();
     let store = Embedded::open(folder.path()).unwrap();
     let (mut longest, mut last) = (0, 0);
@@ -304,7 +304,7 @@ fn a_journal_is_replaced_when_most_of_it_is_history() {
         longest = longest.max(now);
         last = now;
     }
-    // One transaction more than the bound may be there, for the replacement comes after the answer.
+    // Compaction runs after the response, so the journal may exceed the bound by one transaction.
     assert!(longest < (64 << 10) + 1000, "it grew to {longest} bytes");
     assert!(last < longest, "it was never replaced");
     let expected = contents(&store);
@@ -315,14 +315,14 @@ fn a_journal_is_replaced_when_most_of_it_is_history() {
     assert_eq!((contents(&store), store.shared.read().state.revision()), (expected, Revision(4000)));
 }
 
-/// A store whose thread is the test.
+/// A store whose worker is driven directly by the test.
 fn by_hand(folder: &Path) -> (Worker, Arc<Shared>) {
     let worker = Worker::open(folder).unwrap();
     let shared = Arc::clone(&worker.shared);
     (worker, shared)
 }
 
-/// Commits all of these with one wait for the disk.
+/// Commits the batch with a single sync.
 fn commit(worker: &mut Worker, batch: Vec<Transaction>) -> Vec<Result<Revision, CommitError>> {
     let (jobs, answers): (Vec<_>, Vec<_>) = batch
         .into_iter()
@@ -336,7 +336,7 @@ fn commit(worker: &mut Worker, batch: Vec<Transaction>) -> Vec<Result<Revision, 
 }
 
 #[test]
-fn a_new_journal_that_was_not_put_in_place_means_nothing() {
+fn an_uninstalled_replacement_journal_is_discarded() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
@@ -350,7 +350,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
         assert_eq!(contents(&store), BTreeMap::from([("a".to_owned(), (1, 1))]));
         assert!(!folder.path().join("journal.new").exists());
     }
-    // In place, it is all that is needed, and all of it is.
+    // Once installed, the new journal is sufficient by itself, and any truncation is damage.
     for end in 0..next.len() {
         let (_folder, store) = open_with(&next[..end]);
         assert!(matches!(store, Err(OpenError::Damaged { .. })), "cut at {end}");
@@ -360,7 +360,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
 }
 
 #[test]
-fn transactions_that_wait_together_are_judged_in_turn_and_made_durable_at_once() {
+fn a_batch_is_validated_in_order_and_synced_once() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, _shared) = by_hand(folder.path());
     let header = journal_of(folder.path()).len();
@@ -379,14 +379,14 @@ fn transactions_that_wait_together_are_judged_in_turn_and_made_durable_at_once()
     assert_eq!(answers, [Ok(Revision(1)), conflict, Ok(Revision(2)), Ok(Revision(3)), Ok(Revision(4))]);
     let text = String::from_utf8(journal_of(folder.path())).unwrap();
     assert_eq!(text.lines().count(), 5);
-    // One wait for all: each knew only the header to be durable.
+    // There was one sync, so every line records only the header as durable.
     assert_eq!(text.matches(&format!("\"durable\":{header},")).count(), 4);
     drop(worker);
     assert_eq!(contents(&Embedded::open(folder.path()).unwrap()), BTreeMap::from([("a".to_owned(), (4, 4))]));
 }
 
 #[test]
-fn a_full_disk_refuses_and_the_store_goes_on() {
+fn a_full_disk_refuses_a_commit_without_stopping_the_store() {
     let one = set("a", 1);
     let (journal, lengths) = journal_after(std::slice::from_ref(&one));
     for bytes in 0..=journal.len() - lengths[0] {
@@ -404,7 +404,7 @@ fn a_full_disk_refuses_and_the_store_goes_on() {
 }
 
 #[test]
-fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
+fn a_failed_fdatasync_stops_the_store_until_it_is_reopened() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
@@ -412,9 +412,9 @@ fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
     worker.journal.fault = Some(Fault::Sync);
     let answers = commit(&mut worker, vec![set("a", 2), set("b", 2).when(key("b"), Revision(1))]);
     assert!(matches!(answers[0], Err(CommitError::Unknown { .. })), "{answers:?}");
-    // This one was not done, whatever became of the other.
+    // The second transaction failed regardless of the first one's outcome.
     assert_eq!(answers[1], Err(CommitError::Conflict { key: key("b") }));
-    // The old value may be wrong by now, so it is not shown either.
+    // The old value may be stale, so reads fail too.
     assert!(matches!(shared.readable(), Err(ReadError::Unavailable { .. })));
     assert!(matches!(block_on(watcher.next()), Err(ReadError::Unavailable { .. })));
     let later = commit(&mut worker, vec![set("a", 3)]).remove(0);
@@ -425,7 +425,7 @@ fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
 }
 
 #[test]
-fn a_watcher_that_falls_behind_is_told_so() {
+fn a_watcher_that_falls_behind_reports_a_lag() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let store = Embedded::open(folder.path()).unwrap();
@@ -435,7 +435,7 @@ fn a_watcher_that_falls_behind_is_told_so() {
             join(chunk.iter().map(|n| store.commit(set("a", *n)))).await;
         }
         assert_eq!(slow.next().await, Ok(Event::Lagged { revision: Revision(total) }));
-        // All that is kept can be told.
+        // The whole retained history can still be watched.
         let mut whole = store.watch(Revision(1)).await.unwrap();
         for n in 2..=total {
             match whole.next().await.unwrap() {
@@ -449,7 +449,7 @@ fn a_watcher_that_falls_behind_is_told_so() {
 }
 
 #[test]
-fn watchers_are_bounded_and_told_of_the_end() {
+fn watchers_are_bounded_and_fail_when_the_store_closes() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let store = Embedded::open(folder.path()).unwrap();
@@ -458,7 +458,7 @@ fn watchers_are_bounded_and_told_of_the_end() {
             watchers.push(store.watch(Revision(0)).await.unwrap());
         }
         assert!(matches!(store.watch(Revision(0)).await, Err(ReadError::TooManyWatchers { .. })));
-        // One that is gone makes room.
+        // Dropping a watcher frees its slot.
         watchers.pop();
         let mut last = store.watch(Revision(0)).await.unwrap();
         drop(store);
@@ -467,7 +467,7 @@ fn watchers_are_bounded_and_told_of_the_end() {
 }
 
 #[test]
-fn metadata_that_went_back_gives_no_id_again() {
+fn rolled_back_metadata_reuses_no_color_id() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let open = || Embedded::open(folder.path()).unwrap();
@@ -509,7 +509,7 @@ fn a_hundred_thousand_colors() {
         let cluster = operations::create_cluster(&store, id, &Layout::single(3, 2)).await.unwrap();
         let record = |i| ColorRecord::new(Color(i), ColorName::new(format!("color/{i}")).unwrap(), vec![ShardId(1)]);
         let records: Vec<ColorRecord> = (1..100_000).map(record).collect();
-        // Many in a transaction: one each would wait for the disk too often.
+        // Batch the colors, because one sync for each would be too slow.
         for part in records.chunks(MAX_OPERATIONS / 2) {
             let both = |all: Transaction, record: &ColorRecord| {
                 all.put(Key::ColorName(record.name.clone()), record.color).put(Key::Color(record.color), record.clone())
@@ -550,14 +550,13 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Any transactions, with the store opened again or its last transaction cut anywhere between them, do what they do
-    /// to a map.
+    /// The store behaves like a map under arbitrary transactions, reopens and truncations of the last transaction.
     #[test]
-    fn it_is_a_map_with_a_memory(acts in acts()) {
+    fn the_store_matches_a_persistent_map(acts in acts()) {
         let folder = tempfile::tempdir().unwrap();
         let mut store = Embedded::open(folder.path()).unwrap();
         let name = |k: u8| format!("k{k}");
-        // What is there, and what was there before the last transaction with how long the journal was then.
+        // The expected contents, and the contents and journal length before the last transaction.
         let mut model: Contents = BTreeMap::new();
         let mut revision = 0;
         let mut before: Option<(Contents, usize)> = None;
@@ -568,7 +567,7 @@ proptest! {
                     let mut wrong = None;
                     for (k, how) in conditions {
                         let version = model.get(&name(k)).map(|(_, version)| *version);
-                        // Mostly right; sometimes absent or old.
+                        // Require the key to be absent, at its current version, or at a stale one.
                         let wanted = match how { 0 => None, 1 => version, _ => version.map(|v| v.saturating_sub(1)) };
                         if wanted != version && wrong.is_none() {
                             wrong = Some(key(&name(k)));

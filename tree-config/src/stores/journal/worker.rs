@@ -1,4 +1,4 @@
-//! The store's thread: takes what waits, writes it, makes it durable once for all, then publishes and answers it.
+//! The writer thread: group commit and journal compaction.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -13,9 +13,9 @@ use crate::key::Key;
 use crate::metadata::{CommitError, Revision};
 use crate::transaction::Transaction;
 
-/// The most transactions that are made durable at once.
+/// The maximum number of transactions per sync.
 const MAX_BATCH: usize = 256;
-/// A journal shorter than this is not worth a new one.
+/// A journal shorter than this is not compacted.
 const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
 type Answer = Result<Revision, CommitError>;
@@ -31,7 +31,7 @@ pub(super) struct Worker {
     pub(super) folder: Folder,
     pub(super) journal: Journal,
     pub(super) shared: Arc<Shared>,
-    /// The journal is replaced when it is longer than this.
+    /// The journal length, in bytes, above which compaction is considered.
     compact_above: u64,
 }
 
@@ -53,7 +53,8 @@ impl Worker {
         }
     }
 
-    /// Writes, makes durable, publishes and answers these transactions, each as if it came alone and in this order.
+    /// Writes, syncs, publishes and acknowledges a batch, with the same results as committing its transactions one by
+    /// one.
     pub(super) fn commit(&mut self, batch: Vec<Job>) {
         if let Some(why) = self.shared.read().stopped.clone() {
             return fail(batch, &CommitError::Unavailable { what: self.shared.what(), why });
@@ -72,18 +73,19 @@ impl Worker {
                 fail(accepted, &CommitError::Unknown { what: self.shared.what(), why });
             }
         }
-        // After the others were published: a caller that reads after such an answer sees what it ran into.
+        // Send refusals after publishing, so that a caller who rereads sees the conflicting write.
         for (answer, error) in refused {
             let _ = answer.send(Err(error));
         }
     }
 
-    /// Looks at the conditions, each as if what was accepted before it had been done, and writes the accepted down.
+    /// Checks each transaction's conditions, allowing for those accepted earlier in the batch, and encodes the accepted
+    /// ones.
     fn validate(&self, batch: Vec<Job>) -> (Vec<u8>, Vec<Job>, Vec<Refused>) {
         let (mut lines, mut accepted, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         let inner = self.shared.read();
         let mut revision = inner.state.revision();
-        // What the accepted ones change, on top of the state.
+        // The versions written by accepted transactions, overlaid on the state.
         let mut changed: HashMap<Key, Option<Revision>> = HashMap::new();
         for Job { transaction, answer } in batch {
             let version = |key: &Key| changed.get(key).copied().unwrap_or_else(|| inner.state.version(key));
@@ -105,7 +107,7 @@ impl Worker {
         (lines, accepted, refused)
     }
 
-    /// Makes the changes visible, all of them durable, then answers.
+    /// Makes durable transactions visible, then acknowledges them.
     fn publish(&self, accepted: Vec<Job>) {
         let mut answers = Vec::with_capacity(accepted.len());
         let mut inner = self.shared.write();
@@ -115,12 +117,12 @@ impl Worker {
         drop(inner);
         self.shared.wake.send_replace(());
         for (answer, revision) in answers {
-            // Fails where the caller was dropped.
+            // Fails only if the caller has stopped waiting.
             let _ = answer.send(Ok(revision));
         }
     }
 
-    /// Replaces the journal where it is more than twice as long as it need be.
+    /// Replaces the journal with a snapshot if it is more than twice the size of the live data.
     fn compact(&mut self) {
         if self.journal.size() <= self.compact_above {
             return;
@@ -130,18 +132,18 @@ impl Worker {
         if inner.stopped.is_some() || self.journal.size() <= self.compact_above {
             return;
         }
-        // Other readers go on meanwhile: no one but this thread writes.
+        // Holding the read lock blocks no reader, because this thread is the only writer.
         let next = self.folder.write_next(|file| write_snapshot(&inner.state, file));
         drop(inner);
         match next {
             Ok(journal) => match self.folder.install() {
                 Ok(()) => self.journal = journal,
-                // The old journal may be back after a crash, without what would go to the new one.
+                // A crash could bring back the old journal, losing any commits appended to the new one.
                 Err(error) => self.shared.stop(&format!(
                     "its new journal could not be put in place: {error}. Check the disk, then restart the process"
                 )),
             },
-            // The old journal stays good. Such as a full disk: tried again when it has grown some more.
+            // The disk may be full. The old journal is still valid, so retry after it has grown further.
             Err(_) => self.compact_above = self.journal.size() + self.journal.size() / 4,
         }
     }
@@ -149,7 +151,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // However it ended: watchers must not wait for what never comes.
+        // Stop the store even after a panic, so that watchers do not wait forever.
         self.shared.stop(GONE);
     }
 }

@@ -1,4 +1,4 @@
-//! One connection to the process that keeps the metadata, from its first request to its break.
+//! One client connection to a metadata server, which matches responses to requests.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,21 +14,21 @@ use super::message::{MetadataAnswer, MetadataRequest, Question, Reply};
 use super::{AskingConnection, MAX_IN_FLIGHT, MAX_WATCHES};
 use crate::metadata::ReadError;
 
-/// Requests that may wait to be sent: as many as are under way, and a beginning, an event and an end of each watch.
+/// The capacity of the send queue: all in-flight requests, plus a start, a next and a leave request for each watch.
 const MAX_WAITING: usize = MAX_IN_FLIGHT + 3 * MAX_WATCHES;
-/// The request that asks whether the other side is there. No other has this id.
+/// The request id reserved for pings.
 pub(crate) const PING: u64 = 0;
 
-/// Why there is no answer.
+/// Why a request has no response.
 #[derive(Debug)]
 pub(crate) enum Lost {
     /// The request was not sent, and never will be.
     NotSent(String),
-    /// It may have been sent.
+    /// The request may have been sent.
     InDoubt(String),
 }
 
-/// The client's half. The connection ends when the last one is dropped.
+/// The client's handle to a connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Link {
     outbox: mpsc::Sender<MetadataRequest>,
@@ -39,25 +39,25 @@ pub(crate) struct Link {
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// Told when the connection is to end.
+    /// Signals the connection's task to exit.
     end: Notify,
 }
 
 #[derive(Debug)]
 enum State {
-    /// The callers that wait for an answer, by request.
+    /// The callers waiting for a response, by request id.
     Open(HashMap<u64, oneshot::Sender<Reply>>),
-    /// Why.
+    /// The reason why the connection was closed.
     Closed(String),
 }
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing panics between two changes that belong together.
+        // Poisoning is harmless: nothing panics between related updates.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets all callers know that nothing comes any more. The first reason stays.
+    /// Closes the connection and fails all waiting callers. Only the first reason is kept.
     fn close(&self, why: String) {
         let mut state = self.state();
         if matches!(*state, State::Open(_)) {
@@ -71,7 +71,7 @@ impl Shared {
         if let State::Open(waiting) = &mut *self.state()
             && let Some(caller) = waiting.remove(&answer.id)
         {
-            // Fails where the caller was dropped.
+            // Fails only if the caller has stopped waiting.
             let _ = caller.send(answer.reply);
         }
     }
@@ -89,10 +89,10 @@ impl Shared {
 }
 
 impl Link {
-    /// Sends the first request over a new connection, and waits for its answer: from then on no commit of an earlier
-    /// connection of the same `client` is made any more.
+    /// Sends `Begin` on a new connection and waits for the response. After that, no commit from an earlier connection
+    /// of the same `client` can be applied.
     ///
-    /// A connection over which nothing comes for twice `silence`, although a caller waits, is taken for broken.
+    /// The connection is considered broken if a caller is waiting and nothing arrives for twice `silence`.
     pub(crate) async fn begin(
         mut connection: AskingConnection,
         client: Uuid,
@@ -105,14 +105,14 @@ impl Link {
         if !connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
             return Err(NetError::Closed { peer: connection.peer }.to_string());
         }
-        // Nothing else was asked, so nothing else can have been answered.
+        // No other request was sent, so this is the response to `Begin`.
         match answers.pop().map(|answer| answer.reply) {
             Some(Reply::NotRead(ReadError::Unavailable { why, .. })) => Err(why),
             _ => Ok(Self::open(connection, silence)),
         }
     }
 
-    /// For a connection that needs no beginning, or has had it.
+    /// Wraps a connection that has completed `Begin`, or does not need it.
     pub(crate) fn open(connection: AskingConnection, silence: Duration) -> Self {
         let (outbox, waiting) = mpsc::channel(MAX_WAITING);
         let shared = Arc::new(Shared { state: Mutex::new(State::Open(HashMap::new())), end: Notify::new() });
@@ -124,7 +124,7 @@ impl Link {
         matches!(*self.shared.state(), State::Open(_))
     }
 
-    /// Ends the connection. No request is answered by it from here.
+    /// Closes the connection. No further responses are delivered.
     pub(crate) fn close(&self, why: &str) {
         self.shared.close(why.to_owned());
     }
@@ -134,7 +134,7 @@ impl Link {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a request; after a break there is no answer. Dropping the future before it is done sends nothing.
+    /// Queues a request. The returned receiver fails if the connection breaks. Dropping the future early sends nothing.
     pub(crate) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
         let permit = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
         let (caller, answer) = oneshot::channel();
@@ -160,14 +160,14 @@ impl Link {
         answered.map_err(|_| Lost::InDoubt(self.shared.why()))
     }
 
-    /// Sends what needs no answer, if the connection is there at all.
+    /// Sends a request without waiting for a response, if the connection is open.
     pub(crate) fn notify(&self, question: Question) {
-        // There is room, by the bounds on what waits; where there is none the other side has stopped reading.
+        // The queue is sized for all allowed requests, so it is full only if the server has stopped reading.
         let _ = self.outbox.try_send(MetadataRequest { id: self.fresh_id(), question });
     }
 }
 
-/// Closes however the task ends: no caller must wait for what never comes.
+/// Closes the link however its task exits, so that no caller waits forever.
 struct Closing(Arc<Shared>);
 
 impl Drop for Closing {
@@ -211,7 +211,7 @@ async fn run(
                 Err(_) => {
                     pinged = true;
                     if let Some(outbox) = to_outbox.upgrade() {
-                        // Where there is no room it has stopped reading, and is found silent next time.
+                        // A full queue means that the server has stopped reading, which the next timeout detects.
                         let _ = outbox.try_send(MetadataRequest { id: PING, question: Question::Ping });
                     }
                 }

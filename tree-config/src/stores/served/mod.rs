@@ -1,16 +1,16 @@
-//! The metadata that one process keeps, for the other processes of its cluster.
+//! Serves one process's metadata store to the other processes of its cluster.
 //!
-//! The process with the store has a [`Server`] over it and lets it [`Server::serve`] each connection; every other
-//! process has a [`Remote`], which is a [`Metadata`](crate::Metadata) too. They speak over the project's own framed
-//! connections ([`flexlog_protocol::net`]), whatever carries those: connecting is the caller's business ([`Dial`]).
-//! Both need a tokio runtime with its time driver.
+//! The process that owns the store wraps it in a [`Server`], and calls [`Server::serve`] for each connection. Other
+//! processes use a [`Remote`], which implements [`Metadata`](crate::Metadata). They communicate over framed connections
+//! ([`flexlog_protocol::net`]) on any transport, which the caller provides through [`Dial`]. Both sides need a tokio
+//! runtime with the time driver.
 //!
-//! A [`Remote`] dials again after a break. What it promises is what the trait asks for: a commit whose answer was lost
-//! is in doubt, and no read is answered before that doubt is over. For that each connection begins with the name of its
-//! `Remote` and a number that grows with each dial: the server first lets the commits that earlier connections of that
-//! `Remote` have under way come to their ends, and takes none from those connections afterwards.
+//! A [`Remote`] reconnects automatically and keeps the trait's guarantees: a commit whose response was lost is in
+//! doubt, and no read completes until it is resolved. Each connection starts with the id of its `Remote` and an
+//! increasing dial number. The server first waits for the in-flight commits of that client's earlier connections, and
+//! then rejects further commits from them.
 //!
-//! Bounded are the requests of a connection that are under way, its watches, and the bytes of a page.
+//! In-flight requests and watches per connection are bounded, as is the size of a page.
 
 pub(crate) mod link;
 pub(crate) mod message;
@@ -32,13 +32,13 @@ pub type AskingConnection = Connection<MetadataRequest, MetadataAnswer>;
 /// A connection from the server's side.
 pub type ServingConnection = Connection<MetadataAnswer, MetadataRequest>;
 
-/// The most requests of one connection that are under way at once; more wait.
+/// The maximum number of in-flight requests per connection. Further requests wait.
 pub const MAX_IN_FLIGHT: usize = 64;
-/// The most watches of one connection.
+/// The maximum number of watches per connection.
 pub const MAX_WATCHES: usize = 64;
-/// A watch behind this revision says that the store knows less than it did: it is how [`Metadata::dispute`] travels.
+/// The wire encoding of [`Metadata::dispute`]: a watch after this revision reports that the store has lost data.
 ///
 /// [`Metadata::dispute`]: crate::Metadata::dispute
 const NEVER_REACHED: Revision = Revision(u64::MAX);
-/// A page that takes more bytes than this on the wire is made shorter.
+/// The maximum encoded size of a page, in bytes. Larger pages are shortened.
 pub const PAGE_BYTES: usize = 1 << 20;

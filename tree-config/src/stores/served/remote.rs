@@ -16,32 +16,32 @@ use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch, backoff};
 use crate::transaction::Transaction;
 
-/// How long a [`Remote`] tries to get an answer unless it is told otherwise.
+/// The default timeout of a call on a [`Remote`], including retries.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Connects to the process that keeps the metadata, as often as asked.
+/// Opens connections to the metadata server.
 #[async_trait]
 pub trait Dial: Send + Sync + 'static {
-    /// A new connection, its handshake done. The caller drops this when it takes too long.
+    /// Opens a connection and completes its handshake. The caller drops the future on a timeout.
     ///
     /// # Errors
-    /// [`ConnectError`]; all but `Refused` may go well later.
+    /// Any [`ConnectError`]. All except `Refused` are retryable.
     async fn dial(&self) -> Result<AskingConnection, ConnectError>;
 
-    /// Where it connects to, human-readable.
+    /// The server's address, for messages.
     fn address(&self) -> String;
 
-    /// The metadata there, human-readable.
+    /// A description of the store, for messages.
     fn what(&self) -> String {
         format!("the metadata kept by the process at {}", self.address())
     }
 
-    /// What to do when it does not answer.
+    /// The next step to suggest when the server does not respond.
     fn advice(&self) -> &'static str {
         "See that this process runs (`flexlog sequencer` with the name of the root), and is not overloaded"
     }
 
-    /// Where another process can take over: how long a connection may be silent before it is asked for a sign of life.
+    /// How long a connection may be silent before it is pinged. Set this if another process can take over.
     fn silence(&self) -> Option<Duration> {
         None
     }
@@ -54,15 +54,15 @@ pub struct Remote {
 
 struct Shared {
     dial: Box<dyn Dial>,
-    /// Names this `Remote` to the server.
+    /// Identifies this `Remote` to the server.
     client: Uuid,
     patience: Duration,
     dialed: Mutex<Dialed>,
-    /// One for each request that may be under way.
+    /// Limits the number of in-flight requests.
     permits: Semaphore,
 }
 
-/// The connection in use, and how often one was made.
+/// The current connection, and the number of connection attempts.
 #[derive(Default)]
 struct Dialed {
     dials: u64,
@@ -71,14 +71,14 @@ struct Dialed {
 
 /// Why there is no connection.
 enum NoLink {
-    /// Trying again would not help. It brings its own advice.
+    /// A permanent failure, whose message already includes a next step.
     Refused(String),
     Failed(String),
 }
 
 impl Remote {
-    /// Asks the process that `dial` connects to. The first connection is made when something is asked. An answer may
-    /// take `patience`, connecting included.
+    /// Creates a client of the server that `dial` connects to. It connects on first use. `patience` is the timeout of
+    /// each call, including the time to connect.
     #[must_use]
     pub fn new(dial: impl Dial, patience: Duration) -> Self {
         let (dial, permits) = (Box::new(dial), Semaphore::new(MAX_IN_FLIGHT));
@@ -95,7 +95,7 @@ impl Shared {
         Instant::now() + self.patience
     }
 
-    /// The reason, with the next step.
+    /// Builds an error from the cause and the dialer's advice.
     fn unavailable(&self, why: &str) -> ReadError {
         let why = format!("{why} (tried for {} ms). {}", self.patience.as_millis(), self.dial.advice());
         ReadError::Unavailable { what: self.what(), why }
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     async fn link_once(&self) -> Result<Arc<Link>, NoLink> {
-        // Held while it dials: one connection for all callers.
+        // Hold the lock while dialing, so that all callers share one connection.
         let mut dialed = self.dialed.lock().await;
         if let Some(link) = dialed.link.as_ref().filter(|link| link.is_open()) {
             return Ok(Arc::clone(link));
@@ -149,16 +149,16 @@ impl Shared {
     }
 
     async fn permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, ReadError> {
-        // It is never closed.
+        // The semaphore is never closed.
         let permit = timeout_at(deadline, self.permits.acquire()).await.ok().and_then(Result::ok);
         permit
             .ok_or_else(|| self.unavailable(&format!("{MAX_IN_FLIGHT} requests are under way, and none was answered")))
     }
 
-    /// Asks until there is an answer: for what may be asked twice. Returns the connection and the id that it came by.
+    /// Sends an idempotent request, retrying until the deadline. Returns the connection and request id with the reply.
     async fn ask(&self, question: Question) -> Result<(Arc<Link>, u64, Reply), ReadError> {
         let deadline = self.deadline();
-        // Watches have a bound of their own.
+        // Watches have a separate limit.
         let is_watch = matches!(question, Question::Watch { .. });
         let _permit = if is_watch { None } else { Some(self.permit(deadline).await?) };
         loop {
@@ -169,18 +169,18 @@ impl Shared {
                 Ok(reply) => return Ok((link, id, reply)),
                 Err(Lost::NotSent(why) | Lost::InDoubt(why)) if Instant::now() >= deadline => {
                     if is_watch {
-                        // It may have been started all the same.
+                        // The server may have started the watch anyway.
                         link.notify(Question::Leave { watch: id });
                     }
                     return Err(self.unavailable(&why));
                 }
-                // The link is closed, so the next turn dials.
+                // The link is closed, so the next iteration reconnects.
                 Err(_) => {}
             }
         }
     }
 
-    /// Starts a watch behind `after`.
+    /// Starts a watch of the revisions after `after`.
     async fn watch(&self, after: Revision) -> Result<(Arc<Link>, u64), ReadError> {
         match self.ask(Question::Watch { after }).await? {
             (link, id, Reply::Watching) => Ok((link, id)),
@@ -230,7 +230,7 @@ impl Metadata for Remote {
                 }
                 Err(Lost::NotSent(_)) => {}
                 Err(Lost::InDoubt(why)) => {
-                    // Reads go by a connection that is made later, which begins behind this commit.
+                    // Force later reads onto a new connection, whose `Begin` resolves this commit.
                     link.close("a commit was not answered");
                     return Err(unknown(why));
                 }
@@ -244,7 +244,8 @@ impl Metadata for Remote {
     }
 
     async fn dispute(&self) {
-        // Once, on the connection in use. A process that hears it ends, and the next one at its address may have the newest copy.
+        // Send once, and only on the current connection. A disputed server exits, and its successor at that address may
+        // have the newest copy.
         let Some(link) = self.shared.dialed.try_lock().ok().and_then(|dialed| dialed.link.clone()) else { return };
         let watch = link.fresh_id();
         if link.call(watch, Question::Watch { after: NEVER_REACHED }, self.shared.deadline()).await.is_ok() {
@@ -253,23 +254,23 @@ impl Metadata for Remote {
     }
 }
 
-/// Tells the process at the other end of a new connection that its store is not the metadata of the caller's cluster, or knows
-/// less than it did. Nothing more can be asked over the connection.
+/// Reports over a new connection that the server's store belongs to another cluster or has lost data. Consumes the
+/// connection.
 pub async fn dispute(connection: AskingConnection) {
     if let Ok(link) = Link::begin(connection, Uuid::new_v4(), 1, PATIENCE).await {
-        // Whatever it says.
+        // The response is irrelevant.
         let _ = link.call(link.fresh_id(), Question::Watch { after: NEVER_REACHED }, Instant::now() + PATIENCE).await;
     }
 }
 
-/// A watch that is started again after a break, from where it was.
+/// A watch that resumes from its last revision after a reconnect.
 struct RemoteWatch {
     shared: Arc<Shared>,
-    /// The revision told last.
+    /// The last revision delivered.
     seen: Revision,
-    /// The watch of the connection in use; `None` after a break.
+    /// The current connection and the watch's id on it; `None` after a disconnect.
     at: Option<(Arc<Link>, u64)>,
-    /// Where the next event comes, once it was asked for. Kept when the caller stops waiting.
+    /// The pending response for the next event, saved in case the caller drops the future.
     asked: Option<oneshot::Receiver<Reply>>,
 }
 

@@ -1,4 +1,4 @@
-//! The server of metadata.
+//! The metadata server.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -14,67 +14,68 @@ use super::{MAX_IN_FLIGHT, MAX_WATCHES, NEVER_REACHED, PAGE_BYTES, ServingConnec
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Watch};
 
-/// Why a connection was not served to its end.
+/// Why serving a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The connection broke, or what came is not the protocol.
+    /// The connection broke, or a message could not be decoded.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The other side may not say that.
+    /// The client violated the protocol.
     #[error("{peer} {what}: is it of the same version?")]
     Protocol {
-        /// The other side's address.
+        /// The client's address.
         peer: String,
-        /// What it did.
+        /// The violation.
         what: &'static str,
     },
-    /// A later connection of the same process has taken this one's place.
+    /// A newer connection from the same client has replaced this one.
     #[error("{peer} has connected anew; this connection of it is of no use any more")]
     Replaced {
-        /// The other side's address.
+        /// The client's address.
         peer: String,
     },
 }
 
-/// A process that knew more than the store does, see [`Metadata::dispute`].
+/// A client's report that it has seen newer data than the store holds. See [`Metadata::dispute`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dispute {
-    /// Its address.
+    /// The client's address.
     pub peer: String,
-    /// Whether it says that it is of the store's cluster.
+    /// Whether the client claims to belong to the store's cluster.
     pub is_ours: bool,
 }
 
-/// The dial of a client's newest connection. A commit holds it for reading, so that it does not change meanwhile.
+/// The dial number of a client's newest connection. Commits hold the read lock, so a new connection waits for them.
 type DialFence = Arc<RwLock<u64>>;
 
 /// Serves a store to other processes.
 pub struct Server {
     metadata: Arc<dyn Metadata>,
-    /// Of the clients that have a connection, or a commit under way.
+    /// The fences of the clients that have a connection or a commit in flight.
     fences: Mutex<BTreeMap<Uuid, Weak<RwLock<u64>>>>,
     dispute: watch::Sender<Option<Dispute>>,
 }
 
 impl Server {
-    /// Serves `metadata`. One server for all connections: it tells an old connection of a process from its new one.
+    /// Creates a server for `metadata`. Use one server for all connections, so that it can fence a client's older
+    /// connections.
     #[must_use]
     pub fn new(metadata: Arc<dyn Metadata>) -> Self {
         Self { metadata, fences: Mutex::default(), dispute: watch::Sender::new(None) }
     }
 
-    /// The last process that said that it knew more than the store does.
+    /// Subscribes to the most recent report that the store has lost data.
     #[must_use]
     pub fn disputes(&self) -> watch::Receiver<Option<Dispute>> {
         self.dispute.subscribe()
     }
 
-    /// Serves one connection until the other side has finished. May run on any thread of a tokio runtime.
+    /// Serves one connection until the client closes it. May run on any thread of a tokio runtime.
     ///
-    /// Commits that are under way when this ends, or is dropped, are still made.
+    /// In-flight commits run to completion even if this future returns or is dropped.
     ///
     /// # Errors
-    /// Any [`ServeError`]; all of them are about this connection alone.
+    /// Any [`ServeError`]. Other connections are unaffected.
     pub async fn serve(&self, connection: ServingConnection) -> Result<(), ServeError> {
         self.serve_from(connection, Vec::new()).await
     }
@@ -122,23 +123,23 @@ impl Server {
     }
 }
 
-/// What is known of one connection.
+/// The state of one connection.
 struct ServedConnection<'a> {
     server: &'a Server,
     peer: String,
-    /// Whether it named the cluster.
+    /// Whether the client named the cluster in its handshake.
     is_ours: bool,
-    /// Its client, and which of that client's connections it is; `None` before it said so.
+    /// The client's fence and this connection's dial number; `None` before `Begin`.
     fence: Option<(DialFence, u64)>,
     answers: mpsc::Sender<MetadataAnswer>,
-    /// One for each request that may be under way.
+    /// Limits the number of in-flight requests.
     permits: Arc<Semaphore>,
-    /// Reads and watches. They end with the connection.
+    /// Read and watch tasks, aborted when the connection ends.
     tasks: JoinSet<()>,
     watches: HashMap<u64, Watching>,
 }
 
-/// A watch, and where to tell it that the client waits for its next event.
+/// A watch task, and the channel that requests its next event.
 struct Watching {
     wanted: mpsc::Sender<u64>,
     task: AbortHandle,
@@ -170,7 +171,7 @@ impl ServedConnection<'_> {
     }
 
     async fn answer(&self, id: u64, reply: Reply) {
-        // Fails only where the writer has ended, and the connection with it.
+        // Fails only if the writer has exited, which also ends the connection.
         let _ = self.answers.send(MetadataAnswer { id, reply }).await;
     }
 
@@ -194,11 +195,12 @@ impl ServedConnection<'_> {
                     return Err(ServeError::Replaced { peer: self.peer.clone() });
                 }
                 let answers = self.answers.clone();
-                // Not one of `tasks`: it goes to its end, so that the next connection can wait for that.
+                // Not in `tasks`: a commit must run to completion, so that the next connection can wait for its
+                // outcome.
                 tokio::spawn(async move {
                     let reply = match metadata.commit(transaction).await {
                         Ok(revision) => Reply::Committed(revision),
-                        // The client has checked it by the same rules, so it is of another version.
+                        // The client validates before sending, so it must be running another version.
                         Err(CommitError::Invalid(rule)) => Reply::NotCommitted(CommitError::Refused {
                             what: metadata.describe(),
                             why: format!("{rule}. Do both processes run the same version of the program?"),
@@ -266,7 +268,7 @@ impl ServedConnection<'_> {
     async fn begin(&mut self, id: u64, client: Uuid, dial: u64) -> Result<(), ServeError> {
         let fence = self.server.fence(client);
         {
-            // Waits for the commits that are under way, and turns away those that are not yet.
+            // The write lock waits for in-flight commits. The new dial number then fences those that have not started.
             let mut current = fence.write().await;
             if dial <= *current {
                 return Err(ServeError::Replaced { peer: self.peer.clone() });
@@ -278,9 +280,9 @@ impl ServedConnection<'_> {
         Ok(())
     }
 
-    /// A permit for one request under way; waits for one.
+    /// Waits for a permit for one in-flight request.
     async fn permit(&self) -> Option<tokio::sync::OwnedSemaphorePermit> {
-        // Fails only once it is closed, and it never is.
+        // Cannot fail: the semaphore is never closed.
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 }
@@ -293,7 +295,7 @@ async fn read(metadata: &dyn Metadata, question: Question) -> Result<Reply, Read
     }
 }
 
-/// A page that is not too long for the wire: a beginning of it is a page too.
+/// Reads a page and truncates it to the size limit. Any prefix of a page is a valid page.
 async fn page(metadata: &dyn Metadata, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
     let mut page = metadata.list(kind, after, limit.min(MAX_PAGE)).await?;
     let mut bytes = 0;
@@ -301,7 +303,7 @@ async fn page(metadata: &dyn Metadata, kind: Kind, after: Option<&Key>, limit: u
         bytes += serde_json::to_vec(entry).map_or(PAGE_BYTES, |json| json.len());
         bytes <= PAGE_BYTES
     });
-    // One entry goes by itself, whatever its size: an empty page would be the end.
+    // Keep at least one entry, whatever its size, because an empty page ends the listing.
     let fits = fits.count().max(1);
     page.entries.truncate(fits);
     Ok(page)

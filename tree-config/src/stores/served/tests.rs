@@ -1,5 +1,4 @@
-//! A store behind a connection against the common suite, over TCP and in one process; and what only a connection has:
-//! breaks, lost answers, silence, bounds.
+//! Tests of the served store: conformance over TCP and in process, disconnects, lost responses, timeouts and limits.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -118,7 +117,7 @@ impl Dial for Local {
     }
 }
 
-/// Serves each connection that comes until it is dropped.
+/// Serves incoming connections until the returned set is dropped.
 fn serve_each(metadata: Arc<dyn Metadata>, mut incoming: mpsc::Receiver<ServingConnection>) -> JoinSet<()> {
     let server = Arc::new(Server::new(metadata));
     let mut all = JoinSet::new();
@@ -143,14 +142,14 @@ async fn reopened(folder: &TempDir) -> Arc<Embedded> {
     loop {
         match Embedded::open(folder.path()) {
             Ok(store) => return Arc::new(store),
-            // A commit that was answered may still hold the old one, for a moment.
+            // The task of an acknowledged commit may briefly keep the old store open.
             Err(OpenError::Locked { .. }) => tokio::task::yield_now().await,
             Err(error) => panic!("{error}"),
         }
     }
 }
 
-/// An embedded store behind a TCP port. The process of the store is started anew to reopen it; the `Remote` stays.
+/// An embedded store served over TCP. Reopening restarts the server and keeps the `Remote`.
 struct Behind {
     folder: TempDir,
     address: String,
@@ -193,7 +192,7 @@ impl Fixture for Behind {
     }
 }
 
-/// An embedded store within this process; a new `Remote` each time.
+/// An embedded store served in process. Reopening creates a new `Remote`.
 struct Beside {
     folder: TempDir,
     server: JoinSet<()>,
@@ -232,12 +231,12 @@ fn the_common_suite_in_one_process() {
     block_on(conformance::all(beside));
 }
 
-/// A store whose commits wait until they are let through, and that answers reads from what was committed.
+/// A store whose commits block until the test releases them. Reads return the committed state.
 #[derive(Default)]
 struct Gated {
     written: Mutex<Vec<Transaction>>,
     gate: Option<Semaphore>,
-    /// Whether a commit waits.
+    /// Notified when a commit blocks.
     waiting: tokio::sync::Notify,
     broken: AtomicBool,
 }
@@ -296,11 +295,11 @@ impl Metadata for Gated {
     }
 }
 
-/// For what is to fail. Where something must go well before, it is tried again or given more.
+/// The timeout for calls that are expected to fail. Calls that must succeed retry, or use a longer one.
 const SHORT: Duration = Duration::from_millis(200);
 
 #[test]
-fn a_commit_without_an_answer_is_in_doubt_and_nothing_is_read_before_it_is_over() {
+fn an_unanswered_commit_blocks_reads_until_it_is_resolved() {
     block_on(async {
         let store = Gated::closed();
         let (remote, _server) = local(Arc::clone(&store) as Arc<dyn Metadata>, SHORT);
@@ -313,14 +312,14 @@ fn a_commit_without_an_answer_is_in_doubt_and_nothing_is_read_before_it_is_over(
         };
         assert!(matches!(&error, CommitError::Unknown { .. }), "{error}");
         assert!(error.to_string().contains("this process"), "{error}");
-        // The store would answer; but the commit is still under way there.
+        // The store could serve the read, but the commit is still in flight.
         let error = remote.get(&key("a")).await.unwrap_err();
         assert!(matches!(&error, ReadError::Unavailable { .. }), "{error}");
         store.let_through();
         let found = loop {
             match remote.get(&key("a")).await {
                 Ok(found) => break found,
-                // The machine may be slow; what is never seen is the state without it.
+                // A slow machine may time out, but no read may return the state before the commit.
                 Err(ReadError::Unavailable { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
@@ -329,7 +328,7 @@ fn a_commit_without_an_answer_is_in_doubt_and_nothing_is_read_before_it_is_over(
     });
 }
 
-/// What comes next over a connection.
+/// Receives the next reply, or `None` if the connection has ended.
 async fn hear(connection: &mut AskingConnection, heard: &mut VecDeque<MetadataAnswer>) -> Option<Reply> {
     while heard.is_empty() {
         let mut come = Vec::new();
@@ -370,7 +369,7 @@ fn an_old_connection_commits_nothing_once_there_is_a_new_one() {
         assert_eq!(hear(&mut old, &mut heard).await, None);
         assert!(matches!(old_end.await.unwrap(), Err(ServeError::Replaced { .. })));
         assert_eq!(store.written.lock().unwrap().len(), 1);
-        // An older dial that comes late is of no use either; another client is not concerned.
+        // A delayed older dial is rejected too. Other clients are unaffected.
         let (mut late, late_end) = connect();
         say(&mut late, begin(1)).await;
         assert!(matches!(late_end.await.unwrap(), Err(ServeError::Replaced { .. })));
@@ -383,7 +382,7 @@ fn an_old_connection_commits_nothing_once_there_is_a_new_one() {
 }
 
 #[test]
-fn a_commit_goes_to_its_end_when_its_connection_breaks() {
+fn a_commit_completes_after_its_connection_breaks() {
     block_on(async {
         let store = Gated::closed();
         let server = Arc::new(Server::new(Arc::clone(&store) as Arc<dyn Metadata>));
@@ -397,7 +396,7 @@ fn a_commit_goes_to_its_end_when_its_connection_breaks() {
         store.waiting.notified().await;
         drop(asking);
         let _ = serving.await.unwrap();
-        // The next connection begins behind it.
+        // The next connection waits for the commit.
         let (mut next, serving) = pair();
         tokio::spawn(async move { server.serve(serving).await });
         say(&mut next, [Question::Begin { client, dial: 2 }, Question::Get(key("a"))]).await;
@@ -415,7 +414,7 @@ fn a_commit_goes_to_its_end_when_its_connection_breaks() {
 }
 
 #[test]
-fn what_is_not_allowed_ends_the_connection_in_words() {
+fn a_protocol_violation_ends_the_connection_with_a_reason() {
     block_on(async {
         let refused = async |questions: Vec<Question>| {
             let (mut asking, serving) = pair();
@@ -437,7 +436,7 @@ fn what_is_not_allowed_ends_the_connection_in_words() {
 }
 
 #[test]
-fn nobody_there_is_said_with_the_address() {
+fn errors_name_the_address_of_an_unreachable_server() {
     block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -448,7 +447,7 @@ fn nobody_there_is_said_with_the_address() {
             matches!(unreadable, ReadError::Unavailable { .. }) && unreadable.to_string().contains(&address),
             "{unreadable}"
         );
-        // Nothing was sent, so this is sure.
+        // Nothing was sent, so the commit is not in doubt.
         let refused = remote.commit(set("a", 1)).await.unwrap_err();
         assert!(
             matches!(refused, CommitError::Unavailable { .. }) && refused.to_string().contains(&address),
@@ -460,7 +459,7 @@ fn nobody_there_is_said_with_the_address() {
 }
 
 #[test]
-fn one_that_takes_connections_and_says_nothing_is_given_up() {
+fn a_server_that_accepts_but_never_responds_times_out() {
     block_on(async {
         let (dial, mut incoming) = mpsc::channel(4);
         let silent = tokio::spawn(async move {
@@ -487,7 +486,7 @@ fn a_connection_that_falls_silent_under_a_watch_is_replaced() {
             watch.next().await
         };
         let serving = async {
-            // The first one answers the first words and the watch, and nothing after that, pings included.
+            // The first connection answers `Begin` and the watch request, and then ignores everything, including pings.
             let mut first = dialed.recv().await.unwrap();
             let mut asked = Vec::new();
             while asked.len() < 2 {
@@ -499,7 +498,7 @@ fn a_connection_that_falls_silent_under_a_watch_is_replaced() {
                 };
                 first.sender.send(&mut asked[before..].iter().map(reply).collect()).await.unwrap();
             }
-            // So there is a second one, which goes on where the watch was.
+            // The client reconnects and resumes the watch at the same revision.
             let mut second = dialed.recv().await.unwrap();
             let mut asked = Vec::new();
             loop {
@@ -532,27 +531,27 @@ fn a_connection_that_falls_silent_under_a_watch_is_replaced() {
 }
 
 #[test]
-fn a_watch_goes_on_after_the_store_was_opened_again() {
+fn a_watch_resumes_after_the_store_is_reopened() {
     block_on(async {
         let mut fixture = Behind::create().await;
         let first = fixture.store().commit(set("a", 1)).await.unwrap();
         let mut watch = fixture.store().watch(first).await.unwrap();
         fixture.reopen().await;
-        // A commit over a connection that broke unseen would be in doubt; a read is asked again.
+        // Read first to detect the broken connection: a read is retried, whereas a commit would be in doubt.
         assert_eq!(fixture.store().get(&key("a")).await.unwrap().map(|found| found.version), Some(first));
         let second = fixture.store().commit(set("a", 2)).await.unwrap();
         match watch.next().await.unwrap() {
             Event::Changes(changes) => assert_eq!(changes.revision, second),
             Event::Lagged { revision } => panic!("lagged at {revision}"),
         }
-        // Behind what the new process remembers.
+        // This revision is older than the restarted server's history.
         let mut behind = fixture.store().watch(Revision(0)).await.unwrap();
         assert_eq!(behind.next().await, Ok(Event::Lagged { revision: second }));
     });
 }
 
 #[test]
-fn watches_are_bounded_and_make_room_when_dropped() {
+fn watches_are_bounded_and_free_their_slot_when_dropped() {
     block_on(async {
         let (remote, _server) = local(Arc::new(Gated::default()), PATIENCE);
         let mut watches = Vec::new();
@@ -569,7 +568,7 @@ fn watches_are_bounded_and_make_room_when_dropped() {
 }
 
 #[test]
-fn a_long_page_is_made_shorter() {
+fn an_oversized_page_is_truncated() {
     block_on(async {
         let (remote, _server) = local(Arc::new(Gated::default()), PATIENCE);
         let page = remote.list(Kind::ColorName, None, usize::MAX).await.unwrap();
@@ -581,7 +580,7 @@ fn a_long_page_is_made_shorter() {
 }
 
 #[test]
-fn errors_of_the_store_come_through() {
+fn store_errors_reach_the_client() {
     block_on(async {
         let store = Arc::new(Gated::default());
         let (remote, _server) = local(Arc::clone(&store) as Arc<dyn Metadata>, PATIENCE);
@@ -592,7 +591,7 @@ fn errors_of_the_store_come_through() {
 }
 
 #[test]
-fn more_requests_than_may_be_under_way_are_all_answered() {
+fn requests_beyond_the_in_flight_limit_are_all_answered() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let (remote, _server) = local(reopened(&folder).await, PATIENCE);
@@ -616,7 +615,7 @@ fn serving_is_send() {
 }
 
 #[tokio::test]
-async fn a_dispute_is_for_the_process_that_answered_and_not_for_its_successor() {
+async fn a_dispute_is_not_sent_to_the_servers_successor() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::new(Arc::new(Embedded::open(folder.path()).unwrap()));
     let (dialled, mut incoming) = mpsc::channel(1);
