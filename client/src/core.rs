@@ -1,14 +1,12 @@
-//! What a client knows and decides, without a socket, a clock or chance.
+//! The client's protocol logic, as a state machine without sockets, clocks or randomness.
 //!
-//! [`Core`] is told what the user wants, what nodes answered, when a connection to one came and went, and what time it
-//! is; it says which nodes it wants to be connected to ([`Core::wanted_nodes`]), what to send to each
-//! ([`Core::take_requests`]), what is finished ([`Core::take_outcomes`]), and when it wants to be called again
-//! ([`Core::next_deadline`]). It relies on its caller to have one connection to a node at a time, to send what it gave
-//! out in that order over it, and to tell it of its end before anything of the next; and on members to
-//! refuse each sending of an append at most once (numbers may be told as often as they like). In return every
-//! append, call and subscription that went in comes out exactly once with an outcome, an append that is reported done
-//! has the number that all members of a view agree on, and an append is never put under a second token while the first
-//! may still count.
+//! The inputs of [`Core`] are user requests, responses, connection events and the time. Its outputs are the nodes to
+//! connect to ([`Core::wanted_nodes`]), the requests for each ([`Core::take_requests`]), completed operations
+//! ([`Core::take_outcomes`]), and the next timer ([`Core::next_deadline`]). The caller must keep at most one connection
+//! per node, send requests in order, and report a disconnect before any event of the next connection. Members must
+//! refuse each transmission of an append at most once, but may report its numbers repeatedly. In return, every append,
+//! call and subscription completes exactly once, a successful append has the number that all members of a view agree
+//! on, and an append never gets a second token while the first may still commit.
 //!
 //! `A`, `C` and `S` are the caller's own handles for appends, calls and subscriptions; the core hands them back.
 
@@ -60,41 +58,41 @@ use silence::FailureDetector;
 use subscriptions::Subscriptions;
 use window::Queued;
 
-/// The most bytes of records that a shard's open appends may have together. One append more than that waits alone.
+/// The maximum total size of a shard's pending appends, in bytes. A larger append is admitted only by itself.
 pub const MAX_OPEN_BYTES: u64 = 32 << 20;
 
-/// Why an append has no number. What is not marked *unknown* was not appended and never will be.
+/// Why an append failed. Unless the variant is marked *unknown*, the records were not appended and never will be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AppendFailure {
     /// Every member's storage is full.
     Full,
-    /// Every member refused it, for good.
+    /// Every member refused the append permanently.
     Refused(AppendRefusal),
-    /// There is no session to append in.
+    /// No session could be opened.
     NoSession(Failure),
-    /// Its condition did not hold: what that met, the tag's last number or the color's next. `None` where the tag has none, or
-    /// no member knows any more.
+    /// The condition did not hold. Contains the actual value: the tag's last number or the color's next number. `None`
+    /// if the tag has no number, or no member remembers the value.
     ConditionFailed(Option<SeqNum>),
-    /// The deadline passed before it was sent to anyone.
+    /// The deadline passed before the append was sent.
     NotSent,
-    /// The deadline passed, and every member had refused it every time, at last like this.
+    /// The deadline passed after every member had refused every attempt. Contains the last refusal.
     NotTaken(AppendRefusal),
     /// *Unknown*: the deadline passed after it was sent; it may have been appended, or may still be.
     Deadline,
     /// *Unknown*: its session expired after it was sent; it may have been appended.
     SessionExpired,
-    /// *Unknown*: it was sent more than once, and in the end every member refused it like this.
+    /// *Unknown*: it was sent more than once, and every member finally refused it for this reason.
     RefusedLater(AppendRefusal),
 }
 
 impl AppendFailure {
-    /// Whether the records may be in the log all the same.
+    /// Whether the records may have been appended despite the failure.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Deadline | Self::SessionExpired | Self::RefusedLater(_))
     }
 
-    /// The outcome of later appends to the color of one that failed like this. `None`: it fails alone.
+    /// The failure that propagates to later appends to the same color, or `None` if they are unaffected.
     pub(crate) fn of_those_behind(&self) -> Option<Self> {
         use AppendRefusal::{Conflict, HolesFull, NoSuchColor, TagsFull, Unsupported};
         match self {
@@ -108,24 +106,24 @@ impl AppendFailure {
     }
 }
 
-/// Names an append that was submitted, under whatever token it is sent.
+/// Identifies a submitted append, even if its token changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     shard: ShardId,
     index: u64,
 }
 
-/// Appends that are finished: whose, and the first number.
+/// Completed appends: each waiter, with the first sequence number or the failure.
 pub type AppendOutcomes<A> = Vec<(A, Result<SeqNum, AppendFailure>)>;
 
-/// What is finished, or has come.
+/// Completed operations and subscription deliveries.
 #[derive(Debug)]
 pub struct Outcomes<A, C, S> {
     /// Appends.
     pub appends: AppendOutcomes<A>,
     /// Calls, with the node's answer.
     pub calls: Vec<(C, Result<Answer, CallFailure>)>,
-    /// What subscriptions got, in order.
+    /// Deliveries to subscriptions, in order.
     pub deliveries: Vec<(S, Delivery)>,
 }
 
@@ -136,21 +134,21 @@ impl<A, C, S> Default for Outcomes<A, C, S> {
 }
 
 impl<A, C, S> Outcomes<A, C, S> {
-    /// Whether there is nothing.
+    /// Whether there are no outcomes or deliveries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.appends.is_empty() && self.calls.is_empty() && self.deliveries.is_empty()
     }
 }
 
-/// How long the core's own calls may take, in microseconds.
+/// The timeout of the core's internal calls, in microseconds.
 const LOOKUP_MICROS: u64 = 10_000_000;
-/// The id of pings, and of no other request.
+/// The request id reserved for pings.
 const PING: RequestId = 0;
-/// A time that does not come.
+/// A deadline that never expires.
 pub(crate) const NEVER: Time = Time(u64::MAX);
 
-/// Gives out request ids and the nonces of sessions.
+/// Allocates request ids and session nonces.
 #[derive(Debug)]
 struct Ids {
     last_request: RequestId,
@@ -163,33 +161,33 @@ impl Ids {
         self.last_request
     }
 
-    /// Nonces count up from the seed, whose 122 random bits keep those of different clients apart.
+    /// Nonces count up from the seed, whose 122 random bits prevent collisions between clients.
     fn nonce(&mut self) -> Uuid {
         self.last_nonce = self.last_nonce.wrapping_add(1);
         Uuid::from_u128(self.last_nonce)
     }
 }
 
-/// Who has made a call.
+/// The originator of a call.
 #[derive(Debug)]
 enum Caller<C> {
     User(C),
-    /// The core, for the location of this shard: that is taken from every answer anyway.
+    /// An internal lookup of this shard's location, which routing also learns from any other response.
     Router(ShardId),
-    /// The core, for a record in doubt.
+    /// An internal call to resolve a record in doubt.
     Resolver(InDoubt, Step),
-    /// The core, for idle streams at this shard.
+    /// An internal probe for the idle streams of this shard.
     Probe(ShardId),
-    /// A user, or else the core for its appends: where is this color?
+    /// A lookup of a color's location, for a user or, without a waiter, for the core's appends.
     Locator(Color, Option<C>),
-    /// The core, for a color that is busy.
+    /// An internal check on a busy color.
     Watcher(Color),
 }
 
-/// The state of one client towards a cluster.
+/// The protocol state of one client.
 #[derive(Debug)]
 pub struct Core<A, C, S> {
-    /// Drawn once by the caller; nonces and jitter come from it.
+    /// The caller's random seed for nonces and jitter.
     seed: Uuid,
     ids: Ids,
     routing: Routing,
@@ -201,7 +199,7 @@ pub struct Core<A, C, S> {
     moves: Moves,
     /// How many appends were submitted, to all shards.
     submitted: u64,
-    /// Of calls and subscriptions; those of appends are with their sessions.
+    /// The outcomes of calls and subscriptions. Sessions hold those of appends.
     outcomes: Outcomes<A, C, S>,
     detector: FailureDetector,
     /// Nodes that were silent until the deadline of a request, or for too long.
@@ -209,8 +207,8 @@ pub struct Core<A, C, S> {
 }
 
 impl<A, C, S: Clone> Core<A, C, S> {
-    /// A new client of the cluster that `seed_nodes`, at least one, belong to. `seed` must be drawn at random: sessions are named by
-    /// it.
+    /// Creates a client of the cluster at `seed_nodes`, which must not be empty. `seed` must be random, because it
+    /// identifies the client's sessions.
     #[must_use]
     pub fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         Self {
@@ -229,21 +227,21 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// The same with a connection to each shard of a cluster of one process, which that shard's thread then serves. Several of
-    /// [`Core::wanted_nodes`] may have one address. Wide colors of such a cluster are read only this way.
+    /// Uses a separate connection for each shard of a single-process cluster, served by that shard's thread. Several
+    /// [`Core::wanted_nodes`] may then share an address. This is required to read the wide colors of such a cluster.
     #[must_use]
     pub fn with_shard_connections(mut self) -> Self {
         self.routing.splits_shards = true;
         self
     }
 
-    /// Takes in where the shards of a color are, as `node` says. [`Core::answer`] does so by itself; appends and reads of
-    /// a shard need it.
+    /// Records the locations of a color's shards, as reported by `node`. Appends and reads need them. [`Core::answer`]
+    /// calls this automatically.
     pub fn learn(&mut self, node: NodeId, info: &ColorInfo) {
         self.learn_shards(node, &info.shards, &info.name);
     }
 
-    /// As [`Core::learn`]; of a shard that no color led to, the name is empty.
+    /// Like [`Core::learn`]. `name` is empty if the shards were not found through a color.
     pub(crate) fn learn_shards(&mut self, node: NodeId, shards: &[ShardInfo], name: &str) {
         let mut news = false;
         for info in shards {
@@ -261,15 +259,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Whether an append of `bytes` to this shard may be submitted now: its window and its bytes have space.
+    /// Whether an append of `bytes` fits within this shard's window and byte limit now.
     #[must_use]
     pub fn has_room(&self, shard: ShardId, bytes: u64) -> bool {
         self.sessions.get(&shard).is_none_or(|session| session.has_room(bytes))
     }
 
-    /// Appends records under one token. The caller has seen to it that there is room ([`Core::has_room`]), that the
-    /// records keep the bounds of an append, and that it is known where the shard is: without that nothing is taken, and
-    /// the job is dropped.
+    /// Appends records under one token. The caller must ensure that there is space ([`Core::has_room`]), that the
+    /// records are within the append limits, and that the shard's location is known. If the location is unknown, the
+    /// job is dropped.
     pub fn submit(&mut self, shard: ShardId, mut job: Job<A>) {
         let guard = job.condition.take().map(Guard::One);
         self.submit_guarded(shard, job, guard);
@@ -297,30 +295,32 @@ impl<A, C, S: Clone> Core<A, C, S> {
         session.submit(queued);
     }
 
-    /// Names the append that was submitted to this shard last.
+    /// The ticket of the append most recently submitted to this shard.
     #[must_use]
     pub fn last_ticket(&self, shard: ShardId) -> Option<Ticket> {
         self.sessions.get(&shard).map(|session| Ticket { shard, index: session.submitted })
     }
 
-    /// Has the members asked whether they hold an append, and returns its waiter: [`Core::take_durable`] shows it once all do, unless
-    /// the outcome comes first. `None`: only the outcome will tell, since it has a guard, is finished, or its session has expired.
+    /// Asks the members to confirm that they have persisted an append, and returns its waiter. [`Core::take_durable`]
+    /// reports it once all have, unless it completes first. Returns `None` if there can be no early confirmation: the
+    /// append has a guard or has completed, or its session has expired.
     pub fn want_durable(&mut self, Ticket { shard, index }: Ticket) -> Option<&mut A> {
         self.sessions.get_mut(&shard)?.want_durable(index, &mut self.routing)
     }
 
-    /// Shows the waiters of the open appends that have become durable since this was called last (I14).
+    /// Visits the waiters of the pending appends that have become durable since the last call (I14).
     pub fn take_durable(&mut self, mut each: impl FnMut(&mut A)) {
         self.sessions.values_mut().for_each(|session| session.take_durable(&mut each));
     }
 
-    /// Names a decision by the session that is open at this shard. `None`: there is none, see [`Core::open_session`].
+    /// Allocates a decision token in this shard's session. Returns `None` if no session is open: see
+    /// [`Core::open_session`].
     pub fn decision(&mut self, shard: ShardId) -> Option<Token> {
         self.sessions.get_mut(&shard)?.decision()
     }
 
-    /// Has a session opened at this shard, where there is none. The outcome is that of an append, without a number that means
-    /// anything. As [`Core::submit`] it must know where the shard is.
+    /// Opens a session at this shard if there is none. It completes like an append, but its number is meaningless. As
+    /// for [`Core::submit`], the shard's location must be known.
     pub fn open_session(&mut self, shard: ShardId, deadline: Time, waiter: A) {
         self.submit(shard, Job { color: Color::default(), records: Vec::new(), condition: None, deadline, waiter });
     }
@@ -335,15 +335,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.sessions.values().map(ShardSession::awaited).sum()
     }
 
-    /// Ends the sessions that have nothing open and a member at `node`: what to send there for that goes to the end of
-    /// `into`. Nothing while there is no connection to it; then they stay, and are closed at the shard once they are idle.
+    /// Closes the sessions that have no pending appends and a member at `node`, and appends the requests for that to
+    /// `into`. Does nothing if `node` is disconnected; the shard then expires the idle sessions.
     pub fn close_sessions(&mut self, node: NodeId, into: &mut Vec<Request>) {
         if self.routing.nodes.is_up(node) {
             into.extend(self.sessions.values_mut().filter_map(|session| session.close(node)));
         }
     }
 
-    /// Makes a call; `request` makes it from the id it is given.
+    /// Starts a call. `request` builds the request from its allocated id.
     pub fn call(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
         self.ask(deadline, to, Caller::User(waiter), request);
     }
@@ -374,8 +374,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Begins a subscription to a color on these shards, at least one, with room for `window` bytes, or
-    /// [`MIN_PART_WINDOW`] for each of several shards if that is more.
+    /// Subscribes to a color on `shards`, which must not be empty. The flow control window is `window` bytes, but with
+    /// several shards at least [`MIN_PART_WINDOW`] for each.
     pub fn subscribe(&mut self, wanted: &Wanted, shards: &[ShardId], window: u64, handle: S) -> RequestId {
         let id = self.ids.request();
         self.ids.last_request += shards.len().saturating_sub(1) as u64;
@@ -384,7 +384,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         id
     }
 
-    /// A subscription that has not been sent yet asks for records with these tags without their payloads.
+    /// Omits the payloads of records with these tags. Call this before the subscription is sent.
     pub fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
         self.subscriptions.omit_payloads(subscription, tags);
     }
@@ -395,7 +395,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         lanes.filter_map(|lane| Some((lane.node, self.routing.nodes.address(lane.node)?)))
     }
 
-    /// The user has taken deliveries of this cost; the node may send as much again.
+    /// Returns `bytes` of credit to the node after the user has consumed deliveries.
     pub fn consumed(&mut self, subscription: RequestId, bytes: u64) {
         self.subscriptions.consumed(subscription, bytes, &mut self.routing);
     }
@@ -405,13 +405,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.subscriptions.end(subscription, &mut self.routing);
     }
 
-    /// A new connection to `node` is there; the one before it is gone.
+    /// Reports a new connection to `node`. The previous one must have ended.
     pub fn connected(&mut self, node: NodeId) {
         self.routing.connected(node);
         self.reroute();
     }
 
-    /// The connection to `node` is gone.
+    /// Reports that the connection to `node` has ended.
     pub fn disconnected(&mut self, node: NodeId) {
         self.routing.away(node);
         self.detector.disconnected(node);
@@ -421,25 +421,25 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.reroute();
     }
 
-    /// There is still no connection to `node`: an attempt failed.
+    /// Reports a failed attempt to connect to `node`.
     pub fn unreachable(&mut self, node: NodeId) {
         self.routing.away(node);
         self.reroute();
     }
 
-    /// A node came, went or moved: requests that were not sent pick their nodes anew.
+    /// Chooses new nodes for unsent requests after a node has connected, disconnected or moved.
     fn reroute(&mut self) {
         self.calls.reroute(&mut self.routing);
         self.subscriptions.streams.reroute(&mut self.routing);
         self.advance_sessions();
     }
 
-    /// A part of an answer has come from `node`.
+    /// Reports that part of a response has arrived from `node`, which shows that it is alive.
     pub fn heard(&mut self, now: Time, node: NodeId) {
         self.detector.heard(now, node);
     }
 
-    /// An answer from `node`, over the current connection.
+    /// Handles a response on the current connection to `node`.
     pub fn answer(&mut self, now: Time, node: NodeId, answer: Answer) {
         self.detector.heard(now, node);
         match answer {
@@ -470,7 +470,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                     if let Some(session) = self.sessions.get_mut(&report.shard) {
                         session.staged(now, &report);
                     }
-                // The end of a connection, which names no request, is the caller's business.
+                // A closing notice has no request id, and is handled by the caller.
                 } else if let Some(id) = id_of(&answer) {
                     self.answer_to(now, node, id, answer);
                 }
@@ -481,7 +481,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     fn answer_to(&mut self, now: Time, node: NodeId, id: RequestId, answer: Answer) {
         match &answer {
             Answer::Color { info, .. } => self.learn(node, info),
-            // A log can be made from a page of colors, without a lookup of its own.
+            // A log can be opened from a listing without a separate lookup.
             Answer::Colors { colors, .. } => colors.iter().for_each(|info| self.learn(node, info)),
             Answer::Status { status, .. } => self.learn_from_status(node, status),
             _ => {}
@@ -502,7 +502,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Time has passed.
+    /// Handles the timeouts and retries that are due at `now`.
     pub fn tick(&mut self, now: Time) {
         if self.moves.is_due {
             self.leave_removed_shards(now);
@@ -559,28 +559,28 @@ impl<A, C, S: Clone> Core<A, C, S> {
         sessions.chain(others.into_iter().flatten()).min()
     }
 
-    /// The nodes that are to be connected to, and their addresses. Others need not be any more.
+    /// The nodes to stay connected to, with their addresses. Other connections may be closed.
     pub fn wanted_nodes(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.routing.nodes.wanted()
     }
 
-    /// Whether [`Core::wanted_nodes`] has changed since this was called last.
+    /// Whether [`Core::wanted_nodes`] has changed since the last call.
     pub fn take_wanted_changed(&mut self) -> bool {
         self.routing.nodes.take_changed()
     }
 
-    /// The nodes that there may be something to send to since this was called last, at the end of `into`.
+    /// Appends to `into` the nodes for which requests may have become ready since the last call.
     pub fn take_woken(&mut self, into: &mut Vec<NodeId>) {
         self.routing.nodes.take_woken(into);
     }
 
-    /// Nodes that may have said nothing until the deadline of what they were asked, or for [`SILENCE_MICROS`] although
-    /// something waits for them, since this was called last.
+    /// The nodes suspected since the last call: those silent until a request's deadline, or for [`SILENCE_MICROS`] with
+    /// requests pending.
     pub fn take_silent(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.silent)
     }
 
-    /// What is to be sent over the connection to `node`, in order, at the end of `into`. Nothing while there is none.
+    /// Appends to `into` the requests to send to `node`, in order. Appends nothing while `node` is disconnected.
     pub fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
         if !self.routing.nodes.is_up(node) {
             return;
@@ -600,34 +600,35 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// What is finished, or has come, since this was called last.
+    /// Moves the outcomes and deliveries since the last call to `into`.
     pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
-        // Here, so that it is done once for many answers.
+        // Done here so that it runs once per batch of responses.
         self.hand_over();
         self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
         into.calls.append(&mut self.outcomes.calls);
         into.deliveries.append(&mut self.outcomes.deliveries);
     }
 
-    /// Colors of which an append has failed, and with it those that were submitted behind it, since this was called last; at
-    /// the end of `into`. What is submitted from now on is on its own again.
+    /// Appends to `into` the colors where, since the last call, a failed append also failed those submitted after it.
+    /// Appends submitted from now on are unaffected.
     pub fn take_stopped(&mut self, into: &mut Vec<Color>) {
         self.sessions.values_mut().for_each(|session| into.append(&mut session.stopped));
     }
 
-    /// The members of a shard that did not take what they were sent last, and why.
+    /// The members of a shard that refused their most recent append, with the reasons.
     #[must_use]
     pub fn refusing(&self, shard: ShardId) -> &[(ReplicaId, AppendRefusal)] {
         self.sessions.get(&shard).map_or(&[], |session| &session.refusing)
     }
 
-    /// The handles of all subscriptions, where the core is of no use any more.
+    /// Consumes the core, and returns the handles of all subscriptions.
     pub fn into_subscriptions(self) -> impl Iterator<Item = S> {
         self.subscriptions.into_handles()
     }
 }
 
-/// Whether a lookup says that the color which led to a shard was deleted or moved: its name is free, or that of a color on other shards.
+/// Whether a lookup shows that the color used to locate `shard` was deleted or moved: its name is unused, or resolves
+/// to other shards.
 fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> bool {
     match outcome {
         Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),
@@ -635,7 +636,7 @@ fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> boo
     }
 }
 
-/// The request that an answer names.
+/// The request id of a response, if it has one.
 fn id_of(answer: &Answer) -> Option<RequestId> {
     match answer {
         Answer::Appended(_) | Answer::AppendRefused { .. } | Answer::Closing { .. } => None,
@@ -661,7 +662,7 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
     }
 }
 
-/// How many bytes an append's records take of a shard's [`MAX_OPEN_BYTES`].
+/// The bytes that these records count against a shard's [`MAX_OPEN_BYTES`].
 #[must_use]
 pub fn open_cost(records: &[Record]) -> u64 {
     records.iter().map(|record| record.encoded_len() as u64).sum()

@@ -1,31 +1,33 @@
 #![doc = include_str!("../README.md")]
 //!
-//! A [`Client`] has a connection to each node that it needs, made again when it breaks; everything that was open then
-//! goes on over the next one or at another node, and an append is numbered once however often it was sent. [`Log`] is a
-//! color seen through a client. Both are handles: clone them freely. When the last handle is gone, appends that are open
-//! are still seen through. [`Client::close`] waits for that, and for the node to take note that the client leaves.
+//! A [`Client`] connects to each node that it needs, and reconnects automatically. Pending operations resume on the new
+//! connection or at another node, and an append is numbered only once, however often it is resent. A [`Log`] accesses
+//! one color through a client. Both are handles that are cheap to clone. Pending appends still run to completion after
+//! the last handle is dropped. [`Client::close`] waits for them, and for the node to acknowledge that the client is
+//! leaving.
 //!
-//! State layers find more: appends on a [`Condition`], a color seen through one tag ([`Tagged`]), appends to several colors that
-//! count in all or in none ([`Client::append_atomic`]), and positions that are kept under a name ([`Cursor`]); an ordered
-//! [`Writer`], appends whose outcome can be asked for again ([`Tracked`]), and subscriptions that say when they have caught up ([`Feed`]).
+//! For building state on a log, there are conditional appends ([`Condition`]), per-tag views of a color ([`Tagged`]),
+//! atomic appends to several colors ([`Client::append_atomic`]), named read offsets ([`Cursor`]), an ordered
+//! [`Writer`], appends whose outcome can be queried later ([`Tracked`]), and subscriptions that report when they have
+//! caught up ([`Feed`]).
 //!
-//! Errors of operations say whether to try again (`is_retryable`), and whether the operation may have taken effect
-//! (`is_outcome_unknown`). Where a cluster checks rights, a client shows a [token](ClientBuilder::token), and `access_refusal` tells
-//! an [`AccessRefusal`] from other failures.
+//! Errors report whether to retry (`is_retryable`), and whether the operation may have taken effect
+//! (`is_outcome_unknown`). If the cluster enforces access control, the client presents a [token](ClientBuilder::token),
+//! and `access_refusal` distinguishes an [`AccessRefusal`] from other failures.
 //!
-//! The client needs a tokio runtime of either kind, with its I/O and time drivers enabled.
+//! The client needs a tokio runtime, current-thread or multi-thread, with the I/O and time drivers enabled.
 //!
-//! A record that was read or delivered over TCP is a part of the block that it was read in, up to 64 KiB: a program that keeps
-//! few small records of many for long should copy their payloads.
+//! A record received over TCP keeps its receive buffer of up to 64 KiB alive. A program that retains a few small
+//! records out of many for a long time should copy their payloads.
 
-// Cargo.toml allows it, for the sake of one example.
+// Cargo.toml allows this lint only because one example needs it.
 #![warn(deprecated)]
 
 mod access;
 mod atomic;
 mod conditional;
-// Public for the simulator, and because the first release offered it. cargo-semver-checks reads what rustdoc writes, and goes on
-// checking a hidden item only if it is deprecated there.
+// Public for the simulator, and because the first release exported it. cargo-semver-checks reads rustdoc's output, and
+// checks a hidden item only if it is deprecated there.
 #[doc(hidden)]
 #[cfg_attr(doc, deprecated = "internal: use `Client`")]
 pub mod core;
@@ -81,7 +83,7 @@ pub use writer::{Writer, WriterError};
 
 #[allow(deprecated)]
 pub use deprecated::{Builder, ColorOptions};
-// No type alias, which would warn: variants cannot be imported through one.
+// A type alias would emit the deprecation warning, but variants cannot be imported through one.
 #[doc(hidden)]
 #[deprecated = "use `AtomicAppendError`"]
 pub use atomic::AtomicAppendError as TogetherError;
@@ -94,8 +96,8 @@ pub mod status {
     pub use flexlog_protocol::peer::{Child, Peer};
 }
 
-/// For a transport of one's own: connections, their errors, and the messages that they carry. [`Connect`], `Sender` and `Receiver`
-/// are implemented with the crate `async-trait`.
+/// Connections, errors and messages for custom transports. Implement [`Connect`], `Sender` and `Receiver` with the
+/// `async-trait` crate.
 pub mod transport {
     pub use flexlog_protocol::api::{Answer, AppendRequest, Appended, Placement, Request, RequestId, Role};
     #[cfg(feature = "quic")]

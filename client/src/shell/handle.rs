@@ -1,4 +1,4 @@
-//! [`Handle`]: the way from users to the core.
+//! [`Handle`] connects the public API to the core.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,10 +16,10 @@ use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, o
 use crate::error::{CallError, NoAnswer};
 use crate::subscription::Inbox;
 
-/// The most background tasks that run at once.
+/// The maximum number of concurrent background tasks.
 const MAX_BACKGROUND_TASKS: usize = 1024;
 
-/// An append that keeps its bounds.
+/// An append that has been checked against the limits.
 pub(crate) struct Submission {
     pub color: Color,
     pub records: Vec<Record>,
@@ -27,19 +27,20 @@ pub(crate) struct Submission {
     pub deadline: Time,
 }
 
-/// An append that was taken.
+/// An accepted append.
 #[derive(Debug)]
 pub(crate) struct Submitted {
-    /// Where its outcome arrives.
+    /// Receives the append's outcome.
     pub outcome: oneshot::Receiver<AppendResult>,
-    /// `None`: it has failed at once.
+    /// `None` if the append failed immediately.
     pub ticket: Option<Ticket>,
 }
 
-/// The client's tasks end some time after the users' handle is dropped.
+/// A handle to a running client. Dropping the user-facing handle starts an asynchronous shutdown.
 pub(crate) struct Handle {
     pub(super) shared: Arc<Shared>,
-    /// It is a background task's: it works while the client is closing, and keeps the client open until it is dropped.
+    /// Whether a background task owns this handle. Such a handle works while the client is closing, and delays shutdown
+    /// until it is dropped.
     is_background: bool,
 }
 
@@ -68,7 +69,7 @@ impl Handle {
         Self::start(self.shared.config.clone(), None)
     }
 
-    /// Ends this handle's hold on the client.
+    /// Stops this handle from keeping the client open.
     fn release(&self) {
         let mut state = self.shared.state.lock();
         if self.is_background {
@@ -81,7 +82,7 @@ impl Handle {
         self.shared.room.notify_waiters();
     }
 
-    /// Takes nothing new from users, and waits until the open appends and the client's tasks have ended.
+    /// Rejects new user requests, and waits for pending appends and the client's tasks to finish.
     pub(crate) async fn close(&self) {
         self.release();
         self.wait_for(None, |state| state.stopped.then_some(())).await;
@@ -91,7 +92,8 @@ impl Handle {
         state.stopped || state.closing && !self.is_background
     }
 
-    /// Calls `ready` under the lock, and again whenever there may be room, until it gives something or the deadline has passed.
+    /// Calls `ready` under the lock, and again whenever capacity may have been freed, until it returns a value or the
+    /// deadline passes.
     pub(super) async fn wait_for<T>(
         &self,
         deadline: Option<Time>,
@@ -99,7 +101,7 @@ impl Handle {
     ) -> Option<T> {
         let shared = &*self.shared;
         loop {
-            // Made before the look, so that no notification is missed.
+            // Register before checking, so that no notification is missed.
             let room = shared.room.notified();
             if let Some(value) = ready(&mut shared.state.lock()) {
                 return Some(value);
@@ -114,8 +116,8 @@ impl Handle {
         }
     }
 
-    /// Runs a task that [`Handle::close`] waits for, although its user may not. Waits while there are many; drops it where the
-    /// client is closed.
+    /// Spawns a task that [`Handle::close`] waits for, even if its caller does not. Waits while the task limit is
+    /// reached, and drops the task if the client is closed.
     pub(crate) async fn spawn_background<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Self) -> F) {
         let is_admitted = self.wait_for(None, |state| {
             if self.is_closed(state) {
@@ -142,12 +144,12 @@ impl Handle {
         &self.shared.config.settings
     }
 
-    /// Of an append that begins now.
+    /// The deadline of an append that starts now.
     pub(crate) fn append_deadline(&self) -> Time {
         self.shared.after(self.settings().append_timeout)
     }
 
-    /// Of any other request that begins now.
+    /// The deadline of any other request that starts now.
     pub(crate) fn deadline(&self) -> Time {
         self.shared.after(self.settings().request_timeout)
     }
@@ -156,13 +158,14 @@ impl Handle {
         deadline.0.saturating_sub(self.shared.now().0)
     }
 
-    /// A timeout. Without a `cause` it names a node that there is no connection to, if there is one.
+    /// Builds a timeout error. Without a `cause`, it reports the connect error of an unreachable node, if any.
     pub(crate) fn no_answer(&self, after: Duration, cause: Option<String>) -> NoAnswer {
         let trouble = cause.or_else(|| self.shared.state.lock().connect_errors.values().next().cloned());
         NoAnswer { address: self.address(), after, trouble }
     }
 
-    /// Whether the members of a shard know [`Extended`] guards; `false` where none can be reached. An error names one that does not.
+    /// Whether a shard's members support [`Extended`] guards; `false` if none is reachable. The error is the address of
+    /// a member that lacks support.
     pub(crate) async fn knows_extended(&self, shard: ShardId) -> Result<bool, String> {
         let shared = &self.shared;
         let nodes: Vec<_> =
@@ -177,12 +180,12 @@ impl Handle {
         Ok(is_known)
     }
 
-    /// Takes in where shards are, whether or not a color leads there.
+    /// Records the locations of shards, including those without a known color.
     pub(crate) fn learn_shards(&self, shards: Vec<ShardInfo>) {
         self.input(|state| state.core.learn_shards(NodeId::HOME, &shards, ""));
     }
 
-    /// Gives the core an input that finishes nothing.
+    /// Passes the core an input that cannot complete any operation.
     fn input<T>(&self, input: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.shared.state.lock();
         let value = input(&mut state);
@@ -190,20 +193,20 @@ impl Handle {
         value
     }
 
-    /// As [`Handle::input`], for new work. `None`: the client is closed.
+    /// Like [`Handle::input`], for new work. Returns `None` if the client is closed.
     pub(super) fn begin<T>(&self, input: impl FnOnce(&mut State) -> T) -> Option<T> {
         self.input(|state| (!self.is_closed(state)).then(|| input(state)))
     }
 
-    /// Submits an append to the first of `shards` from the `turn`th on that has room, as soon as one has. `None`: the client is closed.
-    /// An error: there was no room until the deadline.
+    /// Submits an append to the first shard with capacity, searching `shards` from index `turn` and waiting if all are
+    /// full. Returns `None` if the client is closed, and an error if the deadline passes first.
     pub(crate) async fn submit(
         &self,
         shards: &[ShardId],
         turn: usize,
         Submission { color, mut records, guard, deadline }: Submission,
     ) -> Option<Result<Submitted, AppendFailure>> {
-        // Once and here, so that every replica and every retry has the same.
+        // Set the timestamp once, so that it is the same on every replica and in every retry.
         let now = UnixNanos::from(SystemTime::now());
         let is_import = guard.as_ref().and_then(Placement::of).is_some();
         for record in records.iter_mut().filter(|record| !is_import && record.attributes().time.is_none()) {
@@ -235,14 +238,15 @@ impl Handle {
         is_taken.then_some(Ok(Submitted { outcome, ticket }))
     }
 
-    /// Where it is told that an append is durable. It is closed instead where only the outcome will tell.
+    /// Returns a receiver that is notified when the append is durable, or closed if there is no early confirmation.
     pub(crate) fn want_durable(&self, ticket: Ticket) -> oneshot::Receiver<()> {
         let (user, durable) = oneshot::channel();
         self.input(|state| state.core.want_durable(ticket).map(|waiter| waiter.durable = Some(user)));
         durable
     }
 
-    /// Names a decision by a session at this shard, which is opened if there is none. `None`: the client is closed.
+    /// Allocates a decision token at this shard, opening a session if necessary. Returns `None` if the client is
+    /// closed.
     pub(crate) async fn decision(&self, shard: ShardId, deadline: Time) -> Option<Result<Token, AppendFailure>> {
         loop {
             let (user, opened) = oneshot::channel();
@@ -264,7 +268,7 @@ impl Handle {
         }
     }
 
-    /// Makes a call at once, so that many can be under way before the first is awaited.
+    /// Starts a call eagerly, so that many can be in flight before the first is awaited.
     pub(crate) fn call(
         &self,
         deadline: Time,
@@ -289,7 +293,8 @@ impl Handle {
         })
     }
 
-    /// Has a shard note something, at once as [`Handle::call`]. Of a decision, gives whether a commit stands.
+    /// Sends a note to a shard, eagerly like [`Handle::call`]. For a decision, returns whether the recorded outcome is
+    /// a commit.
     pub(crate) fn note(
         &self,
         deadline: Time,
@@ -303,7 +308,7 @@ impl Handle {
         }
     }
 
-    /// Stops the inbox where the client is closed; the id names nothing then.
+    /// Starts a subscription. If the client is closed, stops the inbox and returns a meaningless id.
     pub(crate) fn subscribe(
         &self,
         wanted: &Wanted,
@@ -331,7 +336,7 @@ impl Handle {
     }
 }
 
-/// Awaits calls that are all under way already. Their outcomes are in the same order.
+/// Awaits calls that are already in flight, and returns their outcomes in order.
 pub(crate) async fn join<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
     let mut outcomes = Vec::with_capacity(calls.len());
     for call in calls {
