@@ -122,7 +122,7 @@ impl ReadError {
 #[serde(rename_all = "kebab-case")]
 pub enum CommitError {
     /// A condition did not hold. Nothing was changed; read the current state before retrying.
-    #[error("{key} was changed by another")]
+    #[error("{key} was changed by another transaction")]
     Conflict {
         /// The key of the first failed condition, in transaction order.
         key: Key,

@@ -45,7 +45,7 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
             Some(format!("it knows {} colors, and knew {}", found.colors(), known.colors()))
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_replica < known.next_replica => {
-            Some(format!("it has numbered replicas below {}, and had below {}", found.next_replica, known.next_replica))
+            Some(format!("its next replica id is {}, but was {} before", found.next_replica, known.next_replica))
         }
         (Value::Access(known), Value::Access(found)) if found.version < known.version => {
             Some(format!("it has version {} of the rights, and had {}", found.version, known.version))
@@ -88,7 +88,7 @@ impl Monotonic {
             self.store.dispute().await;
         }
         let why = format!(
-            "it went back: {lost}. Nothing is asked of it until it is the newest again: {}. What is known goes on",
+            "it went back: {lost}. Metadata requests fail until it is up to date: {}. Cached metadata stays in use",
             self.advice
         );
         Err(ReadError::Unavailable { what: self.store.describe(), why })

@@ -43,7 +43,7 @@ pub enum TransactionError {
     #[error("the transaction names {0} twice")]
     Twice(Key),
     /// A value does not match its key.
-    #[error("the transaction puts a record of another thing under {0}")]
+    #[error("the transaction puts a mismatched record under {0}")]
     Misplaced(Key),
     /// A record is invalid.
     #[error("{key} cannot be stored: {why}")]

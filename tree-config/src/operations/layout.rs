@@ -99,7 +99,7 @@ pub async fn create_cluster(
     let next_replica = highest
         .checked_add(1)
         .map(ReplicaId)
-        .ok_or_else(|| OperationError::Layout(format!("replica {highest}: its number is the last there is")))?;
+        .ok_or_else(|| OperationError::Layout(format!("replica {highest}: the id is too large")))?;
     let cluster = ClusterRecord { next_replica, ..ClusterRecord::new(id) };
     let records = layout.records();
 

@@ -207,7 +207,7 @@ fn unknown(what: &str, key: &str, known: &[&str]) -> String {
     let advice = match (what, key) {
         ("the file", "replica" | "replicas") => "write [[shard.replica]] below the [[shard]] of the replica".to_owned(),
         ("[[shard.replica]]", _) if super::parse::STORAGE_KEYS.contains(&key) => {
-            "replicas store alike: write it in [storage]".to_owned()
+            "this setting applies to all replicas: write it in [storage]".to_owned()
         }
         _ => spelling::advice(key, known),
     };

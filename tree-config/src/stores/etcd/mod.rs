@@ -192,7 +192,7 @@ impl Shared {
             ));
         };
         let found = str::from_utf8(&kv.value).ok().and_then(|text| text.parse().ok());
-        let found = found.ok_or_else(|| self.unavailable("its format mark is none: put a backup back"))?;
+        let found = found.ok_or_else(|| self.unavailable("its format mark is invalid: restore a backup"))?;
         FORMATS.check(found).map_err(|unknown| self.unavailable(format!("its records have {unknown}")))?;
         // Storing a stale revision is harmless: the next transaction fails its condition and reads the current one.
         self.gate.store(kv.mod_revision, Ordering::SeqCst);
@@ -201,7 +201,7 @@ impl Shared {
 
     /// Resolves all commits in doubt by rewriting the gate. Returns the fault if that must wait until etcd has space.
     async fn settle(&self, deadline: Instant) -> Result<Option<Fault>, ReadError> {
-        let late = || self.unavailable("a change before this is in doubt, and etcd does not answer: check etcd");
+        let late = || self.unavailable("an earlier change is in doubt, and etcd does not answer: check etcd");
         let doubts = self.doubts.load(Ordering::SeqCst);
         let mut settled = tokio::time::timeout_at(deadline, self.settled.lock()).await.map_err(|_| late())?;
         // Another task may have resolved them while this one waited for the lock.
@@ -222,7 +222,7 @@ impl Shared {
             Err(full @ Fault::Full(_)) => return Ok(Some(full)),
             Err(fault) => {
                 return Err(self.unavailable(format!(
-                    "a change before this is in doubt, and nothing can be read until it is known: {fault}"
+                    "an earlier change is in doubt, and reads fail until its outcome is known: {fault}"
                 )));
             }
         };
@@ -244,7 +244,7 @@ impl Shared {
         let mut entries = Vec::new();
         for (i, answer) in response.responses.iter().enumerate() {
             let Some(found) = &answer.range else {
-                return Err(self.unavailable("etcd answered something else than was asked: is it etcd?"));
+                return Err(self.unavailable("unexpected response: check that the endpoints are etcd servers"));
             };
             if i == 0 {
                 self.check_gate(&found.kvs)?;
@@ -286,12 +286,10 @@ impl Shared {
 
     fn versioned(&self, kv: &KeyValue) -> Result<Versioned, ReadError> {
         let key = self.key(&kv.key)?;
-        let bad = |why: String| {
-            self.unavailable(format!("what is there under {key} cannot be used ({why}): put a backup back"))
-        };
+        let bad = |why: String| self.unavailable(format!("the value of {key} is invalid ({why}): restore a backup"));
         let value: Value = serde_json::from_slice(&kv.value).map_err(|e| bad(e.to_string()))?;
         if !value.belongs_under(&key) {
-            return Err(bad("a record of another thing".to_owned()));
+            return Err(bad("the record does not match its key".to_owned()));
         }
         value.check().map_err(|e| bad(e.to_string()))?;
         Ok(Versioned { version: to_revision(kv.mod_revision), value })
@@ -316,7 +314,7 @@ impl Shared {
         }
         let mut operations = Vec::new();
         for (key, value) in &transaction.puts {
-            let json = serde_json::to_vec(value).map_err(|e| format!("{key} cannot be written down: {e}"))?;
+            let json = serde_json::to_vec(value).map_err(|e| format!("{key} cannot be serialized: {e}"))?;
             operations.push(RequestOp::put(self.keys.of(key), json));
         }
         operations.extend(transaction.deletes.iter().map(|key| RequestOp::delete(self.keys.of(key))));
@@ -389,9 +387,8 @@ impl Metadata for Etcd {
             }
             // Only the gate's condition failed. Retry with its new revision.
             if Instant::now() >= deadline {
-                let why = format!(
-                    "its format mark moves all the time (it was at {before}): does something else write there?"
-                );
+                let why =
+                    format!("its format mark keeps changing (last at revision {before}): check for other writers");
                 return Err(refused(why));
             }
         }

@@ -37,7 +37,7 @@ pub(super) enum Fault {
     )]
     Full(String),
     /// Any other failure. The request may have been applied.
-    #[error("etcd did not say what became of it ({0}): check that etcd is healthy, then read again")]
+    #[error("etcd did not report the outcome ({0}): check that etcd is healthy, then read again")]
     InDoubt(String),
 }
 

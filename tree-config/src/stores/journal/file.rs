@@ -86,7 +86,7 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
 
 /// Verifies and decodes a line, including its newline.
 pub(in crate::stores) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
-    let line = piece.strip_suffix(b"\n").ok_or("it has no end")?;
+    let line = piece.strip_suffix(b"\n").ok_or("it does not end with a newline")?;
     serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
 }
 
@@ -163,8 +163,7 @@ pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64),
             }
             Err(_) if is_torn(piece, good) => break,
             Err(why) => {
-                let why =
-                    format!("{why} (byte {good}); it was written to its end, and others may rely on what it says");
+                let why = format!("{why} (byte {good}); it was completely written, and may have been acknowledged");
                 return Err(damage(number, why));
             }
         }

@@ -193,7 +193,7 @@ async fn run(
             }
         }
         let _ = sender.finish().await;
-        "nobody uses it any more".to_owned()
+        "the connection is no longer in use".to_owned()
     };
     let read = async {
         let mut answers = Vec::new();

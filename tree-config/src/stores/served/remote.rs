@@ -38,7 +38,7 @@ pub trait Dial: Send + Sync + 'static {
 
     /// The next step to suggest when the server does not respond.
     fn advice(&self) -> &'static str {
-        "See that this process runs (`flexlog sequencer` with the name of the root), and is not overloaded"
+        "Check that this process runs (`flexlog sequencer` with the name of the root), and is not overloaded"
     }
 
     /// How long a connection may be silent before it is pinged. Set this if another process can take over.
@@ -103,8 +103,8 @@ impl Shared {
 
     /// The error for a reply that does not answer its request.
     fn unexpected(&self, link: &Link, reply: &Reply) -> ReadError {
-        link.close("it answered something else than was asked");
-        let why = format!("it answered something else than was asked ({reply:?}): is it of the same version?");
+        link.close("it sent an unexpected response");
+        let why = format!("it sent an unexpected response ({reply:?}): check that it runs the same version");
         ReadError::Unavailable { what: self.what(), why }
     }
 
@@ -152,7 +152,7 @@ impl Shared {
         // The semaphore is never closed.
         let permit = timeout_at(deadline, self.permits.acquire()).await.ok().and_then(Result::ok);
         permit
-            .ok_or_else(|| self.unavailable(&format!("{MAX_IN_FLIGHT} requests are under way, and none was answered")))
+            .ok_or_else(|| self.unavailable(&format!("{MAX_IN_FLIGHT} requests are in flight, and none was answered")))
     }
 
     /// Sends an idempotent request, retrying until the deadline. Returns the connection and request id with the reply.
@@ -215,7 +215,7 @@ impl Metadata for Remote {
         let shared = &self.shared;
         let unknown = |why: String| CommitError::Unknown {
             what: shared.what(),
-            why: format!("{why}. Read what it was to change once {} answers again", shared.dial.address()),
+            why: format!("{why}. Check whether the change was applied once {} answers again", shared.dial.address()),
         };
         let deadline = shared.deadline();
         let _permit = shared.permit(deadline).await.map_err(ReadError::of_commit)?;

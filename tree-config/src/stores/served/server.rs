@@ -21,7 +21,7 @@ pub enum ServeError {
     #[error(transparent)]
     Net(#[from] NetError),
     /// The client violated the protocol.
-    #[error("{peer} {what}: is it of the same version?")]
+    #[error("{peer} {what}: check that it runs the same version")]
     Protocol {
         /// The client's address.
         peer: String,
@@ -29,7 +29,7 @@ pub enum ServeError {
         what: &'static str,
     },
     /// A newer connection from the same client has replaced this one.
-    #[error("{peer} has connected anew; this connection of it is of no use any more")]
+    #[error("{peer} has reconnected, which replaces this connection")]
     Replaced {
         /// The client's address.
         peer: String,
@@ -183,8 +183,8 @@ impl ServedConnection<'_> {
             };
         };
         match question {
-            Question::Begin { .. } => return self.violation("says twice who it is"),
-            Question::Raft(_) => return self.violation("makes a call of Raft after it has said who it is"),
+            Question::Begin { .. } => return self.violation("identifies itself twice"),
+            Question::Raft(_) => return self.violation("sends a Raft call on a client connection"),
             Question::Ping => self.answer(id, Reply::Pong).await,
             Question::Commit(transaction) => {
                 let (fence, dial) = (Arc::clone(fence), *dial);
@@ -228,7 +228,7 @@ impl ServedConnection<'_> {
                     self.server.dispute.send_replace(Some(dispute));
                 }
                 if self.watches.contains_key(&id) {
-                    return self.violation("starts two watches of one name");
+                    return self.violation("starts two watches with the same id");
                 }
                 let reply = if self.watches.len() >= MAX_WATCHES {
                     let what = format!("a connection to {}", self.server.metadata.describe());

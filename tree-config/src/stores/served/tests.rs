@@ -426,7 +426,7 @@ fn a_protocol_violation_ends_the_connection_with_a_reason() {
         };
         let begin = Question::Ping;
         assert!(refused(vec![Question::Get(key("a"))]).await.contains("before it has said who it is"));
-        assert!(refused(vec![begin.clone(), begin.clone()]).await.contains("says twice"));
+        assert!(refused(vec![begin.clone(), begin.clone()]).await.contains("identifies itself twice"));
         assert!(refused(vec![begin.clone(), Question::Next { watch: 9 }]).await.contains("not there"));
         let watch = Question::Watch { after: Revision(0) };
         let next = Question::Next { watch: 2 };
