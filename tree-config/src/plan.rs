@@ -138,10 +138,17 @@ pub fn plan(present: &Present, topology: &Topology) -> Result<Vec<Step>, Vec<Str
 
 /// Describes the effects of `steps` that need a confirmation, such as "removes shard 2": every removal of a process or
 /// shard, and every standby that gets another name. `standbys` has the current addresses by sequencer.
+///
+/// Replacing replicas needs none: a stale file cannot add a replica, because ids are never reused.
 #[must_use]
 pub fn removals(steps: &[Step], standbys: &BTreeMap<String, Vec<String>>) -> Vec<String> {
+    let shrinks = |shard: &ShardId| {
+        let added = steps.iter().filter(|step| matches!(step, Step::AddReplica(_, of) if of == shard));
+        let removed = steps.iter().filter(|step| matches!(step, Step::RemoveReplica(_, of) if of == shard));
+        removed.count() > added.count()
+    };
     let describe = |step: &Step| match step {
-        Step::RemoveReplica(replica, _) => vec![format!("removes replica {replica}")],
+        Step::RemoveReplica(replica, shard) if shrinks(shard) => vec![format!("removes replica {replica}")],
         Step::RemoveShard(shard) => vec![format!("removes shard {shard}")],
         Step::RemoveSequencer(name) => vec![format!("removes sequencer '{name}'")],
         Step::Standbys(name, wanted) => standby_removals(name, standbys.get(name).map_or(&[], Vec::as_slice), wanted),

@@ -315,9 +315,9 @@ fn a_stale_or_foreign_file_changes_nothing() {
     };
 
     let replaced = current.replace("[[shard.replica]]\nid = 1\n", "[[shard.replica]]\nid = 4\n");
-    cluster.edit(|_| replaced.clone());
+    cluster.edit(|file| file.split_once("[[shard.replica]]\nid = 3").unwrap().0.to_owned());
     let said = outcome(apply(&[]), "").unwrap_err();
-    assert!(said.contains("removes replica 1") && said.contains("--yes"), "{said}");
+    assert!(said.contains("removes replica 3") && said.contains("--yes"), "{said}");
 
     let foreign_address = replaced.replace(cluster.file.address("replica-1"), other.file.address("replica-1"));
     for (file, why) in [

@@ -109,7 +109,9 @@ fn a_displaced_color_keeps_as_much_of_its_place_as_it_can() {
 fn removals_and_renamed_standbys_need_a_confirmation() {
     let text = FILE.replace("right", "new").replace("id = 3", "id = 5").replace("id = 1\naddress", "id = 6\naddress");
     let found = removals(&plan(&present(), &topology(&text)).unwrap(), &BTreeMap::new());
-    assert_eq!(found, ["removes replica 1", "removes shard 3", "removes sequencer 'right'"]);
+    assert_eq!(found, ["removes shard 3", "removes sequencer 'right'"], "replica 1 is only replaced");
+    let steps = [Step::AddReplica(ReplicaId(6), ShardId(2)), Step::RemoveReplica(ReplicaId(1), ShardId(1))];
+    assert_eq!(removals(&steps, &BTreeMap::new()), ["removes replica 1"]);
 
     let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
     let current = BTreeMap::from([("root".to_owned(), list("a:1 b:1"))]);
