@@ -248,7 +248,7 @@ impl Subscription {
     fn take(&mut self, bytes: u64) {
         self.taken += bytes;
         // No window is smaller than this part of it times eight.
-        if self.taken >= MIN_PART_WINDOW / 8 {
+        if self.taken >= self.log.handle().settings().subscription_window.min(MIN_PART_WINDOW) / 8 {
             self.log.handle().consumed(self.id, std::mem::take(&mut self.taken));
         }
     }

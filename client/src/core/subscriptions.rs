@@ -58,7 +58,8 @@ impl<S: Clone> Subscriptions<S> {
         let window = match shards.len() as u64 {
             0 => return,
             1 => window,
-            width => (window / width).max(MIN_PART_WINDOW),
+            // A small window is not divided.
+            width => (window / width).max(window.clamp(64 << 10, MIN_PART_WINDOW)),
         };
         for (stream, shard) in streams.clone().zip(shards) {
             self.streams.begin(stream, streams.start, wanted.clone(), *shard, window, routing);

@@ -81,6 +81,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Limits each subscription's buffer to 64 KiB and one record for each shard. For a client with many subscriptions
+    /// and a short round trip to its nodes.
+    #[must_use]
+    pub fn small_subscription_window(mut self) -> Self {
+        self.settings.subscription_window = 64 << 10;
+        self
+    }
+
     /// How nodes are connected to, the first and those that it leads to. By TCP by default.
     #[must_use]
     pub fn dialer(mut self, dialer: impl Dialer) -> Self {

@@ -91,7 +91,7 @@ impl Reader {
     fn too_large(&self) -> Problem {
         let form = if self.gzip_layers > 0 { "decompressed body" } else { "body" };
         Problem::new(Code::TOO_LARGE, format!("the {form} has more than {} bytes", self.max_bytes))
-            .next_step("Send smaller requests: a body may have 8 MiB, or 32 MiB at …/lines?split=true.")
+            .next_step("Send less: a record may have 1 MiB, an append 4 MiB, and …/lines?split=true 32 MiB.")
     }
 }
 

@@ -21,6 +21,10 @@ const MAX_CALLERS: usize = 128;
 const MAX_COLORS: usize = 1024;
 /// Reads of many records or colors that one caller has under way.
 const MAX_SCANS: usize = 16;
+/// Followers of all callers that open at once. Each may read a few large records before it has reserved memory.
+const MAX_OPENINGS: usize = 32;
+/// An opening that takes longer stops counting, so that an unreachable shard does not block other followers.
+const OPENING_TERM: Duration = Duration::from_secs(1);
 /// An append of up to so many bytes never waits for larger ones.
 const SMALL_APPEND_BYTES: usize = 32 << 10;
 /// Bytes of larger appends that one caller has under way. With all small ones that stays below the 32 MiB at which a client makes
@@ -53,6 +57,7 @@ pub(crate) struct Callers {
     known: Cache<Option<blake3::Hash>, Arc<Caller>>,
     /// These outlive the eviction of a caller, which therefore cannot get a second share.
     shares: Mutex<HashMap<Tenant, Arc<Shares>>>,
+    openings: Arc<Semaphore>,
     requests: Pool,
     followers: Pool,
     follower_bytes: Pool,
@@ -66,6 +71,7 @@ impl Callers {
             node,
             known: Cache::new(MAX_CALLERS),
             shares: Mutex::default(),
+            openings: Arc::new(Semaphore::new(MAX_OPENINGS)),
             requests: Pool::new("requests", limits.connections),
             followers: Pool::new("followers", limits.followers),
             follower_bytes: Pool::new("bytes of followers' backlogs", limits.buffered_bytes),
@@ -86,6 +92,7 @@ impl Callers {
                 keys: Keys::default(),
                 announcing: tokio::sync::Mutex::default(),
                 shares: self.shares_of(token),
+                openings: Arc::clone(&self.openings),
                 scans: Semaphore::new(MAX_SCANS),
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
             }))
@@ -152,6 +159,8 @@ pub(crate) struct Caller {
     /// Held while the parts of an atomic append are announced.
     pub(crate) announcing: tokio::sync::Mutex<()>,
     pub(crate) shares: Arc<Shares>,
+    /// Shared by all callers.
+    openings: Arc<Semaphore>,
     scans: Semaphore,
     large_appends: Semaphore,
 }
@@ -172,6 +181,18 @@ impl Caller {
 
     pub(crate) async fn turn_to_scan(&self) -> Result<SemaphorePermit<'_>, Problem> {
         turn(&self.scans, 1, "reads").await
+    }
+
+    /// Runs the opening of a follower when its turn comes.
+    pub(crate) async fn open_in_turn<T>(&self, open: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+        let _scan = self.turn_to_scan().await?;
+        let permit = self.openings.acquire().await;
+        let mut open = std::pin::pin!(open);
+        if let Ok(opened) = tokio::time::timeout(OPENING_TERM, &mut open).await {
+            return opened;
+        }
+        drop(permit);
+        open.await
     }
 
     pub(crate) async fn turn_to_append(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Problem> {

@@ -27,6 +27,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy)]
 enum Start {
     From(SeqNum),
+    /// A position from an earlier stream, which cannot be beyond the tail.
+    Resume(SeqNum),
     Since(SystemTime),
     Last(usize),
 }
@@ -36,8 +38,10 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
     query.either(&["from", "since", "last"])?;
     let last_id = call.header("last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.map(|id| call::number("Last-Event-ID", id)).transpose()?;
-    let from = last_id.map(SeqNum::above).or(query.number("from")?);
+    let chosen = query.number("from")?;
+    let from = last_id.map(SeqNum::above).or(chosen);
     let start = match (from, query.time("since")?, query.count("last", 0..=MAX_LIMIT)?) {
+        (Some(from), ..) if Some(from) != chosen && from.epoch() != SeqNum::MIN.epoch() => Start::Resume(from),
         (Some(from), ..) => Start::From(from),
         (None, Some(time), _) => Start::Since(time),
         (None, None, last) => Start::Last(last.unwrap_or(0)),
@@ -75,13 +79,24 @@ async fn open(call: &Call, start: Start, tag: Option<&Tag>) -> Result<Follower, 
     let open = |log: Log| async move {
         let from = match start {
             Start::From(from) => from,
+            Start::Resume(from) => check_resume(&log, from).await?,
             Start::Since(time) => log.since(time).await?,
             Start::Last(count) => start_of_last(&log, tag, count).await?,
         };
         Follower::open(&call.caller, log, tag.cloned(), from).await
     };
-    let _turn = call.caller.turn_to_scan().await?;
-    call.caller.reader.with(call.color(), Missing::Fail, open).await
+    call.caller.open_in_turn(call.caller.reader.with(call.color(), Missing::Fail, open)).await
+}
+
+async fn check_resume(log: &Log, from: SeqNum) -> Result<SeqNum, Problem> {
+    let tail = log.tail().await?;
+    if from <= tail {
+        return Ok(from);
+    }
+    let detail = format!("Last-Event-ID is beyond the end of '{}': it belongs to another color or cluster", log.name());
+    Err(Problem::new(Code::BEYOND_TAIL, detail)
+        .with("tail", tail)
+        .next_step("Omit it, and follow again with from=0.0."))
 }
 
 /// Opens the follower once its color exists. Returns `None` if the stream ends first.

@@ -42,7 +42,8 @@ pub const OPENAPI: &str = include_str!("../openapi.json");
 /// The way to the log. Its methods MUST act with the rights of `token`, and without one with those of a stranger.
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
-    /// A new client.
+    /// Connects a new client. The limit on followers' memory assumes that it has a
+    /// [small subscription window](flexlog_client::ClientBuilder::small_subscription_window).
     async fn connect(&self, token: Option<&str>) -> Result<Client, Problem>;
 
     /// The principal that `token` belongs to. All tokens of a principal share its half of the [`Limits`]. With `None`

@@ -88,6 +88,7 @@ impl HttpArgs {
         };
         let entrance = Arc::new(SetOnce::new());
         let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
+        let builder = builder.small_subscription_window();
         let mut config = Config::new(Arc::new(Gateway {
             builder,
             entrance: Arc::clone(&entrance),

@@ -1,9 +1,9 @@
 //! Copies a color's feed to one client, in bounded memory.
 //!
-//! A follower that keeps up empties its feed at once, and needs no reservation. With a backlog, a large record or a
-//! blocked connection, its feed may fill a whole window, so it needs a [`Lease`]. Without one it *pauses*: it drops the
-//! feed, and subscribes again at the same position when its client reads and memory is free. The client sees only a
-//! delay.
+//! A follower whose client reads holds only small buffers, and needs no reservation. It needs a [`Lease`] to send a
+//! large record, or while its connection is blocked and one may be waiting in its feed. Without a lease it *pauses*: it
+//! drops the feed, and subscribes again at the same position when its client reads and memory is free. The client sees
+//! only a delay.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::json::{Number, Shown};
 use crate::metrics::{self, Counted};
 use crate::problem::Problem;
 
-/// Events that are ready are sent together, up to this size. Anything more is a backlog.
+/// Events that are ready are sent together, up to this size. A larger record needs a lease.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The time limit of [`Source::quiet_until`]. It must be far below the 10 s after which a replica abandons a search,
 /// because the replica then gives the same answer as for a completed one.
@@ -145,7 +145,7 @@ impl Follower {
         let parts = (unsent.len() / CHUNK_BYTES).max(1);
         for chunk in unsent.chunks(unsent.len().div_ceil(parts).max(1)) {
             loop {
-                if unsent.len() >= CHUNK_BYTES || output.is_full() || self.lease.is_held() {
+                if output.is_full() || self.lease.is_held() {
                     self.renew_or_pause(unsent.len());
                 }
                 if timeout(TERM, output.send(chunk)).await.is_ok() {

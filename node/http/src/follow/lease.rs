@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use flexlog_client::core::MIN_PART_WINDOW;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 
 use crate::share::{Share, Taken};
 
 /// How long a follower keeps its reservation while others wait.
 pub(super) const TERM: Duration = Duration::from_millis(250);
-/// A subscription's default window at one shard, and the record by which a replica may exceed it.
-const SHARD_BYTES: usize = MIN_PART_WINDOW as usize + MAX_RECORD_BYTES;
+/// A subscription's small window at one shard, and the record by which a replica may exceed it.
+const SHARD_BYTES: usize = (64 << 10) + MAX_RECORD_BYTES;
 /// The largest record in JSON.
 const ENCODED_BYTES: usize = 2 * MAX_RECORD_BYTES;
 

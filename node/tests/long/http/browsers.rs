@@ -24,12 +24,16 @@ fn only_listed_origins_get_cors_headers() {
 fn beyond_loopback_the_host_is_checked_once_a_name_is_listed() {
     let Some(folder) = place() else { return };
     let Some(net) = Net::new(&[]) else { return };
-    net.enter_client();
-    for (listed, unknown_status) in [(&[][..], 200), (&["--http-host", "log.example"], 403)] {
-        let node = Node::up(folder.path(), &[&["--http", "0.0.0.0:8480", "--access", "open"], listed].concat());
-        let status =
-            |host| Curl::new("http://127.0.0.1:8480").header(&format!("Host: {host}")).get("/v1/colors").status;
-        assert_eq!(["log.example:8480", "localhost", "other.example"].map(status), [200, 200, unknown_status]);
-        node.stop();
-    }
+    // The thread stays in the namespace.
+    let test = std::thread::spawn(move || {
+        net.enter_client();
+        for (listed, unknown_status) in [(&[][..], 200), (&["--http-host", "log.example"], 403)] {
+            let node = Node::up(folder.path(), &[&["--http", "0.0.0.0:8480", "--access", "open"], listed].concat());
+            let status =
+                |host| Curl::new("http://127.0.0.1:8480").header(&format!("Host: {host}")).get("/v1/colors").status;
+            assert_eq!(["log.example:8480", "localhost", "other.example"].map(status), [200, 200, unknown_status]);
+            node.stop();
+        }
+    });
+    test.join().unwrap();
 }

@@ -17,11 +17,22 @@ fn a_follower_may_wait_for_its_color() {
     node.get("/v1/colors/a").problem("no_such_color");
     node.header("Last-Event-ID: 1.0").get(path).problem("no_such_color");
     node.post("/v1/colors/a/lines", "one\ntwo").ok();
+    node.header("Last-Event-ID: 1.2").get(path).problem("beyond_tail");
     let reconnected = node.header("Last-Event-ID: 0.0").follow(path);
     for events in [follower, reconnected] {
         let records = events.filter(|(name, _)| name != "caught-up").map(|(_, record)| record["data"].clone());
         assert_eq!(records.take(2).collect::<Vec<_>>(), ["one", "two"]);
     }
+}
+
+#[test]
+fn records_larger_than_the_window_arrive_from_several_shards() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &["--shards", "2"]);
+    node.send("PUT", "/v1/colors/a", r#"{"width":2}"#).ok();
+    let sizes = [1, 1 << 20, 7000, 7000, 70_000, 15_000, 1 << 20, 1];
+    sizes.iter().for_each(|size| _ = node.post("/v1/colors/a/records", "x".repeat(*size)).ok());
+    assert!(node.follow("/v1/colors/a/follow?from=0.0").next_ones(sizes.len()).iter().map(String::len).eq(sizes));
 }
 
 #[test]

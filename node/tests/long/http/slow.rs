@@ -26,7 +26,7 @@ struct Open(Connector);
 #[async_trait]
 impl flexlog_http::Node for Open {
     async fn connect(&self, _: Option<&str>) -> Result<Client, Problem> {
-        Ok(Client::builder().connect_with(self.0.clone()).await?)
+        Ok(Client::builder().small_subscription_window().connect_with(self.0.clone()).await?)
     }
 
     async fn status(&self, _: &Client, _: Option<&str>) -> Result<Value, Problem> {
@@ -184,7 +184,7 @@ fn a_follower_that_does_not_read_loses_its_place_in_time() {
 fn followers_take_turns_when_memory_is_scarce_and_miss_nothing() {
     let Some(folder) = place() else { return };
     // A principal's half holds the reservation of one follower.
-    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 12 << 20);
+    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 10 << 20);
     server.fill();
     server.curl.post("/v1/colors/a/lines", "small\n".repeat(2000)).ok();
     let _deaf = [(); 4].map(|()| server.deaf_follower());
