@@ -41,6 +41,7 @@ mod shape;
 mod short;
 mod shrink;
 mod store;
+pub mod tenants;
 mod transfers;
 mod turns;
 mod world;

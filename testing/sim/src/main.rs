@@ -130,6 +130,10 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     let mut counts = Counts::default();
     for seed in arguments.from..arguments.from.saturating_add(arguments.seeds) {
         done += 1;
+        if let Err(violation) = flexlog_sim::tenants::run(seed, None) {
+            writeln!(out, "seed {seed}, rights and limits: {violation}")?;
+            return Ok(failed + 1);
+        }
         let report = run(seed, config);
         events += report.events;
         appends += report.acknowledged;

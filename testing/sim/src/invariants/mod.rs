@@ -20,6 +20,7 @@ pub(crate) mod i13_in_their_order;
 pub(crate) mod i14_durable_gets_its_number;
 pub(crate) mod i15_moves_keep_everything;
 pub(crate) mod i16_cuts_are_consistent;
+pub(crate) mod i19_tenants_are_isolated;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -61,6 +62,8 @@ pub enum Invariant {
     MovesKeepEverything,
     /// I16: a cut is a state that the cluster could have been in, and its records stay readable.
     CutsAreConsistent,
+    /// I19: a principal stays within its rights and limits, and they hold up nothing else.
+    TenantsAreIsolated,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -97,6 +100,7 @@ impl fmt::Display for Invariant {
             Self::DurableGetsItsNumber => "I14 (durable gets its number)",
             Self::MovesKeepEverything => "I15 (moves keep everything)",
             Self::CutsAreConsistent => "I16 (cuts are consistent)",
+            Self::TenantsAreIsolated => "I19 (tenants are isolated)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::Links => "links",
             Self::History => "history",

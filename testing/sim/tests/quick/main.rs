@@ -5,3 +5,4 @@
 mod cluster;
 mod planted;
 mod scenarios;
+mod tenants;

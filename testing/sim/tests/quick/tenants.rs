@@ -1,0 +1,29 @@
+//! Rights and limits hold on a sample of seeds, and each planted bug breaks its own rule.
+
+use flexlog_sim::tenants::{TenantBug, run};
+
+const SEEDS: u64 = 200;
+
+#[test]
+fn tenants_are_isolated() {
+    for seed in 1..=SEEDS {
+        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn planted_bugs_in_rights_and_limits_are_caught() {
+    for (bug, rule) in [
+        (TenantBug::StaleRoles, "rights"),
+        (TenantBug::BlocksConnection, "isolation"),
+        (TenantBug::SkipsLane, "order"),
+        (TenantBug::ChargesOneRecord, "rate"),
+        (TenantBug::DecisionWaitsLikeAppends, "atomic"),
+        (TenantBug::SecondAttemptUnmarked, "atomic"),
+        (TenantBug::OneTagShare, "tags"),
+        (TenantBug::NoTimer, "liveness"),
+    ] {
+        let violation = (1..=SEEDS).find_map(|seed| run(seed, Some(bug)).err());
+        assert!(violation.as_ref().is_some_and(|it| it.what.starts_with(rule)), "{bug:?}: {violation:?}");
+    }
+}
