@@ -241,3 +241,27 @@ pub(crate) async fn sweep(log: Log) {
         tracing::debug!(color = log.name(), ?problem, "spent idempotency keys are left to the shard's sweep");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_tags_never_change() {
+        let key = tag_of(b"k").unwrap();
+        let records = ["a", "b"].map(|payload| Record::with_tags(payload, vec![key.clone()]).unwrap());
+        let stored = Keyed { key: &key, records: &records }.with_digest().unwrap();
+        let tags = ["5cbcb0cee824b91866cd67f57a6643dd", "=2f9e17ed146845b0d3cbfb050644007"];
+        assert_eq!(stored[0], records[0]);
+        assert_eq!(stored[1].tags(), tags.map(|hash| Tag::new(format!("idempotency-key:{hash}")).unwrap()));
+    }
+
+    #[test]
+    fn a_batch_of_the_largest_size_does_not_grow() {
+        let key = tag_of(b"k").unwrap();
+        let record = Record::with_tags(vec![0; MAX_TOKEN_BYTES / 4 - TAG_BYTES - 2], vec![key.clone()]).unwrap();
+        let stored = Keyed { key: &key, records: &vec![record; 4] }.with_digest().unwrap();
+        assert_eq!(stored.iter().map(Record::encoded_len).sum::<usize>(), MAX_TOKEN_BYTES);
+        assert!(has_tag_with(&stored[2], INDEXED_DIGEST_PREFIX));
+    }
+}
