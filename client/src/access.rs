@@ -1,4 +1,4 @@
-//! Rights, as a client meets them: it shows its token on every connection, and its errors say which refusal they are.
+//! Access control in the client: presents the token on every connection, and classifies refusals in errors.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::{AtomicAppendError, Client, CursorError, SaveError, WriterError};
 
 const NOTICE_LIFE: Duration = Duration::from_micros(NOTICE_MICROS);
 
-/// A token. It is never shown.
+/// An access token. Its `Debug` output hides it.
 #[derive(Clone)]
 pub(crate) struct Secret(Bytes);
 
@@ -28,21 +28,21 @@ impl std::fmt::Debug for Secret {
 
 impl Secret {
     pub(crate) fn new(secret: &str) -> Self {
-        // One that is too long is no token, and stays none.
+        // Truncate to one byte above the limit, so that an overlong token stays invalid.
         Self(secret.trim().bytes().take(MAX_TOKEN_SECRET_BYTES + 1).collect())
     }
 
-    /// Its id is that of pings, whose answers nothing waits for.
+    /// Uses the id of pings, because nothing waits for their answers.
     fn request(&self) -> Request {
         AccessRequest::Authenticate(self.0.clone()).into_request(0)
     }
 
-    /// Puts it among the first requests of a connection: behind the one that binds it, which must stay the first.
+    /// Inserts the token into a connection's first requests. A bind request must stay first.
     pub(crate) fn precede(&self, first: &mut Vec<Request>) {
         first.insert(usize::from(first.first().and_then(Request::bound_shard).is_some()), self.request());
     }
 
-    /// Shows it on a new connection, and waits for the node's word. A node that knows no rights takes every token.
+    /// Authenticates a new connection and waits for the answer. A node without access control accepts any token.
     pub(crate) async fn show(&self, connection: &mut ClientConnection, timeout: Duration) -> Result<(), ConnectError> {
         let address = connection.peer.clone();
         let asked = async {
@@ -68,7 +68,7 @@ impl Secret {
     }
 }
 
-/// What nodes have said lately of why they refuse or delay appends.
+/// The latest reason, by color, why a node refused or delayed appends.
 #[derive(Debug, Default)]
 pub(crate) struct Notices(FxHashMap<Color, Notice>);
 
@@ -81,7 +81,7 @@ struct Notice {
 }
 
 impl Notices {
-    /// Keeps an answer if it is a notice.
+    /// Stores an answer if it is a notice.
     pub(crate) fn take_in(&mut self, answer: &Answer) {
         let Some(notice) = AppendNotice::of(answer) else { return };
         if self.0.len() >= MAX_NOTICES {
@@ -96,7 +96,7 @@ impl Notices {
         self.0.values().any(|notice| notice.refusal == Some(AccessRefusal::OverLimit) && notice.received >= since)
     }
 
-    /// The failure of an append to `color` and its cause, by what was said of that color.
+    /// Refines the failure of an append to `color` with a recent notice, and returns that notice's text.
     pub(crate) fn explain(&self, color: Color, why: AppendFailure) -> (AppendFailure, Option<String>) {
         let Some(Notice { refusal, text, .. }) =
             self.0.get(&color).filter(|notice| notice.received.elapsed() < NOTICE_LIFE)
@@ -108,7 +108,7 @@ impl Notices {
             AppendFailure::Refused(AppendRefusal::NoSuchColor) if !is_delay => {
                 AppendFailure::NoSession(Failure::Metadata(text.clone()))
             }
-            // The one failure with an unknown outcome that has room for a cause.
+            // This is the only failure with an unknown outcome that can carry a cause.
             AppendFailure::RefusedLater(AppendRefusal::NoSuchColor) if !is_delay => AppendFailure::Deadline,
             other => other,
         };
@@ -117,11 +117,11 @@ impl Notices {
 }
 
 impl Client {
-    /// Sends a command of `flexlog rights`, `token`, `role`, `limit` or `audit`, and gives the node's reply. Both are JSON whose
-    /// form is between that program and the node.
+    /// Sends a command of `flexlog rights`, `token`, `role`, `limit` or `audit`, and returns the node's reply. Both are
+    /// JSON in a format that is private to the command and the node.
     ///
     /// # Errors
-    /// [`StatusError`]; a node that knows no rights says that there is no such color.
+    /// [`StatusError`]. A node without access control reports that the color does not exist.
     #[doc(hidden)]
     pub async fn administer(&self, command: Bytes) -> Result<Bytes, StatusError> {
         let request = |id| AccessRequest::Administer(command).into_request(id);
@@ -132,11 +132,11 @@ impl Client {
     }
 }
 
-/// Gives an error `access_refusal`, from the patterns that may hold one.
+/// Implements `access_refusal` for errors, given the patterns that can contain a refusal.
 macro_rules! access_refusal {
     ($($name:ident { $($pattern:pat => $refusal:expr),+ $(,)? })+) => {$(
         impl $name {
-            /// Whether it is for rights that this has failed, and how.
+            /// The kind of refusal, if rights or limits caused this error.
             #[must_use]
             pub fn access_refusal(&self) -> Option<AccessRefusal> {
                 #[allow(unreachable_patterns, reason = "some errors have no other variant")]

@@ -17,24 +17,24 @@ use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};
 use crate::shell::{Client, Handle, Submission, is_missing, join};
 
-/// Why an atomic append has no numbers. But for `OutcomeUnknown` and `Stopped`, nothing was appended to any color.
+/// The error of an atomic append. Except for `OutcomeUnknown` and `Stopped`, nothing was appended to any color.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AtomicAppendError {
     /// There are no parts.
     #[error("an atomic append has no parts: give it at least one")]
     Nothing,
-    /// A color was looked up by another client, which may be one of another cluster.
+    /// A color was looked up by another client, which may belong to another cluster.
     #[error("color '{color}' was looked up by another client: look it up by this one")]
     OtherClient {
         /// The color's name.
         color: String,
     },
-    /// The records for a color break a bound. Nothing was sent.
+    /// The records for a color exceed a limit. Nothing was sent.
     #[error("nothing was appended, as the part for color '{color}' is invalid: {source}")]
     Invalid {
         /// The color's name.
         color: String,
-        /// Which bound.
+        /// The limit that is exceeded.
         source: RecordError,
     },
     /// The replicas of a color refused its part.
@@ -42,9 +42,9 @@ pub enum AtomicAppendError {
     Refused {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The reason.
         why: AppendRefusal,
     },
     /// No session could be opened at a color's shard.
@@ -52,9 +52,9 @@ pub enum AtomicAppendError {
     NoSession {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The reason.
         why: Failure,
     },
     /// A color's part was not acknowledged in time.
@@ -62,27 +62,27 @@ pub enum AtomicAppendError {
     NotAcknowledged {
         /// The color's name.
         color: String,
-        /// The node, the time, and what was in the way.
+        /// The node, the timeout and the last known cause.
         source: NoAnswer,
     },
     /// A reader waited for more than a second and aborted it, or the client's session had expired.
     #[error("nothing was appended, as a waiting reader or an expired session aborted it at {address}: append again")]
     Aborted {
-        /// The node.
+        /// The node's address.
         address: String,
     },
-    /// All parts were acknowledged, and it is not known whether they count. They do in all colors, or in none.
+    /// All parts were acknowledged, but the decision is unknown. The append commits in all colors or in none.
     #[error(
         "the atomic append may take effect in all its colors, so read the end of one before appending again: {source}"
     )]
     OutcomeUnknown {
-        /// The node, the time, and what was in the way.
+        /// The node, the timeout and the last known cause.
         source: NoAnswer,
     },
-    /// The client was closed, or the runtime that it ran on is gone; it is not known whether anything was appended.
+    /// The client was closed, or its runtime has shut down. The outcome is unknown.
     #[error("{}", stopped(address))]
     Stopped {
-        /// The node.
+        /// The node's address.
         address: String,
     },
 }
@@ -99,7 +99,7 @@ impl AtomicAppendError {
         }
     }
 
-    /// Whether the records may be in the log, or may still get there: in all colors or in none.
+    /// Whether the append may have committed or may still commit, in all of its colors.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. } | Self::Stopped { .. })
@@ -114,7 +114,7 @@ struct Part {
 }
 
 impl Part {
-    /// A color on several shards is refused by any of them.
+    /// Any shard will do for a wide color, since each refuses it.
     fn shard(&self) -> ShardId {
         self.location.nth_shard(0)
     }
@@ -123,12 +123,12 @@ impl Part {
 type Outcome = Result<Vec<Range<SeqNum>>, AtomicAppendError>;
 
 impl Client {
-    /// Appends records to several colors, all or nothing: a reader of one of them gets its part only if all others have
-    /// theirs. Each color must be on one shard, and its records keep the bounds of [`Log::append_batch`]. Returns the numbers
-    /// in the order of the parts; the end is exclusive.
+    /// Appends records to several colors, all or nothing: a part is visible only if all parts commit. Each color must
+    /// be on one shard, and each part has the limits of [`Log::append_batch`]. Returns the half-open range of numbers
+    /// of each part, in order.
     ///
-    /// Readers of these colors wait for the outcome, so it takes about two appends' time. If this client vanishes meanwhile,
-    /// they abort it after a second. Cancelling the future does not take the append back.
+    /// It takes about as long as two appends, and readers of these colors wait for the outcome. If this client fails
+    /// meanwhile, they abort the append after a second. Dropping the future does not cancel the append.
     ///
     /// ```no_run
     /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -143,7 +143,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`AtomicAppendError`]; [`AtomicAppendError::is_outcome_unknown`] says whether the records may be there all the same.
+    /// [`AtomicAppendError`]. If [`AtomicAppendError::is_outcome_unknown`], the append may have committed.
     pub async fn append_atomic<'a>(
         &self,
         parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>,
@@ -161,7 +161,7 @@ impl Client {
             return Err(AtomicAppendError::Nothing);
         }
         let (reply, outcome) = oneshot::channel();
-        // It is completed also if the caller stops waiting.
+        // Runs in the background, so that it completes even if the caller stops waiting.
         self.handle.spawn_background(|handle| run(handle, list, reply)).await;
         outcome.await.unwrap_or_else(|_| Err(AtomicAppendError::Stopped { address: self.address() }))
     }
@@ -187,7 +187,7 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
             }
             None => return,
         };
-        // A session that has expired is found out by an append only. That one was aborted; this is in the next.
+        // Only an append reveals that its session has expired, so an abort is always retried in a new session.
         if let Some(before) = before.filter(|it| (it.shard, it.session) == (decision.shard, decision.session)) {
             if before == second_attempt(before) || !handle.was_delayed_since(started) {
                 return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
@@ -219,14 +219,14 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
                     let note = Note::Decide { decision, commit };
                     together.decided(handle.note(until, decision.shard, note).await.ok());
                 }
-                // The colors of the decision's shard know what is decided there.
+                // Colors on the decision's shard are resolved by the decision itself.
                 Step::Resolve { commit } => {
                     let others = parts.iter().filter(|part| part.shard() != decision.shard);
                     together.resolved(resolve(&handle, others, decision, commit).await);
                 }
                 Step::Abort => together.resolved(resolve(&handle, parts.iter(), decision, false).await),
                 Step::Forget => {
-                    // Without an answer it is kept, and that is all.
+                    // If this fails, the shard merely keeps the decision.
                     let _ = handle.note(handle.deadline(), decision.shard, Note::Forget { decision }).await;
                     return;
                 }
@@ -240,7 +240,7 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
     }
 }
 
-/// Puts the parts where their colors are known to be by now, behind earlier appends. Returns whether one was moved.
+/// Updates the locations of moved colors, after earlier appends are handed over. Returns whether any has moved.
 async fn follow(handle: &Handle, parts: &mut [Part]) -> bool {
     let mut is_moved = false;
     for part in parts {
@@ -252,21 +252,21 @@ async fn follow(handle: &Handle, parts: &mut [Part]) -> bool {
     is_moved
 }
 
-/// Whether nothing was appended because a color was moved, so that all of it can be done again.
+/// Whether the append failed because a color was moved, so that it can be retried as a whole.
 async fn is_for_a_move(handle: &Handle, parts: &[Part], why: &TogetherFailure, deadline: Time) -> bool {
     use AppendFailure::{Refused, RefusedLater};
     let suspects = match why {
         TogetherFailure::Part(nth, Refused(AppendRefusal::NoSuchColor) | RefusedLater(AppendRefusal::NoSuchColor)) => {
             parts.get(*nth..=*nth).unwrap_or_default()
         }
-        // A move aborts what is undecided in its color.
+        // A move aborts the undecided appends of its color.
         TogetherFailure::Aborted => parts,
         TogetherFailure::Part(..) | TogetherFailure::Unknown => return false,
     };
     for part in suspects {
         let color = part.location.color;
         if handle.moved(color).is_none() {
-            // The tail of a color that is closed for a move is answered when that is over.
+            // While a color is closed for a move, a tail request waits until the move ends.
             let tail = handle.call(deadline, To::Shard(part.shard()), |id| Request::Tail { id, color }).await;
             if !is_missing(&tail) || !matches!(handle.relocate(color).await, Ok(Some(_))) {
                 continue;
@@ -279,12 +279,12 @@ async fn is_for_a_move(handle: &Handle, parts: &[Part], why: &TogetherFailure, d
 
 fn send(reply: &mut Option<oneshot::Sender<Outcome>>, outcome: Outcome) {
     if let Some(reply) = reply.take() {
-        // A caller that is gone does not want to know.
+        // The caller may have stopped waiting.
         let _ = reply.send(outcome);
     }
 }
 
-/// Appends all parts at once, and waits for what becomes of them. `None`: the client has stopped.
+/// Appends all parts concurrently and returns their outcomes; `None` if the client has stopped.
 async fn append(
     handle: &Handle,
     parts: &[Part],
@@ -307,14 +307,14 @@ async fn append(
     Some(outcomes)
 }
 
-/// Has the colors of these parts note what stands. Returns whether all have.
+/// Records the decision in the colors of these parts. Returns whether all have confirmed it.
 async fn resolve(handle: &Handle, parts: impl Iterator<Item = &Part>, decision: Token, commit: bool) -> bool {
     let deadline = handle.deadline();
     let note = |part: &Part| {
         handle.note(deadline, part.shard(), Note::Resolve { color: part.location.color, decision, commit })
     };
     let calls = parts.map(note).collect();
-    // A color is dropped only after its move has resolved it by the decision that stands.
+    // A move resolves a color's parts before it drops the color.
     join(calls).await.iter().all(|noted| noted.is_ok() || is_missing(noted))
 }
 

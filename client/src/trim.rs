@@ -1,4 +1,4 @@
-//! Trims of a color and of its tags, and the room that tags take. A trim is done when all shards of the color have done it.
+//! Trims colors and tags, and frees tag slots. A trim completes when all shards of the color have applied it.
 
 use std::sync::Arc;
 
@@ -9,15 +9,15 @@ use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError, TrimError};
 use crate::log::Log;
 
-/// Tags that are trimmed at once.
+/// The most tag trims in flight.
 const TAGS_AT_ONCE: usize = 1024;
 
 impl Log {
-    /// Forgets all records up to and including `upto`, which must be below the tail. Returns the trim point, which may
-    /// be above `upto` if more was trimmed before.
+    /// Removes all records up to and including `upto`, which must be below the tail. Returns the trim point, which is
+    /// above `upto` if an earlier trim went further.
     ///
     /// # Errors
-    /// [`TrimError`]. Some shards of a color on several may have done it then; to ask again is safe.
+    /// [`TrimError`]. Some shards of a wide color may have applied the trim. Retrying is safe.
     pub async fn trim(&self, upto: SeqNum) -> Result<SeqNum, TrimError> {
         self.following(|location| self.trim_at(location, upto)).await.map_err(|error| self.trim_error(error, upto))
     }
@@ -31,13 +31,13 @@ impl Log {
         Ok(least)
     }
 
-    /// Some of the color's tags whose records are all trimmed, and the trim point; none where there are no more. Once they were
-    /// [forgotten](Log::forget_tags) up to that point, there is room for as many new ones, and others are listed.
+    /// Lists up to 4096 of the color's tags whose records are all trimmed, with the trim point.
+    /// [Forget](Log::forget_tags) them up to that point to free their slots, and call again until the list is empty.
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
-        // Only a narrow color has any, so the first shard will do.
+        // Only narrow colors occupy slots, so the first shard is enough.
         let spent = match self.ask(0, SpentTags::request).await {
             Ok(Answer::Aux { value: Some(value), .. }) => {
                 SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
@@ -51,12 +51,12 @@ impl Log {
         spent.map_err(|error| self.read_error(error, "the tags without records"))
     }
 
-    /// How many of its 1,048,576 places for tags the color's shard has taken, for all of its colors together.
+    /// The number of occupied tag slots at the color's shard, out of 1,048,576, over all colors of that shard.
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn tags_in_use(&self) -> Result<u64, ReadError> {
-        // Only to hear of a move: a status names no color.
+        // Detects a move of the color, which a status request would not.
         let _ = self.tail().await;
         let tags = match self.ask(0, |id, _| Request::Status { id }).await {
             Ok(Answer::Status { status, .. }) => {
@@ -71,12 +71,12 @@ impl Log {
     /// As [`Tagged::forget`](crate::Tagged::forget) for many tags at once.
     ///
     /// # Errors
-    /// [`TrimError`]. Some may be forgotten then; to ask again is safe.
+    /// [`TrimError`]. Some tags may have been forgotten. Retrying is safe.
     pub async fn forget_tags(&self, tags: impl IntoIterator<Item = Tag>, upto: SeqNum) -> Result<(), TrimError> {
         self.trim_tags(tags, upto, true).await
     }
 
-    /// The shard refuses it where the color is wide.
+    /// Fails for a wide color.
     pub(crate) async fn trim_tags(
         &self,
         tags: impl IntoIterator<Item = Tag>,

@@ -1,7 +1,8 @@
-//! Who may do what: the [`Policy`], and the [`Change`]s to it.
+//! The access control [`Policy`], and the [`Change`]s to it.
 //!
-//! The policy is one record, so every process sees a change as a whole. It holds the hashes of tokens, never a token. A cluster has
-//! none until rights are first turned on; from then on its record names a format that programs without rights refuse.
+//! The policy is one record, so every process sees a change atomically. It stores only the hashes of tokens. A cluster
+//! has no policy until rights are first turned on; from then on its metadata has a format version that programs without
+//! access control refuse.
 
 mod change;
 mod store;
@@ -16,17 +17,17 @@ use unicode_normalization::UnicodeNormalization as _;
 pub use self::change::{Change, ChangeError};
 pub use self::store::{change, policy};
 
-/// The principal whose roles everybody has, with a token or without.
+/// The principal whose roles apply to every client, with or without a token.
 pub const ANYONE: &str = "anyone";
 /// The principal of the cluster's own processes, and of the node key. It may do everything.
 pub const NODE: &str = "node";
 /// The principal that is made an admin when rights are turned on.
 pub const ADMIN: &str = "admin";
-/// The most tokens. With the next two bounds it keeps the policy below the 1.5 MiB that etcd takes.
+/// The maximum number of tokens. With the next two limits it keeps the policy below etcd's limit of 1.5 MiB.
 pub const MAX_TOKENS: usize = 2048;
-/// The most pairs of a principal and a prefix that have roles.
+/// The maximum number of principal and prefix pairs with roles.
 pub const MAX_GRANTS: usize = 1024;
-/// The most principals and prefixes that have limits.
+/// The maximum number of principals and prefixes with limits.
 pub const MAX_LIMITS: usize = 256;
 
 /// What a principal may do with the colors of a prefix.
@@ -44,7 +45,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Self; 4] = [Self::Read, Self::Append, Self::Trim, Self::Admin];
 }
 
@@ -59,42 +60,42 @@ impl fmt::Display for Role {
     }
 }
 
-/// Roles by prefix of color names. The empty prefix is that of all colors.
+/// Roles by color name prefix. The empty prefix matches all colors.
 pub type Grants = BTreeMap<String, BTreeSet<Role>>;
 
-/// What is known of a token.
+/// The stored attributes of an access token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRecord {
-    /// Whose it is.
+    /// The principal that it authenticates.
     pub principal: String,
-    /// When it was made, in seconds since 1970.
+    /// Creation time, in seconds since 1970.
     pub created: u64,
-    /// From when on it is refused, in seconds since 1970.
+    /// Expiry time, in seconds since 1970.
     pub expires: Option<u64>,
 }
 
-/// How much a principal, or all who use a prefix together, may take of each process.
+/// The limits of a principal, or of all users of a prefix together, at each process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limit {
-    /// Records appended, and other requests, a second.
+    /// Appended records and other requests per second.
     pub rate: Option<NonZeroU64>,
-    /// Bytes appended a second.
+    /// Appended bytes per second.
     pub bytes: Option<NonZeroU64>,
-    /// Connections at once. Not of a prefix.
+    /// Concurrent connections. For principals only.
     pub connections: Option<NonZeroU64>,
-    /// Sessions at a shard. Not of a prefix.
+    /// Sessions per shard. For principals only.
     pub sessions: Option<NonZeroU64>,
 }
 
-/// What a limit is of.
+/// What a limit applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
-    /// A principal, with all colors.
+    /// One principal, across all colors.
     Principal(String),
-    /// The colors of a prefix, with all principals.
+    /// The colors with a prefix, across all principals.
     Prefix(String),
 }
 
@@ -107,40 +108,40 @@ impl fmt::Display for Subject {
     }
 }
 
-/// The rights of a cluster. A field that this program does not know may restrict something, so it is refused.
+/// A cluster's tokens, roles and limits. Unknown fields are refused, because they may be restrictions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
-    /// Counts its changes.
+    /// Incremented by each change.
     pub version: u64,
     /// Whether rights are checked.
     pub is_on: bool,
-    /// The version in which they were last turned on or off.
+    /// The version in which rights were last turned on or off.
     pub since: u64,
-    /// By the SHA-256 of each, in hex.
+    /// Tokens by their SHA-256, in hexadecimal.
     pub tokens: BTreeMap<String, TokenRecord>,
-    /// By principal.
+    /// Roles by principal.
     pub grants: BTreeMap<String, Grants>,
-    /// None is without a bound.
+    /// The configured limits. Each has at least one field set.
     pub limits: Vec<(Subject, Limit)>,
 }
 
-/// What the operator says of a cluster at its start.
+/// The access mode that a cluster is started with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessMode {
     /// Rights are turned on, if they are off.
     Rights,
-    /// While rights are off, everybody who reaches an address may do everything, beyond loopback too.
+    /// While rights are off, anyone who can reach an address has full access, even beyond loopback.
     Open,
 }
 
-/// The short name of the token with this hash.
+/// The short id of the token with this hash.
 #[must_use]
 pub fn token_id(hash: &str) -> &str {
     hash.get(..12).unwrap_or(hash)
 }
 
-/// A prefix or a color's name in the form in which they are compared: a color is found by each form of its name.
+/// Normalizes a prefix or color name to Unicode NFC for comparison, since every form of a name finds its color.
 #[must_use]
 pub fn composed(text: &str) -> String {
     text.nfc().collect()

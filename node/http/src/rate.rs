@@ -1,4 +1,4 @@
-//! Refuses an append that would wait long for a rate limit. Once it was sent, a timeout would leave its outcome unknown.
+//! Refuses an append that would wait long for a rate limit. After sending it, a timeout has an unknown outcome.
 //!
 //! Only the color's replicas see all its appends, so the port asks one of them. That replica counts what was announced
 //! to it, so concurrent requests cannot all pass.

@@ -40,7 +40,7 @@ pub(crate) struct GrantArgs {
 
 fn roles(text: &str) -> Result<BTreeSet<Role>, String> {
     let role = |word: &str| Role::ALL.into_iter().find(|role| role.to_string().eq_ignore_ascii_case(word.trim()));
-    let unknown = |word: &str| format!("'{word}' is no role: write read, append, trim or admin");
+    let unknown = |word: &str| format!("invalid role '{word}': expected read, append, trim or admin");
     text.split(',').map(|word| role(word).ok_or_else(|| unknown(word))).collect()
 }
 

@@ -1,4 +1,4 @@
-//! The changes to a policy, and the rules that it keeps.
+//! Changes to the access policy, and their validation.
 
 use std::collections::BTreeSet;
 
@@ -10,29 +10,29 @@ use super::{
     token_id,
 };
 
-/// The longest name of a principal, in bytes: that of a certificate.
+/// The maximum length of a principal's name in bytes, the same as in a certificate.
 const MAX_PRINCIPAL_BYTES: usize = 64;
 
-/// A change to the policy. One that was made can be made again without effect, unless it removes something.
+/// A change to the policy. Changes are idempotent, except that repeating a removal fails.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Change {
     /// Turns rights on, and makes [`ADMIN`] an admin of all colors.
     Enable {
-        /// The hash of a token for it.
+        /// The hash of a token to create for the admin.
         token: Option<String>,
-        /// Gives [`ANYONE`] the roles that clients need, so that they can be given tokens one by one.
+        /// Grants [`ANYONE`] the roles that clients need, so that they can move to tokens one by one.
         keep_open: bool,
     },
     /// Turns rights off. Tokens, roles and limits stay.
     Disable,
     /// Adds a token.
     CreateToken {
-        /// Its SHA-256, in hex.
+        /// The token's SHA-256, in hexadecimal.
         hash: String,
-        /// Whose it is.
+        /// The principal that it authenticates.
         principal: String,
-        /// For how many seconds it is good.
+        /// Its lifetime in seconds; `None` if it never expires.
         lifetime: Option<u64>,
     },
     /// Removes the token with this id.
@@ -41,70 +41,70 @@ pub enum Change {
     RevokeTokensOf(String),
     /// Adds roles.
     Grant {
-        /// Who gets them.
+        /// The principal that gains the roles.
         principal: String,
-        /// For which colors.
+        /// The color name prefix.
         prefix: String,
-        /// Which.
+        /// The roles.
         roles: BTreeSet<Role>,
     },
-    /// Removes roles that were granted for this very prefix.
+    /// Removes roles that were granted for exactly this prefix.
     Revoke {
-        /// Who loses them.
+        /// The principal that loses the roles.
         principal: String,
-        /// For which colors.
+        /// The color name prefix.
         prefix: String,
-        /// Which.
+        /// The roles.
         roles: BTreeSet<Role>,
     },
-    /// Sets the bounds that are given, and leaves the others.
+    /// Sets the given limits, and keeps the others.
     SetLimit(Subject, Limit),
-    /// Removes all bounds.
+    /// Removes all limits of a subject.
     RemoveLimit(Subject),
 }
 
-/// Why a change is not made.
+/// The reason why a change is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// Everybody could make it, and it would count once rights are on.
+    /// Rights are off, so anyone could make a change that takes effect once they are on.
     #[error("rights are off: turn them on first (`flexlog rights enable`)")]
     Off,
     /// Rights are on already.
     #[error("rights are on already: `flexlog token create {ADMIN}` makes another token")]
     On,
-    /// The name cannot be a principal's.
+    /// The principal's name is invalid.
     #[error(
         "'{}' cannot name a principal: write 1 to {MAX_PRINCIPAL_BYTES} letters (a to z), digits, '.', '-' and '_', and not \
          '{NODE}'",
         .0.escape_debug()
     )]
     Principal(String),
-    /// A token would name nobody.
+    /// [`ANYONE`] cannot have tokens.
     #[error("'{ANYONE}' stands for everybody, and has no tokens: choose another name")]
     TokenOfAnyone,
-    /// No color begins so.
+    /// The prefix cannot start a valid color name.
     #[error("no color can begin with '{}': write at most {MAX_COLOR_NAME_BYTES} bytes, without control characters", .0.escape_debug())]
     Prefix(String),
-    /// It is no SHA-256 in hex, or that of another principal's token.
+    /// The hash is not a hexadecimal SHA-256, or belongs to another principal's token.
     #[error("the token's hash is malformed, or in use: make the token by `flexlog token create`")]
     Hash,
-    /// Connections and sessions have no color.
+    /// Connections and sessions cannot be limited by prefix.
     #[error("connections and sessions are limited for a principal, not for a prefix")]
     PrefixLimit,
-    /// There is no such thing to remove.
+    /// The item to remove does not exist.
     #[error("there is no {what}: `flexlog {list} list` shows what there is")]
     Missing {
-        /// In words.
+        /// A description for the message.
         what: String,
-        /// The command that lists its kind.
+        /// The command that lists such items.
         list: &'static str,
     },
-    /// The policy has as many as it may.
+    /// The policy has the maximum number of such items.
     #[error("the cluster has {limit} {what}, its limit: remove some")]
     Full {
-        /// In words.
+        /// A description for the message.
         what: &'static str,
-        /// How many.
+        /// The maximum.
         limit: usize,
     },
 }
@@ -129,7 +129,7 @@ fn subject(subject: &Subject) -> Result<Subject, ChangeError> {
 }
 
 impl Policy {
-    /// The policy after a change that is made at `now`, in seconds since 1970. Its version is the next, if anything has changed.
+    /// Applies a change at `now`, in seconds since 1970. The version is incremented if anything has changed.
     ///
     /// # Errors
     /// [`ChangeError`]
@@ -142,7 +142,7 @@ impl Policy {
             ("grants", grants, MAX_GRANTS),
             ("limits", next.limits.len(), MAX_LIMITS),
         ];
-        // Turning rights on adds an admin whatever there is, and what is too much then can be removed.
+        // Enabling rights must add its admin even to a full policy, and removals must still work afterwards.
         let adds = matches!(change, Change::CreateToken { .. } | Change::Grant { .. } | Change::SetLimit(..));
         if let Some((what, _, limit)) = counts.into_iter().find(|(_, count, limit)| adds && count > limit) {
             return Err(ChangeError::Full { what, limit });

@@ -1,4 +1,4 @@
-//! The policy in the metadata.
+//! Reads and changes the access policy in the metadata store.
 
 use super::{Change, ChangeError, Policy};
 use crate::key::{Key, Value};
@@ -12,7 +12,7 @@ async fn read(store: &dyn Metadata) -> Result<((Revision, ClusterRecord), Option
     let Some(Versioned { version, value: Value::Cluster(cluster) }) = store.get(&Key::Cluster).await? else {
         return Err(OperationError::Missing(Key::Cluster));
     };
-    // An earlier program may serve the metadata, and would not understand the question.
+    // An older release may be serving the metadata, and would not understand the policy's key.
     let found = if cluster.format >= ACCESS_FORMAT { store.get(&Key::Access).await? } else { None };
     match found {
         None => Ok(((version, cluster), None)),
@@ -21,18 +21,18 @@ async fn read(store: &dyn Metadata) -> Result<((Revision, ClusterRecord), Option
     }
 }
 
-/// The policy. That of a cluster which never had rights has the version 0.
+/// Reads the policy. Its version is 0 if rights were never turned on.
 ///
 /// # Errors
-/// [`OperationError::Missing`] without the cluster, and those of reading.
+/// [`OperationError::Missing`] if there is no cluster record, or a read error.
 pub async fn policy(store: &dyn Metadata) -> Result<Policy, OperationError> {
     Ok(read(store).await?.1.map(|(_, policy)| policy).unwrap_or_default())
 }
 
-/// Makes a change at `now`, in seconds since 1970, and gives the policy as it is then, or why the change cannot be made.
+/// Commits a change at `now`, in seconds since 1970. Returns the new policy, or the reason for refusing the change.
 ///
 /// # Errors
-/// As [`policy`], and those of committing.
+/// As [`policy`], or a commit error.
 pub async fn change(
     store: &dyn Metadata,
     change: &Change,
@@ -50,7 +50,7 @@ pub async fn change(
             Transaction { conditions: vec![(Key::Access, version)], ..Transaction::new() }
                 .put(Key::Access, after.clone())
         } else {
-            // On its own and first: an earlier program then stops at a format, and not at a record that it takes for damage.
+            // Commit the format first, so that an older release reports a newer format rather than a damaged record.
             let marked = ClusterRecord { format: ACCESS_FORMAT, ..cluster };
             Transaction::new().replace(Key::Cluster, cluster_version, marked)
         };
