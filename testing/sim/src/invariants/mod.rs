@@ -22,6 +22,7 @@ pub(crate) mod i15_moves_keep_everything;
 pub(crate) mod i16_cuts_are_consistent;
 pub(crate) mod i17_positions_are_not_reused;
 pub(crate) mod i18_space_is_reclaimed;
+pub(crate) mod i19_tenants_are_isolated;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -67,6 +68,8 @@ pub enum Invariant {
     SpaceIsReclaimed,
     /// I17: under one name, a saved position is never reused.
     PositionsAreNotReused,
+    /// I19: a principal stays within its rights and limits, and they hold up nothing else.
+    TenantsAreIsolated,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -105,6 +108,7 @@ impl fmt::Display for Invariant {
             Self::CutsAreConsistent => "I16 (cuts are consistent)",
             Self::SpaceIsReclaimed => "I18 (space is reclaimed)",
             Self::PositionsAreNotReused => "I17 (positions are not reused)",
+            Self::TenantsAreIsolated => "I19 (tenants are isolated)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::Links => "links",
             Self::History => "history",
