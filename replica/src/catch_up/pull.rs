@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, ReplicaId, SeqNum, SessionId, Time, Token};
 
@@ -23,7 +24,10 @@ const MAX_RETRIED: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
     /// Appends that a peer was asked for. Of one that has no number yet, the peer whose answer is awaited.
+    /// They stay until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
     requested: BTreeMap<Token, Option<ReplicaId>>,
+    /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
+    repulled: Option<(Token, Time)>,
     blocked: VecDeque<Arc<Entry>>,
     /// When the appends of blocked entries are pulled again, and in which round.
     retry: Option<(Time, usize)>,
@@ -142,13 +146,17 @@ impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         // Staged without the one before it, it could be numbered first if that peer is lost (I13). The leader asks again.
         match self.overtaken(peer, append.token(), sessions) {
-            Some(token) => io.send_peer(peer, PeerMessage::Pull { token }),
+            Some(token) if self.repulled.is_some_and(|(last, until)| last == token && io.now < until) => {}
+            Some(token) => {
+                self.repulled = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
+                io.send_peer(peer, PeerMessage::Pull { token });
+            }
             None => self.stage(append, sessions, io),
         }
     }
 
     /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or its
-    /// answer was lost.
+    /// answer was lost, or the store refused the append.
     fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
         self.requested.get(&token).copied()??;
         let session = sessions.open.get(&token.session)?;
@@ -159,7 +167,7 @@ impl Puller {
     fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         let token = append.token();
         // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
-        if self.requested.remove(&token).is_some()
+        if self.requested.contains_key(&token)
             && !io.is_stopped()
             && let Some(session) = sessions.open.get_mut(&token.session).filter(|it| it.get(token.seq).is_none())
         {
@@ -168,6 +176,11 @@ impl Puller {
             sessions.usage.add(slot);
             io.persist(Persist::Stage(append));
         }
+    }
+
+    /// An append is durable here, whether it was pulled or not.
+    pub(crate) fn on_staged(&mut self, token: Token) {
+        self.requested.remove(&token);
     }
 
     /// A peer forgets a token that its client has given up, but may still have the records under their numbers.

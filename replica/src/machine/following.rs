@@ -195,7 +195,10 @@ impl Replica {
         let (mut has_copied, mut checkpoint) = (false, None);
         while let Some(write) = self.io.pop_durable(upto) {
             match write {
-                Write::Stage(token) => staged.extend(self.state.sessions.on_staged(token)),
+                Write::Stage(token) => {
+                    self.puller.on_staged(token);
+                    staged.extend(self.state.sessions.on_staged(token));
+                }
                 Write::Entry(lsn) => {
                     self.state.log.persisted_upto(lsn);
                     acked = Some(lsn);

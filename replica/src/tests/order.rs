@@ -114,3 +114,30 @@ fn what_is_pulled_is_staged_in_its_order() {
     bench.step(pulled(3));
     assert_eq!(bench.written.len(), written + 2, "nothing waits for what the peer does not have");
 }
+
+#[test]
+fn a_pulled_append_does_not_overtake_one_that_the_store_refused() {
+    let (mut bench, session) = Bench::serving();
+    let from = ReplicaId(1);
+    let appends = [1, 2, 3].map(|seq| blue(session, seq, "a"));
+    appends.iter().for_each(|append| _ = bench.leader(ToMember::Complete { token: append.token(), from }));
+    let pulled = |nth: usize| Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&appends[nth])) };
+    bench.step(pulled(0));
+    bench.refuse_last();
+    let written = bench.written.len();
+    let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token: appends[0].token() } };
+    assert_eq!(bench.step(pulled(1)), [pull]);
+    assert_eq!(bench.step(pulled(2)), [], "one pull is enough");
+    assert_eq!(bench.written.len(), written);
+    (0..3).for_each(|nth| _ = bench.step(pulled(nth)));
+    assert_eq!(bench.written.len(), written + 3);
+}
+
+#[test]
+fn appends_are_not_refused_as_full_while_the_store_frees_space() {
+    let (mut bench, session) = Bench::serving();
+    bench.append(session, 1, "a");
+    bench.step(Input::Room(flexlog_protocol::media::Room::Soon));
+    assert_eq!(bench.refuse_last(), [refused(session, 1, AppendRefusal::Busy)]);
+    assert_eq!(bench.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Busy)]);
+}

@@ -90,3 +90,14 @@ fn the_store_hears_of_a_trim_when_the_last_snapshot_is_released() {
     assert!(matches!(outputs[..], [Output::Answer { answer: Answer::Failed { .. }, .. }]), "it was released meanwhile");
     assert!(ask(&mut bench, Ask::Release(2)).contains(&trim));
 }
+
+#[test]
+fn a_read_of_a_snapshot_fails_while_the_archive_is_unavailable() {
+    let (mut bench, session) = Bench::serving();
+    bench.settle(session, 1, "a", n(1, 0));
+    assert!(snapshot(&mut bench, 1, false));
+    ask(&mut bench, Ask::Records { id: 1, color: COLOR, from: n(1, 0), upto: n(1, 1) });
+    let unavailable = Input::Unavailable { fetch: bench.replica.newest_fetch(), why: "no answer".into() };
+    let why = Failure::NotReady("no answer".into());
+    assert_eq!(bench.step(unavailable), [answer(Answer::Failed { id: 5, why })]);
+}

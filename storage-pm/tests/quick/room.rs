@@ -180,6 +180,26 @@ fn the_smallest_area_takes_appends_beside_a_large_checkpoint() {
 }
 
 #[test]
+fn a_damaged_record_does_not_block_the_smallest_area() {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+    member.append(1000).unwrap();
+    member.rest();
+    let (number, record) = read_all(&member.store, 1).remove(0);
+    media.damage(8192 + 600, b"?");
+    while member.store.room() == Room::Enough {
+        assert!(member.appends < 20, "the damaged segment has moved");
+        member.append(1000).unwrap();
+        member.rest();
+    }
+    assert_eq!(member.store.room(), Room::Soon);
+    member.now = member.store.background_at().unwrap();
+    member.rest();
+    assert!(member.store.repair(Color(1), number, &record).unwrap());
+    assert_eq!((member.store.room(), read_all(&member.store, 1).len()), (Room::Enough, member.appends as usize));
+}
+
+#[test]
 fn fewer_segments_are_refused_with_the_size_that_works() {
     let refused = |segments| match open(&SimMedia::new(64 << 20), options(8 << 20, segments)) {
         Err(OpenError::BadOptions { why, .. }) => why,

@@ -134,8 +134,9 @@ pub(crate) struct Found {
 impl World {
     /// Bits of some records change on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
-        // A damaged record holds its segment until it is found and repaired, so many of them rightly fill a small area.
-        if self.kind.small_areas && self.counts.rotten >= 2 {
+        // A damaged record holds its segment until it is found and repaired, so a few of them rightly fill a small area.
+        // There, bits rot only after the other faults, when the scrubber runs.
+        if self.kind.small_areas && self.config.faults {
             return;
         }
         let at = self.chooser.index(self.machines.len());
