@@ -104,6 +104,8 @@ fields! {
     ShardRecord {
         /// How far it is part of the tree.
         stage, with_stage: Stage;
+        /// Whether an operator has begun to give it up, with its colors.
+        is_given_up, with_given_up: bool;
     }
     ColorRecord {
         /// Of a tombstone: the color that it goes on as.

@@ -29,7 +29,7 @@ pub use self::adopt::{adopt, adopt_as, agree};
 pub use self::delete::{delete_color, deleted_colors, tombstones};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
-pub use self::lost_shard::{give_up_shard, note_served_without, served_for_transfers};
+pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, served_for_transfers};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
 pub use self::reshape::{

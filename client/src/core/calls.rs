@@ -234,7 +234,7 @@ impl<C> Calls<C> {
             answer => {
                 // A call that is not there has timed out, or was sent over two connections.
                 let call = self.open.remove(&id)?;
-                if !call.tried.is_empty() && !call.tried.contains(&from) {
+                if !call.tried.is_empty() {
                     routing.prefer(call.to, from);
                 }
                 self.backoff.reset();
@@ -322,5 +322,68 @@ impl<C> Calls<C> {
                 into.push(call.request.clone());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::api::ShardInfo;
+    use flexlog_protocol::{Color, ReplicaId, ShardId, View, ViewNumber};
+
+    use super::*;
+
+    const SHARD: ShardId = ShardId(3);
+
+    /// One call to a cluster of three nodes, which are all seeds and members.
+    fn asking(to: To, request: Request) -> (Calls<()>, Routing) {
+        let addresses = Vec::from(["a", "b", "c"].map(str::to_owned));
+        let mut routing = Routing::new(Uuid::nil(), &addresses);
+        let view = View { number: ViewNumber(1), members: (1..=3).map(ReplicaId).collect() };
+        routing.learn(NodeId(0), &ShardInfo { shard: SHARD, view, addresses }, "color");
+        let mut calls = Calls::new(Uuid::nil());
+        calls.ask(1, request, to, NEVER, (), &mut routing);
+        (calls, routing)
+    }
+
+    fn is_sent(calls: &mut Calls<()>, now: Time, node: u32) -> bool {
+        let mut requests = Vec::new();
+        calls.take_requests(now, NodeId(node), &mut requests);
+        requests.len() == 1
+    }
+
+    #[test]
+    fn a_slow_call_goes_to_each_other_node_and_the_client_stays_with_the_one_that_answers() {
+        let lookup = (To::Home, Request::Colors { id: 1, after: None });
+        let read = (To::Shard(SHARD), Request::Tail { id: 1, color: Color(1) });
+        for (to, request) in [lookup, read] {
+            let (mut calls, mut routing) = asking(to, request);
+            let mut now = Time(0);
+            for node in 0..3 {
+                assert!(is_sent(&mut calls, now, node));
+                now = calls.next_deadline().unwrap();
+                assert!(calls.tick(now, &mut routing, &mut Vec::new()).is_empty());
+            }
+            assert_eq!(calls.next_deadline(), Some(NEVER), "no node is asked twice");
+            assert!(calls.answer(now, NodeId(2), 1, Answer::Hole { id: 1 }, &mut routing, &mut None).is_some());
+            assert_eq!(routing.pick(to), NodeId(2));
+        }
+    }
+
+    #[test]
+    fn a_lookup_fails_only_when_no_node_reaches_the_metadata() {
+        let (mut calls, mut routing) = asking(To::Home, Request::Colors { id: 1, after: None });
+        for node in 0..3 {
+            assert!(is_sent(&mut calls, Time(0), node));
+            let failed = Answer::Failed { id: 1, why: Failure::Metadata("unreachable".to_owned()) };
+            let outcome = calls.answer(Time(0), NodeId(node), 1, failed, &mut routing, &mut None);
+            assert_eq!(outcome.is_some(), node == 2);
+        }
+    }
+
+    #[test]
+    fn a_status_stays_at_its_node() {
+        let (mut calls, _) = asking(To::Home, Request::Status { id: 1 });
+        assert!(is_sent(&mut calls, Time(0), 0));
+        assert_eq!(calls.next_deadline(), Some(NEVER));
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use flexlog_client::status::ShardPlace;
-use flexlog_protocol::api::ShardInfo;
+use flexlog_protocol::api::{Failure, ShardInfo};
 use flexlog_protocol::{ReplicaId, ShardId};
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -114,5 +114,16 @@ pub async fn give_up(cluster: &Cluster, shard: ShardId) -> Result<(), Error> {
             Err(error) if error.is_transient() && begun.elapsed() < RETRY_FOR => sleep(INTERVAL).await,
             outcome => return outcome,
         }
+    }
+}
+
+/// The shards that were given up, even partly. A node of an earlier release reports none.
+///
+/// # Errors
+/// Those of the operation.
+pub async fn given_up(cluster: &Cluster) -> Result<Vec<ShardId>, Error> {
+    match cluster.send(&ShardOperation::GivenUp).await {
+        Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Ok(Vec::new()),
+        reply => reply,
     }
 }

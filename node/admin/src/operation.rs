@@ -90,6 +90,8 @@ pub enum Operation {
 pub enum ShardOperation {
     /// Deletes the colors of a shard and removes it. Refused if the node can reach one of its replicas.
     GiveUp(ShardId),
+    /// Replies with the ids of the shards that were given up.
+    GivenUp,
     /// To the holder of a position. Replies with the ids of its drained replicas.
     Drained,
 }

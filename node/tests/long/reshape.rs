@@ -3,5 +3,6 @@
 mod apply;
 mod balance;
 mod load;
+mod losses;
 mod moves;
 mod rig;

@@ -91,7 +91,15 @@ enum Color {
 /// Tokens of each shard; processes at the root, the inner position and each leaf; tail questions.
 fn tree(shape: Shape, color: Color, tokens: [u8; 2], tenures: [u8; 4], asks: u8) -> Case {
     let (inner, wide) = (matches!(shape, Deep), matches!(color, Wide));
-    Case { bounds: Bounds::Tree(tree::Bounds { inner, wide, tokens, tenures, asks }), fault: None }
+    Case { bounds: Bounds::Tree(tree::Bounds { inner, wide, tokens, tenures, asks, skips: false }), fault: None }
+}
+
+/// The same with positions that do not wait for the shard without the color.
+fn skipping(mut case: Case) -> Case {
+    if let Bounds::Tree(bounds) = &mut case.bounds {
+        bounds.skips = true;
+    }
+    case
 }
 
 /// What is explored in full: some minutes, and some gigabytes of memory.
@@ -112,6 +120,7 @@ pub fn full() -> Vec<Case> {
         tree(Deep, Narrow, [2, 0], [2, 2, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 2, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 1),
+        skipping(tree(Deep, Narrow, [2, 0], [2, 1, 2, 1], 0)),
     ]
 }
 
@@ -126,6 +135,7 @@ pub fn quick() -> Vec<Case> {
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 0),
         cut(1, shard([2, 2, 2], [2, 1, 0, 0, 0])),
         durable(shard([2, 2, 1], [2, 1, 1, 0, 0])),
+        skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0)),
     ]
 }
 
@@ -156,6 +166,7 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::OldGrantCounts => tree(Flat, Wide, [1, 2], [2, 1, 1, 1], 0),
         Fault::OwnerEpochReused | Fault::OwnerStartsEarly => tree(Flat, Wide, [1, 1], [2, 1, 1, 1], 0),
         Fault::HoleOverRecord => tree(Flat, Narrow, [2, 0], [1, 1, 1, 1], 0),
+        Fault::ColorsShardSkipped => skipping(tree(Flat, Narrow, [2, 0], [2, 1, 1, 1], 0)),
         Fault::TwoEnds => tree(Flat, Wide, [2, 1], [2, 1, 1, 1], 0),
         Fault::SealNotPassed | Fault::InnerAnswersEarly => tree(Deep, Wide, [2, 0], [2, 1, 1, 1], 0),
         Fault::GrantForLater => tree(Flat, Wide, [2, 1], [1, 1, 1, 1], 0),

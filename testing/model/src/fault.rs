@@ -62,4 +62,6 @@ pub enum Fault {
     OldParentTaken,
     /// A parent takes the report of a child that is older than the one in the metadata when the parent claimed its place.
     OldChildTaken,
+    /// A position goes on without the shard that has the color.
+    ColorsShardSkipped,
 }

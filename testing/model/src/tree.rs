@@ -36,6 +36,8 @@ pub struct Bounds {
     pub tenures: [u8; 4],
     /// Tail questions.
     pub asks: u8,
+    /// Whether positions go on without the report of a shard that does not have the color.
+    pub skips: bool,
 }
 
 /// The model of the tree.
@@ -87,6 +89,12 @@ impl Tree {
     /// The children of a place.
     fn below(&self, place: u8) -> &'static [u8] {
         if place == ROOT && self.bounds.inner { &[INNER] } else { &[LEAF, LEAF + 1] }
+    }
+
+    /// Whether a place waits for the report of its child at this index.
+    fn awaits(&self, place: u8, index: usize) -> bool {
+        let skipped = if self.has(Fault::ColorsShardSkipped) { LEAF } else { LEAF + 1 };
+        self.below(place).get(index).is_some_and(|child| !self.bounds.skips || self.bounds.wide || *child != skipped)
     }
 
     /// The shard that a token is for.
@@ -270,6 +278,7 @@ impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { inner, tokens: [first, second], tenures: [root, position, x, y], asks, .. } = *self;
         let inner = if inner { format!("{position} inner positions, ") } else { String::new() };
-        write!(f, "{root} roots, {inner}{x} and {y} leaves, {first} and {second} tokens, {asks} tail questions")
+        write!(f, "{root} roots, {inner}{x} and {y} leaves, {first} and {second} tokens, {asks} tail questions")?;
+        if self.skips { f.write_str(", a missing shard") } else { Ok(()) }
     }
 }

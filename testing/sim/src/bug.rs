@@ -52,6 +52,12 @@ pub enum Bug {
     ReportsCutShort,
     /// A child takes the grants of an older parent for those of the parent that it has sealed to.
     OldParentsGrants,
+    /// A partial report reaches the parent as a full one.
+    MissingShardNotNamed,
+    /// A lookup of a wide color's shards returns only the first.
+    LookupOmitsShards,
+    /// A position's lookups of colors are never answered.
+    LookupsDropped,
     /// Two children are told different ends of a wide color's epoch.
     EpochEndsDiffer,
     /// What a shard is granted of a wide color is taken for settled at once.

@@ -5,7 +5,7 @@ use std::mem;
 
 use flexlog_engine::{Event, Message, standby};
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
-use flexlog_protocol::{Epoch, SeqNum};
+use flexlog_protocol::{Color, Epoch, SeqNum};
 use flexlog_sequencer::{Input, Sequencer, tree};
 
 use crate::bug::Bug;
@@ -33,6 +33,7 @@ impl World {
                 }
                 Some(Message::Leader(_, Input::Present(_))) if self.is_bug(Bug::ReachNotTold) => {}
                 Some(message) => self.sequencers[at].engine.step(self.now, message),
+                None if self.answer_lookups(at) => {}
                 None => break,
             }
         }
@@ -53,6 +54,22 @@ impl World {
             Some(why) => self.stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why),
             None => Ok(()),
         }
+    }
+
+    /// Tells a position the shards of the colors that it has asked for. Returns whether there were any.
+    fn answer_lookups(&mut self, at: usize) -> bool {
+        let colors = self.sequencers[at].engine.take_lookups();
+        if colors.is_empty() || self.is_bug(Bug::LookupsDropped) {
+            return false;
+        }
+        let most = if self.is_bug(Bug::LookupOmitsShards) { 1 } else { usize::MAX };
+        let place = |color: Color| {
+            let known = self.shape.colors.iter().chain(&self.shape.retired).filter(|(other, _)| *other == color);
+            (color, known.flat_map(|(_, shards)| shards).copied().map(shard_id).take(most).collect())
+        };
+        let placements = colors.into_iter().map(place).collect();
+        self.sequencers[at].engine.place(placements);
+        true
     }
 
     /// Has leaders and sequencer send what has collected.
@@ -86,6 +103,11 @@ impl World {
             return self.not_meant(at, NodeMessage::Up { to: me.position, message });
         }
         self.hide_later_epochs(me.epoch, &mut message.message);
+        if let ToParent::Sealed { colors, .. } = &mut message.message
+            && self.is_bug(Bug::MissingShardNotNamed)
+        {
+            colors.retain(|end| end.color != Color(0));
+        }
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
     }
 

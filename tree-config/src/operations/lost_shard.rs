@@ -3,13 +3,13 @@
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, ShardId};
 
 use super::{
-    OperationError, abandon_transfer, allow_other_files, color, colors_on, delete_color, fail_transfer, read,
+    OperationError, abandon_transfer, allow_other_files, color, colors_on, delete_color, fail_transfer, list, read,
     set_shard_stage, tree, update,
 };
 use crate::fields::{Stage, Transfer};
-use crate::key::Key;
+use crate::key::{Key, Kind};
 use crate::metadata::Metadata;
-use crate::record::{ClusterRecord, PositionRecord};
+use crate::record::{ClusterRecord, PositionRecord, ShardRecord};
 
 async fn transfers(store: &dyn Metadata) -> Result<Vec<Transfer>, OperationError> {
     Ok(read::<ClusterRecord>(store, &Key::Cluster).await?.1.transfers())
@@ -32,6 +32,7 @@ pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool,
             "shard {shard} is the only one that takes colors: first add another with `flexlog cluster apply`"
         )));
     }
+    update(store, Key::Shard(shard), |record: ShardRecord| Ok(record.with_given_up(true))).await?;
     set_shard_stage(store, shard, Stage::Leaving).await?;
     allow_other_files(store).await?;
     for Transfer { from, to, .. } in transfers(store).await? {
@@ -53,6 +54,14 @@ pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool,
         Err(OperationError::Shape(_)) => Ok(false),
         removed => removed.map(|()| true),
     }
+}
+
+/// The shards on which [`give_up_shard`] was begun.
+///
+/// # Errors
+/// Those of reading.
+pub async fn given_up_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, OperationError> {
+    Ok(list(store, Kind::Shard, ShardRecord::is_given_up).await?.into_iter().map(|record| record.shard).collect())
 }
 
 /// Records that everything below a position has sealed to this incarnation, except the `missing` shards.

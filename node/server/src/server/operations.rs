@@ -66,6 +66,9 @@ impl Server {
     pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
         match serde_json::from_slice(json) {
             Ok(ShardOperation::GiveUp(shard)) => return reply(self.give_up(shard).await?),
+            Ok(ShardOperation::GivenUp) => {
+                return reply(operations::given_up_shards(&*self.metadata).await.map_err(failure)?);
+            }
             Ok(ShardOperation::Drained) => return reply(self.drained()),
             _ => {}
         }

@@ -36,7 +36,7 @@ pub(super) async fn run(args: GiveUpArgs) -> Result<(), Stop> {
     lost::give_up(&cluster, shard).await?;
     let line = format!(
         "gave up shard {shard} and deleted {counted}. Remove the shard from the topology file, run `flexlog cluster \
-         apply`, and bring the colors back with `flexlog restore`"
+         apply`, and bring the colors back with `flexlog restore SRC --missing`"
     );
     args.common.output().result(&json!({ "shard": shard, "deleted": colors }), [line])
 }

@@ -107,6 +107,7 @@ impl Chaos {
             let changing = self.fleet.changing.lock().await;
             let shard = self.fleet.invite(seeded.below(SHARDS as u64) as usize).to_string();
             self.apply(GROWN, &mut seeded).await;
+            self.lose_guest_shard(&mut seeded).await;
             drop(changing);
 
             let guest = self.fleet.guests().start + seeded.below(self.fleet.guests().len() as u64) as usize;
@@ -139,6 +140,19 @@ impl Chaos {
             }
             sleep(between(&mut seeded, 0, 3000)).await;
         }
+    }
+
+    /// The new shard loses all replicas, and its leaf and the root fail over. The colors of other shards must go on.
+    async fn lose_guest_shard(&self, seeded: &mut Seeded) {
+        let leaf = self.fleet.guests().start;
+        let replicas = [leaf + 1, leaf + 2];
+        self.tell("killed with its whole shard", leaf, "");
+        replicas.into_iter().for_each(|at| self.fleet.kill(at));
+        self.fleet.kill(leaf);
+        self.fleet.run(leaf);
+        self.kill_root(seeded).await;
+        self.load.grow(5, self.fleet.patience()).await;
+        replicas.into_iter().for_each(|at| self.fleet.run(at));
     }
 
     async fn move_color(&self, name: &str, target: &[&str]) -> Result<(), String> {

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use super::Tree;
-use super::state::{Entry, State};
+use super::state::{Entry, Position, State};
 use crate::words::Number;
 
 pub(super) fn all() -> Vec<Property<Tree>> {
@@ -31,6 +31,13 @@ pub(super) fn all() -> Vec<Property<Tree>> {
                     let ended = log.iter().position(|entry| matches!(entry, Entry::EpochEnd { .. }));
                     ended.is_some_and(|place| log[place..].iter().any(|entry| matches!(entry, Entry::Assign { .. })))
                 })
+        }),
+        Property::sometimes("I20: a new root grants while a shard has not reported", |model, s: &State| {
+            let lacks_shard = |root: &Position| match s.inners.last() {
+                Some(inner) => inner.children[1].answered.is_none(),
+                None => root.children[1].reported.is_none(),
+            };
+            !model.bounds.skips || s.roots.iter().skip(1).any(|root| root.counter > 0 && lacks_shard(root))
         }),
         Property::sometimes("a number is lost on its way and becomes a hole", |model, s: &State| lost(model, s)),
         Property::sometimes("a request of two shards is merged and split", |model, s: &State| {

@@ -206,7 +206,7 @@ impl Tree {
         let of = state.position(inner);
         let enough = |answered: usize| match self.fault {
             Some(Fault::InnerAnswersEarly) => answered > 0,
-            _ => answered == of.children.len(),
+            _ => (0..SHARDS).all(|index| of.children[index].answered.is_some() || !self.awaits(INNER, index)),
         };
         let answers = of.children.iter().filter_map(|child| child.answered);
         if of.ready || !enough(answers.clone().count()) {
@@ -255,7 +255,7 @@ impl Tree {
         let mut reports = awaited.iter().filter(|child| child.reported.is_some());
         let enough = match self.fault {
             Some(Fault::OwnerStartsEarly) if parent.place == ROOT => reports.next().is_some(),
-            _ => reports.count() == awaited.len(),
+            _ => (0..SHARDS).all(|index| of.children[index].reported.is_some() || !self.awaits(parent.place, index)),
         };
         if enough && !of.serves {
             of.serves = true;

@@ -63,6 +63,8 @@ pub enum Invariant {
     CutsAreConsistent,
     /// What clients of a color saw is the history of one log.
     History,
+    /// I20: a lost shard stops only the colors that have a part on it.
+    LostShardStopsNoOther,
     /// What the client's core tells an application is so.
     ClientTellsTheTruth,
     /// A link delivers every message once and in order, or tells its sender of a loss.
@@ -98,6 +100,7 @@ impl fmt::Display for Invariant {
             Self::MovesKeepEverything => "I15 (moves keep everything)",
             Self::CutsAreConsistent => "I16 (cuts are consistent)",
             Self::ClientTellsTheTruth => "the client tells the truth",
+            Self::LostShardStopsNoOther => "I20 (a lost shard stops no other)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",

@@ -9,6 +9,7 @@
 //! [`PATIENCE`] events, or does not stay as it must, the run fails and names the step.
 
 mod deciding;
+mod lost;
 mod shard;
 mod store;
 mod tree;
@@ -81,7 +82,8 @@ impl fmt::Debug for Scenario {
 impl Scenario {
     /// All scenarios, by their executions.
     pub fn all() -> Vec<&'static Self> {
-        let mut all: Vec<&Self> = [shard::ALL, tree::ALL, store::ALL, deciding::ALL].into_iter().flatten().collect();
+        let mut all: Vec<&Self> =
+            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL].into_iter().flatten().collect();
         all.sort_by_key(|scenario| scenario.execution);
         all
     }

@@ -46,6 +46,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::JoinsEarly => &[I::OnEveryMember, I::SettledBeforeShown],
         Bug::ViewWithoutCondition => &[I::OnEveryMember, I::Liveness],
         Bug::OldParentsGrants | Bug::EpochEndsDiffer => &[I::AlikeBelowStable],
+        Bug::MissingShardNotNamed | Bug::LookupOmitsShards => &[I::AlikeBelowStable],
+        Bug::LookupsDropped => &[I::LostShardStopsNoOther],
         // Stable runs ahead of the log: readers pass a number by, or are shown it too early.
         Bug::SettledWhenGranted => &[I::AlikeBelowStable, I::SettledBeforeShown],
         // Nobody can copy what was given up and is not known to be trimmed for good.
@@ -102,6 +104,9 @@ fn planted_bugs_are_caught() {
     let by_script = [Bug::ConfirmedByOne, Bug::LastsNotTakenBack, Bug::CommitForgotten];
     let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 8 };
     let drawn = Bug::value_variants().iter().copied().filter(|bug| !by_script.contains(bug));
+    // These need failovers while a whole shard is down.
+    let drawn =
+        drawn.filter(|bug| !matches!(bug, Bug::MissingShardNotNamed | Bug::LookupOmitsShards | Bug::LookupsDropped));
     let wrong: Vec<String> = drawn.step_by(stride).filter_map(finds).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }

@@ -1,0 +1,99 @@
+//! Executions in which a shard has too few replicas to go on.
+
+use flexlog_sequencer::ShardLeader;
+
+use super::{Checked, Cluster, Invariant, Play, Scenario, Violation};
+use crate::faults::Kind;
+use crate::machine::replica_id;
+use crate::shape::{Shape, shard_id};
+
+const ROOT: usize = 0;
+const INNER: usize = 1;
+const LEAF: usize = 2;
+/// The shard that loses its replicas.
+const LOST: usize = 2;
+
+pub(super) const ALL: &[Scenario] = &[
+    Scenario {
+        name: "failovers-beside-a-lost-shard",
+        execution: 28,
+        says: "a shard loses all replicas, every position above it is replaced, and then the replicas return",
+        cluster: Cluster { shape: three_shards, members: 2, outside: 0, min_view: 2, slow: false, initiators: 0 },
+        script: failovers_beside_a_lost_shard,
+    },
+    Scenario {
+        name: "drained-replica-is-recalled",
+        execution: 29,
+        says: "a replica is drained, and a member of the remaining minimal view is lost",
+        cluster: Cluster {
+            shape: |cluster, kind| Shape::one(cluster.members, kind),
+            members: 3,
+            outside: 0,
+            min_view: 2,
+            slow: false,
+            initiators: 0,
+        },
+        script: drained_replica_is_recalled,
+    },
+];
+
+/// One leaf with three shards. It and the root own narrow and wide colors, with and without the lost shard.
+fn three_shards(cluster: &Cluster, kind: &Kind) -> Shape {
+    let mut shape = Shape::default();
+    for parent in [None, Some(ROOT), Some(INNER)] {
+        shape.add_place(parent);
+    }
+    (0..3).for_each(|_| shape.add_shard(LEAF, cluster.members, 0, kind));
+    for owner in [ROOT, LEAF] {
+        for shards in [vec![0, LOST], vec![0], vec![0, 1], vec![LOST]] {
+            shape.add_color(owner, shards.len() > 1, shape.colors.len() as u64 + 1, shards);
+        }
+    }
+    shape
+}
+
+fn failovers_beside_a_lost_shard(play: &mut Play<'_>) -> Checked {
+    play.all_serve()?;
+    let replicas = play.world.shape.shards[LOST].replicas.clone();
+    replicas.clone().try_for_each(|replica| play.world.loses(replica))?;
+    for place in [LEAF, ROOT, INNER] {
+        play.position_dies(place);
+        other_colors_are_served(play).map_err(|violation| match violation.invariant {
+            Invariant::Scenario => Violation { invariant: Invariant::LostShardStopsNoOther, ..violation },
+            _ => violation,
+        })?;
+    }
+    replicas.for_each(|replica| play.returns(replica));
+    play.until("the root numbers all colors again", |w| w.counts_at(ROOT))?;
+    play.all_serve()
+}
+
+/// Asks for the tail of each color on shard 0. Those that are on the lost shard too must not hold up the others.
+fn other_colors_are_served(play: &mut Play<'_>) -> Checked {
+    play.until("the intact shards serve", |w| w.serves(0) && w.serves(1))?;
+    for (color, shards) in play.world.shape.colors.clone().into_iter().filter(|(_, shards)| shards.contains(&0)) {
+        let reader = play.asks_of(0, color, false);
+        if !shards.contains(&LOST) {
+            play.until("the tail of an intact color is answered", |w| w.readers[reader].open() == 0)?;
+        }
+    }
+    Ok(())
+}
+
+fn drained_replica_is_recalled(play: &mut Play<'_>) -> Checked {
+    let assign = |play: &mut Play<'_>, count: usize| {
+        let holder = play.world.holder(ROOT).unwrap_or_default();
+        play.world.at_position(holder, |engine| engine.set_replicas(shard_id(0), (0..count).map(replica_id).collect()))
+    };
+    play.all_serve()?;
+    assign(play, 2)?;
+    play.until("the drained replica has left the view", |w| w.view(0) == [0, 1])?;
+    play.appends()?;
+    play.world.loses(1)?;
+    play.until("the leader lacks members", |w| w.leader(0).is_some_and(ShardLeader::lacks_members))?;
+    assign(play, 3)?;
+    play.until("the recalled replica replaces the lost one", |w| w.view(0) == [0, 2])?;
+    play.appends()?;
+    play.returns(1);
+    play.all_serve()
+}
