@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flexlog_protocol::{ClusterId, SeqNum};
 
 use super::checkpoint::Checkpoint;
-use super::lost::LostColor;
+use super::lost::{Losses, LostColor};
 use super::manifest::Entry;
 use super::{Error, Remarks, Repository};
 
@@ -18,7 +18,7 @@ pub(super) struct Base {
     /// For each color of the finished backups, what to record if it is lost now.
     pub backed_up: Vec<LostColor>,
     /// The colors that were already lost at the cluster's newest backup.
-    pub lost: Vec<LostColor>,
+    pub lost: Losses,
     /// Pack counts continue across interruptions, so that the highest one marks the furthest checkpoint.
     pub next_pack: u32,
 }
@@ -46,7 +46,7 @@ impl Base {
                 newest = id;
                 base.lost = manifest.lost;
                 // The operator releases a lost color by deleting its last backup.
-                base.lost.retain(|lost| ids.binary_search(&lost.backup).is_ok());
+                base.lost.colors.retain(|lost| ids.binary_search(&lost.backup).is_ok());
             }
             for entry in manifest.entries {
                 if !base.entries.contains_key(&entry.name) {

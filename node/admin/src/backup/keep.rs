@@ -130,7 +130,7 @@ impl Selection {
         self.has_whole |= manifest.summary.is_whole;
         if self.recent_left > 0 {
             self.recent_left -= 1;
-            self.pinned.extend(manifest.lost.iter().map(|lost| (lost.backup, lost.name.clone())));
+            self.pinned.extend(manifest.lost.colors.iter().map(|lost| (lost.backup, lost.name.clone())));
         } else if let Some(name) = self.pinned.get(&id) {
             remark(&format!("backup {id} stays too: it is the last with '{name}', whose shard was lost"));
         } else if is_base {

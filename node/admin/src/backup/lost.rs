@@ -14,6 +14,14 @@ use super::manifest::{Chunk, Entry};
 use crate::Cluster;
 use crate::cut::{Cut, Gaps};
 
+/// What a manifest records about lost shards.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Losses {
+    pub colors: Vec<LostColor>,
+    /// The given-up shards that `colors` already accounts for.
+    given_up: Vec<ShardId>,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LostColor {
     pub name: String,
@@ -45,11 +53,18 @@ impl LostColor {
 }
 
 /// The lost colors as of `cut`.
-pub(super) async fn find(cluster: &Cluster, base: &Base, cut: &Cut, gaps: &Gaps) -> Result<Vec<LostColor>, Error> {
+pub(super) async fn find(cluster: &Cluster, base: &Base, cut: &Cut, gaps: &Gaps) -> Result<Losses, Error> {
     let shards = cluster.client().find_shards().await.map_err(crate::Error::from)?;
-    let mut candidates: Vec<&LostColor> = base.lost.iter().collect();
-    for color in &base.backed_up {
-        let lacks_shard = color.shards.iter().any(|shard| !shards.contains(shard) || gaps.shards.contains(shard));
+    let mut given_up = crate::lost::given_up(cluster).await?;
+    // A color may have moved since its backup, so any that has vanished may have been on a newly given-up shard.
+    let has_new_loss = given_up.iter().any(|shard| !base.lost.given_up.contains(shard));
+    // One that is still in the tree has further colors to lose.
+    given_up.retain(|shard| !shards.contains(shard));
+    let present: BTreeSet<Color> = cut.colors.iter().map(|color| color.info.color).collect();
+    let mut candidates: Vec<&LostColor> = base.lost.colors.iter().collect();
+    for color in base.backed_up.iter().filter(|color| !present.contains(&color.color)) {
+        let may_be_on = |shard| color.shards.is_empty() || color.shards.contains(shard);
+        let lacks_shard = has_new_loss || gaps.shards.iter().any(may_be_on);
         if gaps.colors.contains(&color.name) || lacks_shard && cluster.locate(color.color).await?.is_none() {
             candidates.push(color);
         }
@@ -61,5 +76,5 @@ pub(super) async fn find(cluster: &Cluster, base: &Base, cut: &Cut, gaps: &Gaps)
             lost.push(color.clone());
         }
     }
-    Ok(lost)
+    Ok(Losses { colors: lost, given_up })
 }

@@ -14,7 +14,7 @@ use flexlog_protocol::transfer::{ColorImage, Image};
 use flexlog_protocol::{ClusterId, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::lost::LostColor;
+use super::lost::Losses;
 use super::{Error, format};
 use crate::snapshot::Records;
 
@@ -46,7 +46,7 @@ pub(super) struct Manifest {
     pub entries: Vec<Entry>,
     /// The colors that were left out because a shard was unavailable.
     pub omitted: Vec<String>,
-    pub lost: Vec<LostColor>,
+    pub lost: Losses,
 }
 
 /// Earlier releases read this as a [`Summary`], and ignore the rest.
@@ -56,8 +56,8 @@ struct Header {
     summary: Summary,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     omitted: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    lost: Vec<LostColor>,
+    #[serde(default)]
+    lost: Losses,
 }
 
 /// A color in a backup.
@@ -119,7 +119,7 @@ impl Manifest {
     pub const PREFIX_BYTES: u64 = 128;
 
     pub fn new(summary: Summary, entries: Vec<Entry>) -> Self {
-        Self { summary, entries, omitted: Vec::new(), lost: Vec::new() }
+        Self { summary, entries, omitted: Vec::new(), lost: Losses::default() }
     }
 
     /// The cluster that the start of an object names. No checksum is verified.

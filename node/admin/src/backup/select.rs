@@ -53,7 +53,7 @@ pub(super) async fn entries(
     let id = summary.id;
     let present: BTreeSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
     // Of two lost colors with one name, the later one wins.
-    let older: BTreeMap<String, u64> = lost.into_iter().map(|lost| (lost.name, lost.backup)).collect();
+    let older: BTreeMap<String, u64> = lost.colors.into_iter().map(|lost| (lost.name, lost.backup)).collect();
     let known: BTreeSet<String> = present.iter().chain(older.keys()).cloned().collect();
 
     let mut wanted = BTreeSet::new();

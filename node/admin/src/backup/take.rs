@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::base::Base;
 use super::commit::commit;
-use super::lost::{self, LostColor};
+use super::lost::{self, Losses};
 use super::manifest::{Entry, Manifest, Pack, Summary};
 use super::packer::{Packer, Piece};
 use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, format};
@@ -114,7 +114,7 @@ struct Copied {
     time: SystemTime,
     colors: BTreeSet<String>,
     gaps: Gaps,
-    lost: Vec<LostColor>,
+    lost: Losses,
 }
 
 struct Run<'a> {

@@ -98,6 +98,8 @@ fn a_lost_shard_is_named_and_the_last_backup_of_its_colors_stays() {
         file.run("root", &["append", name], "one\n");
     }
     backup(&[]);
+    let unaware = &path(root.path(), "unaware");
+    file.run("root", &["backup", unaware], "");
     drop(processes.pop());
 
     file.run("root", &["append", "safe"], "two\n");
@@ -114,10 +116,12 @@ fn a_lost_shard_is_named_and_the_last_backup_of_its_colors_stays() {
     new.run(&["restore", backups]);
     assert_eq!([new.run(&["read", "safe"]), new.run(&["read", "doomed"])], ["one\ntwo\n", "one\n"]);
 
-    // Neither deleting the color nor reusing its name releases its backup. Restoring it does.
-    let mut returned = launch(&"replica-2".to_owned());
-    returned.wait_until_ready();
-    file.run("root", &["color", "delete", "doomed", "--yes"], "");
+    // This destination has no backup from the time in which the shard was unavailable.
+    file.run("root", &["cluster", "give-up", "2", "--yes"], "");
+    file.run("root", &["backup", unaware], "");
+    assert!(file.run("root", &["backup", unaware, "--keep", "1"], "").contains("dropped 0"));
+
+    // Reusing the color's name does not release its backup. Restoring it does.
     file.run("root", &["append", "doomed"], "other\n");
     assert_eq!(backup(&[])["whole"], true);
     assert_eq!(backup(&["--keep", "1"])["kept"], json!([1, 5]));
