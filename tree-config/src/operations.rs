@@ -33,7 +33,7 @@ pub use self::delete::{allow_forgetting, delete_color, deleted_colors, forget_co
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
-pub use self::lost_shard::{give_up_shard, note_served_without, served_for_transfers};
+pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, served_for_transfers};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
 pub use self::reshape::{

@@ -72,6 +72,8 @@ pub enum Invariant {
     TenantsAreIsolated,
     /// What clients of a color saw is the history of one log.
     History,
+    /// I20: a lost shard stops only the colors that have a part on it.
+    LostShardStopsNoOther,
     /// What the client's core tells an application is so.
     ClientTellsTheTruth,
     /// A link delivers every message once and in order, or tells its sender of a loss.
@@ -110,6 +112,7 @@ impl fmt::Display for Invariant {
             Self::PositionsAreNotReused => "I17 (positions are not reused)",
             Self::TenantsAreIsolated => "I19 (tenants are isolated)",
             Self::ClientTellsTheTruth => "the client tells the truth",
+            Self::LostShardStopsNoOther => "I20 (a lost shard stops no other)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",
