@@ -1,8 +1,8 @@
-//! Calls: requests that have one answer. All are idempotent, and are retried over the next connection, or at another node that can
-//! answer them.
+//! Calls: requests that have one answer. All are idempotent, and are retried over the next connection, or at another
+//! node that can answer them.
 //!
-//! A node that is cut off from its peers still answers pings, but no lookup or read. So a slow one is *hedged*: it is also
-//! sent to the next node, and later calls go to the node that answers first.
+//! A node that is cut off from its peers still answers pings, but no lookup or read. So a slow one is *hedged*: it is
+//! also sent to the next node, and later calls go to the node that answers first.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -16,7 +16,7 @@ use super::backoff::Backoff;
 use super::nodes::{NodeId, Routing, To};
 use super::settling::InDoubt;
 
-/// The first and the longest wait before a node that is not ready is asked again, in microseconds.
+/// The initial and maximum delay before a node that is not ready is asked again, in microseconds.
 const RETRY_MICROS: (u64, u64) = (2_000, 200_000);
 /// How long a lookup may be unanswered before it is hedged, in microseconds.
 const HEDGE_LOOKUP_MICROS: u64 = 1_000_000;
@@ -26,9 +26,9 @@ const HEDGE_READ_MICROS: u64 = 2_000_000;
 /// Why a call has no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CallFailure {
-    /// The node cannot do it.
+    /// The node refused the request.
     Failed(Failure),
-    /// The deadline passed; if the node was not ready all the time, this is why.
+    /// The deadline passed. Holds the last reason that a node gave for not answering, if any.
     Deadline(Option<String>),
 }
 
@@ -40,7 +40,7 @@ struct Call<C> {
     /// Whether it was sent over the node's current connection.
     asked: bool,
     deadline: Time,
-    /// What the node was not ready for, last time.
+    /// The last reason that a node gave for not answering.
     not_ready: Option<String>,
     /// When it is hedged, unless it is answered first.
     hedge_at: Time,
@@ -77,7 +77,7 @@ impl<C> Call<C> {
         routing.alternative(self.to, &self.tried).is_some()
     }
 
-    /// The record that this call has met, if it is a read.
+    /// The undecided record that blocks this call, if it is a read.
     fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
         use Request::{Aux, Read, ReadNext, ReadPrev};
         match (self.to, &self.request) {
@@ -100,7 +100,7 @@ fn is_unknown_to_node(request: &Request, why: &Failure) -> bool {
 pub(super) struct Calls<C> {
     open: FxHashMap<RequestId, Call<C>>,
     to_send: FxHashMap<NodeId, Vec<RequestId>>,
-    /// Asked again when the backoff is over.
+    /// Calls to retry after the backoff.
     later: Vec<RequestId>,
     retry_at: Option<Time>,
     backoff: Backoff,
@@ -151,20 +151,20 @@ impl<C> Calls<C> {
         self.earliest = self.earliest.min(deadline);
     }
 
-    /// The connection to this node is gone, and with it the answers.
+    /// Marks the calls at a node as unsent, because its connection is lost.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         self.open.values_mut().filter(|call| call.node == node).for_each(|call| call.asked = false);
         self.retain_later(|call| call.node != node);
         self.backoff.reset();
     }
 
-    /// Keeps those of the calls that wait for a retry that are still open and pass `keep`.
+    /// Keeps the pending retries that are still open and pass `keep`.
     fn retain_later(&mut self, keep: impl Fn(&Call<C>) -> bool) {
         self.later.retain(|id| self.open.get(id).is_some_and(&keep));
         self.retry_at.take_if(|_| self.later.is_empty());
     }
 
-    /// A node came or went: calls that were not sent pick their nodes anew.
+    /// Reroutes the unsent calls after a node has connected or disconnected.
     pub(super) fn reroute(&mut self, routing: &mut Routing) {
         self.to_send.values_mut().for_each(Vec::clear);
         let unsent = self.open.iter().filter(|(id, call)| !call.asked && !self.later.contains(id));
@@ -196,7 +196,7 @@ impl<C> Calls<C> {
         self.open.values().any(|call| call.node == node)
     }
 
-    /// Takes in an answer, and returns the call's outcome if it has one now. A record in doubt goes to `in_doubt`.
+    /// Handles an answer, and returns the call's outcome if it is complete. Stores an undecided record in `in_doubt`.
     pub(super) fn answer(
         &mut self,
         now: Time,
@@ -232,7 +232,7 @@ impl<C> Calls<C> {
                 (format!("record {number} waits for the outcome of an atomic append: try again"), Some(decision))
             }
             answer => {
-                // A call that is not there has timed out, or was sent over two connections.
+                // An unknown call has timed out, or was answered over another connection.
                 let call = self.open.remove(&id)?;
                 if !call.tried.is_empty() {
                     routing.prefer(call.to, from);
@@ -244,7 +244,8 @@ impl<C> Calls<C> {
             }
         };
         let call = self.open.get_mut(&id).filter(|call| call.node == from)?;
-        (call.not_ready, call.asked) = (Some(why), false);
+        call.not_ready = Some(why);
+        call.asked = false;
         match decision {
             Some(decision) => *in_doubt = call.in_doubt(decision),
             None => {
@@ -273,7 +274,7 @@ impl<C> Calls<C> {
         self.retry_at = self.retry_at.and(Some(now));
     }
 
-    /// Time has passed. Returns the calls that have timed out; nodes that left one unanswered go to `silent`.
+    /// Retries and hedges calls, and returns those that timed out. Adds the nodes that did not answer to `silent`.
     pub(super) fn tick(&mut self, now: Time, routing: &mut Routing, silent: &mut Vec<NodeId>) -> Vec<CallOutcome<C>> {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             std::mem::take(&mut self.later).into_iter().for_each(|id| self.route(id, routing));

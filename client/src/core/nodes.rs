@@ -1,13 +1,12 @@
-//! Which nodes there are, which of them are to be connected to, and which one a request goes to.
+//! Routing: the known nodes, which of them need a connection, and where each request goes.
 //!
-//! A node is named by the order in which its address was heard of; the addresses that the user gave come first and are
-//! the *seed nodes*: any of them answers requests about the whole cluster. Where the members of a shard are is known from
-//! the last lookup of one of its colors. A [`Route`] is a list of nodes that can all answer the same, and a position in it:
-//! it stays there until that node is away or not ready. Nothing here knows a connection: the caller says when one came,
-//! went, or could not be made.
+//! Nodes are numbered in order of discovery. The user's addresses come first and are the *seed nodes*, which answer
+//! cluster-wide requests. A shard's members are known from the last lookup of one of its colors. A [`Route`] lists
+//! interchangeable nodes, and stays with one until it is unreachable or not ready. The caller owns the connections and
+//! reports their state.
 //!
-//! A cluster of one process has all its shards at one address, each on a thread of its own. Each shard but the first may count as
-//! a node of its own at that address, so that it has its own connection.
+//! A cluster of one process has all its shards at one address, each on a thread of its own. Each shard but the first
+//! may count as a node of its own at that address, so that it has its own connection.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -15,7 +14,7 @@ use uuid::Uuid;
 use flexlog_protocol::api::ShardInfo;
 use flexlog_protocol::{ReplicaId, ShardId, Time, View, ViewNumber};
 
-/// A node, by the order in which its address was heard of. 0 is the first that the user gave.
+/// A node's index in order of discovery. 0 is the user's first address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u32);
 
@@ -27,7 +26,7 @@ impl NodeId {
 /// Where a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum To {
-    /// A seed node, or any other node where all of those are away.
+    /// A seed node, or any other node if all seeds are unreachable.
     Home,
     /// A node with a member of this shard.
     Shard(ShardId),
@@ -35,18 +34,18 @@ pub enum To {
 
 /// The shard that a cluster of one process serves on the thread that accepts connections.
 const FIRST_SHARD: ShardId = ShardId(1);
-/// A connection that nothing has needed for so long is dropped, in microseconds.
+/// Idle time after which a connection is closed, in microseconds.
 const IDLE_MICROS: u64 = 60_000_000;
-/// How long a shard is not looked up again, and how long an answer to that is waited for, in microseconds.
+/// The minimum interval between lookups of a shard, and their timeout, in microseconds.
 pub(super) const LOOKUP_AGAIN_MICROS: u64 = 2_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Link {
-    /// There was no attempt yet, or the first is under way.
+    /// No connection attempt has finished yet.
     #[default]
     Unknown,
     Up,
-    Away,
+    Unreachable,
 }
 
 #[derive(Debug, Default)]
@@ -56,11 +55,11 @@ struct Node {
     wanted: bool,
     /// May have something to send.
     woken: bool,
-    /// When something was last seen to need it.
+    /// When it was last in use.
     needed: Time,
     /// The shard that its connections are bound to, where its address has several.
     shard: Option<ShardId>,
-    /// Whether the current connection was.
+    /// Whether the current connection is bound.
     is_bound: bool,
 }
 
@@ -69,7 +68,7 @@ struct Node {
 pub(super) struct Nodes {
     list: Vec<Node>,
     by_address: FxHashMap<String, NodeId>,
-    /// Whether some node is wanted that was not, or the other way round.
+    /// Whether the set of wanted nodes has changed.
     changed: bool,
 }
 
@@ -99,7 +98,8 @@ impl Nodes {
         }) as u32)
     }
 
-    /// The shard that the connection to a node is to be bound to, before anything else is sent. Once for each connection.
+    /// The shard that the connection to a node is to be bound to, before anything else is sent. Once for each
+    /// connection.
     pub(super) fn take_binding(&mut self, node: NodeId) -> Option<ShardId> {
         let node = self.list.get_mut(node.0 as usize)?;
         node.shard.filter(|_| !std::mem::replace(&mut node.is_bound, true))
@@ -117,16 +117,16 @@ impl Nodes {
         self.link(node) == Link::Up
     }
 
-    /// Those that there is a connection to.
+    /// The connected nodes.
     pub(super) fn up(&self) -> impl Iterator<Item = NodeId> {
         (0..self.list.len() as u32).map(NodeId).filter(|node| self.is_up(*node))
     }
 
-    fn is_away(&self, node: NodeId) -> bool {
-        self.link(node) == Link::Away
+    fn is_unreachable(&self, node: NodeId) -> bool {
+        self.link(node) == Link::Unreachable
     }
 
-    /// There may be something to send to this node, once it is connected: it is to be.
+    /// Requests a connection to a node, and marks it as having something to send.
     pub(super) fn wake(&mut self, node: NodeId) {
         if let Some(node) = self.list.get_mut(node.0 as usize) {
             node.woken = true;
@@ -161,7 +161,7 @@ impl Nodes {
     }
 }
 
-/// Nodes that can answer the same, and which of them is asked.
+/// Interchangeable nodes, and the index of the current one.
 #[derive(Debug, Clone)]
 struct Route {
     nodes: Vec<NodeId>,
@@ -174,10 +174,10 @@ impl Route {
         Self { nodes, at }
     }
 
-    /// The node that was asked before; the next one where that is away, unless all are.
+    /// The current node, or the next reachable one if it is unreachable.
     fn pick(&mut self, nodes: &Nodes) -> NodeId {
         let count = self.nodes.len();
-        let there = (0..count).map(|step| (self.at + step) % count).find(|at| !nodes.is_away(self.nodes[*at]));
+        let there = (0..count).map(|step| (self.at + step) % count).find(|at| !nodes.is_unreachable(self.nodes[*at]));
         self.at = there.unwrap_or(self.at);
         self.nodes.get(self.at).copied().unwrap_or(NodeId::HOME)
     }
@@ -197,23 +197,23 @@ pub(super) struct Lane {
     pub members: Vec<ReplicaId>,
 }
 
-/// Where a shard is.
+/// A shard's view and the nodes of its members.
 #[derive(Debug)]
 pub(super) struct Location {
     pub view: View,
     /// One for each node.
     pub lanes: Vec<Lane>,
     route: Route,
-    /// A color that it has, to look it up again by; empty where no color led there.
+    /// The name of one of its colors, for lookups; empty if none is known.
     name: String,
-    /// Its members have addresses, and may be elsewhere next time. Those of a cluster of one process are where that is.
+    /// Whether its members have their own addresses, which may change. Not so in a single-process cluster.
     moves: bool,
-    /// The newest view that a member spoke of.
+    /// The newest view that a member has reported.
     heard: ViewNumber,
-    /// Something was not as it is known here since it was looked up.
+    /// Whether a failure since the last lookup suggests that this is stale.
     suspect: bool,
     looked_up: Option<Time>,
-    /// How often it was looked up without an answer that was new enough.
+    /// The number of lookups without a recent enough answer.
     tries: u32,
 }
 
@@ -235,7 +235,7 @@ pub(super) struct Routing {
     removed: Vec<ShardId>,
     /// Whether some location may be stale.
     stale: bool,
-    /// Where this client begins among the members of a shard, so that clients spread.
+    /// A random offset into each shard's members, which spreads clients over them.
     spread: usize,
     sweep: Time,
 }
@@ -263,7 +263,7 @@ impl Routing {
         }
     }
 
-    /// Takes in where a shard is, as `from` says. Whether that is news.
+    /// Records a shard's location as reported by `from`. Returns whether it has changed.
     pub(super) fn learn(&mut self, from: NodeId, info: &ShardInfo, name: &str) -> bool {
         if self.locations.get(&info.shard).is_some_and(|location| location.view.number > info.view.number) {
             return false;
@@ -312,7 +312,7 @@ impl Routing {
         self.locations.get(&shard)
     }
 
-    /// The color that led to a shard does not any more: it is found by a status from now on, and at once.
+    /// Forgets the color by which a shard is looked up. A status request replaces the lookup, starting now.
     pub(super) fn forget_name(&mut self, shard: ShardId) {
         if let Some(location) = self.locations.get_mut(&shard) {
             (location.name, location.looked_up) = (String::new(), None);
@@ -334,7 +334,7 @@ impl Routing {
         &self.removed
     }
 
-    /// Whether it is known where a shard is, and no color led there.
+    /// Whether a shard's location is known, but none of its colors.
     pub(super) fn is_nameless(&self, shard: ShardId) -> bool {
         self.locations.get(&shard).is_some_and(|location| location.name.is_empty())
     }
@@ -345,12 +345,12 @@ impl Routing {
         let any_will_do = location.is_none();
         let route = location.map_or(&mut self.seed_nodes, |location| &mut location.route);
         let mut node = route.pick(&self.nodes);
-        if any_will_do && self.nodes.is_away(node) {
+        if any_will_do && self.nodes.is_unreachable(node) {
             node = self.nodes.up().next().unwrap_or(node);
         }
         self.nodes.wake(node);
-        if self.nodes.is_away(node) {
-            // The first node that is back is to answer.
+        if self.nodes.is_unreachable(node) {
+            // Use whichever node reconnects first.
             route.nodes.iter().for_each(|node| self.nodes.wake(*node));
         }
         node
@@ -360,7 +360,7 @@ impl Routing {
     pub(super) fn alternative(&self, to: To, tried: &[NodeId]) -> Option<NodeId> {
         let is_candidate = |node: &NodeId| {
             let address = self.nodes.address(*node);
-            !self.nodes.is_away(*node) && tried.iter().all(|other| self.nodes.address(*other) != address)
+            !self.nodes.is_unreachable(*node) && tried.iter().all(|other| self.nodes.address(*other) != address)
         };
         match to {
             To::Home => self.seed_nodes.nodes.iter().copied().chain(self.nodes.up()).find(is_candidate),
@@ -391,13 +391,13 @@ impl Routing {
         self.nodes.set(node, Link::Up);
     }
 
-    /// The connection is gone, or could not be made.
+    /// Records a lost connection or a failed attempt.
     pub(super) fn away(&mut self, node: NodeId) {
-        // A node that was dropped as idle is not away: the next request for it makes a new attempt.
+        // A node that was closed as idle is not unreachable: its next request reconnects.
         let is_seed = self.seed_nodes.nodes.contains(&node);
         let wanted = is_seed || self.nodes.list.get(node.0 as usize).is_some_and(|node| node.wanted);
-        self.nodes.set(node, if wanted { Link::Away } else { Link::Unknown });
-        // Its members may have moved, and others be there when it is back.
+        self.nodes.set(node, if wanted { Link::Unreachable } else { Link::Unknown });
+        // Its members may have moved or been replaced.
         for location in self.locations.values_mut() {
             if location.moves && location.lanes.iter().any(|lane| lane.node == node) {
                 location.suspect = true;
@@ -406,13 +406,13 @@ impl Routing {
         }
     }
 
-    /// A member spoke of a view of its shard.
+    /// Records a view that a member has reported.
     pub(super) fn heard_of(&mut self, shard: ShardId, view: &View) {
         if let Some(location) = self.locations.get_mut(&shard)
             && location.view.number < view.number
         {
             if location.heard < view.number {
-                // No lookup so far can have had it, and appends wait for a member that is not known.
+                // Look it up at once, because appends wait for a member that is still unknown.
                 (location.heard, location.looked_up) = (view.number, None);
             }
             self.stale = true;
@@ -427,8 +427,8 @@ impl Routing {
         }
     }
 
-    /// A shard of which what is known may not be so any more, where to ask, and the color to look up; the name is empty where
-    /// no color led there. It comes again until an answer settles it.
+    /// The next shard with a stale location, where to ask, and the color to look up (empty if none is known). It is
+    /// returned again until an answer is recent enough.
     pub(super) fn take_stale(&mut self, now: Time) -> Option<(ShardId, To, String)> {
         if !self.stale {
             return None;
@@ -442,9 +442,10 @@ impl Routing {
             }
             self.stale = true;
             if found.is_none() && location.looked_up.is_none_or(|at| now >= at.after(LOOKUP_AGAIN_MICROS)) {
-                // In turns, as either may be silent for long.
-                let is_away = location.moves && location.lanes.iter().all(|lane| self.nodes.is_away(lane.node));
-                let to = if is_away || location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
+                // Alternate, because either may be silent for a long time.
+                let is_unreachable =
+                    location.moves && location.lanes.iter().all(|lane| self.nodes.is_unreachable(lane.node));
+                let to = if is_unreachable || location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
                 location.tries = location.tries.wrapping_add(1);
                 location.looked_up = Some(now);
                 found = Some((*shard, to, location.name.clone()));
@@ -453,12 +454,12 @@ impl Routing {
         found
     }
 
-    /// Whether it is time to see which connections nothing needs any more.
+    /// Whether the check for idle connections is due.
     pub(super) fn is_sweep_due(&self, now: Time) -> bool {
         now >= self.sweep && self.nodes.list.len() > 1
     }
 
-    /// `needs` says of each node whether something needs it now.
+    /// Closes idle connections. `needs` returns whether a node is in use.
     pub(super) fn sweep(&mut self, now: Time, needs: impl Fn(NodeId) -> bool) {
         self.sweep = now.after(IDLE_MICROS / 4);
         let seed_node = self.seed_nodes.pick(&self.nodes);
@@ -468,7 +469,7 @@ impl Routing {
                 node.needed = now;
             } else if node.wanted && now >= node.needed.after(IDLE_MICROS) {
                 node.wanted = false;
-                node.link = if node.link == Link::Away { Link::Unknown } else { node.link };
+                node.link = if node.link == Link::Unreachable { Link::Unknown } else { node.link };
                 self.nodes.changed = true;
             }
         }

@@ -1,4 +1,4 @@
-//! Spreads colors over shards, and the holders of positions over hosts, by the records a second that narrow colors get.
+//! Balances colors over shards, and position holders over hosts, by the append rates of narrow colors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -10,24 +10,24 @@ use crate::operation::{Survey, Target};
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error, drain, mover};
 
-/// A place is relieved when it has so many times the mean load.
+/// A shard or host is overloaded above this multiple of the mean load.
 const TOLERANCE: f64 = 1.25;
-/// Records a second below which no place counts as loaded.
+/// Records per second below which nothing is overloaded.
 const MIN_LOAD: f64 = 100.0;
 /// The most colors that are moved for one measurement.
 const MAX_MOVES: usize = 4;
 
-/// Something that puts load on a place.
+/// A color on a shard, or a position on a host.
 #[derive(Clone, Debug)]
 struct Item<P> {
     place: P,
     load: f64,
-    /// Where else it could be.
+    /// The places that it may move to.
     others: Vec<P>,
 }
 
-/// Moves the item that best relieves a place with too much load, and gives its index. Each move lowers the higher of the two places
-/// that it concerns, so under steady load they come to an end.
+/// Moves the item that best relieves an overloaded place, and returns its index. Each move lowers the higher load of
+/// its two places, so balancing converges under steady load.
 fn relieve<P: Ord + Clone>(items: &mut [Item<P>]) -> Option<usize> {
     let mut loads: BTreeMap<P, f64> =
         items.iter().flat_map(|item| &item.others).map(|place| (place.clone(), 0.0)).collect();
@@ -35,10 +35,11 @@ fn relieve<P: Ord + Clone>(items: &mut [Item<P>]) -> Option<usize> {
     let limit = (loads.values().sum::<f64>() / loads.len() as f64 * TOLERANCE).max(MIN_LOAD);
     let moves = items.iter().enumerate().flat_map(|(at, item)| item.others.iter().map(move |to| (at, item, to)));
     let gains = moves.filter(|(_, item, _)| loads[&item.place] > limit).map(|(at, item, to)| {
-        let (from, there) = (loads[&item.place], loads[to]);
+        let from = loads[&item.place];
+        let there = loads[to];
         (from - (from - item.load).max(there + item.load), from, there, at, to)
     });
-    // A smaller gain may be noise. Of equal gains, the one at the emptiest place leaves the least to be moved again.
+    // A smaller gain may be noise. Among equal gains, the least loaded target needs the fewest further moves.
     let gains = gains.filter(|(gain, from, ..)| *gain > from / 20.0);
     let (.., at, to) = gains.max_by(|a, b| a.0.total_cmp(&b.0).then(b.2.total_cmp(&a.2)))?;
     items[at].place = to.clone();
@@ -46,7 +47,7 @@ fn relieve<P: Ord + Clone>(items: &mut [Item<P>]) -> Option<usize> {
     Some(at)
 }
 
-/// How far the narrow colors had come at some time.
+/// The end of each narrow color at one time.
 #[derive(Debug)]
 pub(crate) struct Sample {
     taken: Instant,
@@ -70,7 +71,8 @@ impl Sample {
         self.taken
     }
 
-    /// Records a second of each color that has got some since `before`. After a change of epoch, only those of the new one count.
+    /// Records per second of each color that has grown since `before`. After an epoch change, only the new epoch's
+    /// records are counted.
     fn loads(&self, before: &Self) -> Vec<(Color, ShardId, f64)> {
         let seconds = (self.taken - before.taken).as_secs_f64();
         let load = |(color, (shard, end)): (&Color, &(ShardId, SeqNum))| {
@@ -82,7 +84,7 @@ impl Sample {
     }
 }
 
-/// Acts on the load between two samples. Returns whether it has changed anything, which spoils the next measurement.
+/// Balances by the load between two samples. Returns whether anything moved, which invalidates the next measurement.
 pub(crate) async fn spread(cluster: &Cluster, survey: &Survey, before: &Sample, now: &Sample) -> Result<bool, Error> {
     let loads = now.loads(before);
     Ok(survey.balance.colors && spread_colors(cluster, survey, &loads).await?
@@ -91,15 +93,17 @@ pub(crate) async fn spread(cluster: &Cluster, survey: &Survey, before: &Sample, 
 
 async fn spread_colors(cluster: &Cluster, survey: &Survey, loads: &[(Color, ShardId, f64)]) -> Result<bool, Error> {
     let item = |&(color, shard, load): &(Color, ShardId, f64)| {
-        // One that is owned further up was put there on purpose.
+        // A color that is owned above its leaf was placed deliberately.
         let is_free = survey.shards.contains(&(shard, color.owner()));
         Item { place: shard, load, others: survey.shards.iter().filter(|_| is_free).map(|(shard, _)| *shard).collect() }
     };
-    let (mut items, mut moved) = (Vec::from_iter(loads.iter().map(item)), 0);
+    let mut items = Vec::from_iter(loads.iter().map(item));
+    let mut moved = 0;
     while moved < MAX_MOVES
         && let Some(at) = relieve(&mut items)
     {
-        let ((color, from, load), to) = (loads[at], items[at].place);
+        let (color, from, load) = loads[at];
+        let to = items[at].place;
         if let Some(info) = cluster.locate(color).await? {
             tracing::info!(color = info.name, %from, %to, records_per_s = load as u64, "a color is moved to spread the load");
             mover::request(cluster, &info.name, Target { shards: vec![to], ..Target::default() }).await?;
@@ -119,7 +123,8 @@ async fn spread_leaders(cluster: &Cluster, survey: &Survey, loads: &[(Color, Sha
     });
     let mut items: Vec<_> = items.collect();
     let Some(at) = relieve(&mut items) else { return Ok(false) };
-    let (position, to) = (&positions[at], &items[at].place);
+    let position = &positions[at];
+    let to = &items[at].place;
     tracing::info!(position = position.name, to, "a position is handed over to spread the load");
     let there: Vec<String> = drain::candidates(position).filter(|address| host(address) == *to).cloned().collect();
     drain::hand_over(cluster, &position.name, &there).await.map(|_| true)

@@ -1,4 +1,4 @@
-//! The way to a cluster: operations at its nodes, and commands to its shards.
+//! A connection to a cluster, for operations at its nodes and commands to its shards.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::operation::Operation;
 /// Timeout for connecting to a process that may be down, and again for its status.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client, and what connects to single processes with the same rights.
+/// A client, and a builder that connects to individual processes with the same credentials.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Client,
@@ -26,22 +26,22 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `builder` is the one that `client` came from.
+    /// Wraps a client and the builder that created it.
     #[must_use]
     pub fn new(client: Client, builder: ClientBuilder) -> Self {
         Self { builder: builder.cluster(client.cluster()), client }
     }
 
-    /// Its client.
+    /// The underlying client.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The same cluster, through the process at this address alone.
+    /// Connects to the process at `address`, which then receives the operations.
     ///
     /// # Errors
-    /// It cannot be reached.
+    /// The process is unreachable.
     pub async fn at(&self, address: &str) -> Result<Self, Error> {
         Ok(Self { client: self.builder.clone().connect(address).await?, builder: self.builder.clone() })
     }
@@ -59,7 +59,7 @@ impl Cluster {
         timeout(PROBE_TIMEOUT, self.probe(address).await?.client.status()).await.ok()?.ok()
     }
 
-    /// Has a node carry out an operation, and gives its reply.
+    /// Executes an operation at a node, and returns its reply.
     ///
     /// # Errors
     /// Those of the operation; [`Error::Outdated`].
@@ -72,13 +72,13 @@ impl Cluster {
         let request = serde_json::to_vec(operation).map_err(|error| Error::Impossible(error.to_string()))?;
         match self.client.operate(request.into()).await.map_err(Error::from) {
             Ok(reply) => serde_json::from_slice(&reply).map_err(|_| outdated()),
-            // It has taken the request for one about the color 0.
+            // An earlier release reads the operation as a request about color 0.
             Err(Error::Failed(Failure::NoSuchColor(what))) if what == "with id 0" => Err(outdated()),
             Err(error) => Err(error),
         }
     }
 
-    /// Has a shard carry out a command, and says whether it did.
+    /// Sends a command to a shard. Returns whether it was accepted.
     pub(crate) async fn try_command(&self, shard: ShardId, command: Command) -> Result<bool, Error> {
         match self.client.ask_shard(shard, Ask::Command(command)).await? {
             Answer::Noted { commit, .. } => Ok(commit),
@@ -90,13 +90,13 @@ impl Cluster {
         if self.try_command(shard, command).await? { Ok(()) } else { Err(Error::Refused(shard)) }
     }
 
-    /// Has a color enter a phase on all of its shards.
+    /// Sets a color's phase on all of its shards.
     pub(crate) async fn enter(&self, info: &ColorInfo, attempt: u64, phase: Phase) -> Result<(), Error> {
         let command = Command::Enter(PhaseChange { color: info.color, attempt, phase });
         try_join_all(shards_of(info).into_iter().map(|shard| self.command(shard, command.clone()))).await.map(drop)
     }
 
-    /// The color that an id leads to by now; `None` if it was deleted.
+    /// The current color for an id, following moves; `None` if it was deleted.
     ///
     /// # Errors
     /// Those of the request.
@@ -107,12 +107,12 @@ impl Cluster {
         }
     }
 
-    /// Has a position serve in an epoch above `above`, and above the one that `after` has now. Gives that epoch.
+    /// Makes a position serve in an epoch above both `above` and the current epoch of `after`. Returns that epoch.
     ///
     /// # Errors
     /// Those of the operations.
     pub async fn renew(&self, position: Position, mut above: Epoch, after: Option<Position>) -> Result<Epoch, Error> {
-        // Asked once: a repeated request must not outbid the claim that it has brought about.
+        // Read only once, or a retry would exceed the claim that the first attempt caused.
         if let Some(after) = after {
             above = above.max(self.operate(&Operation::Epoch(after)).await?);
         }

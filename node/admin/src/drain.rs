@@ -1,6 +1,6 @@
-//! Frees a process of its duties, so that stopping it makes no append wait.
+//! Drains a process, so that stopping it delays no append.
 //!
-//! Nothing of it is in the metadata, so it works while processes of an earlier release are still there.
+//! A drain is not stored in the metadata, so it works during a rolling upgrade.
 
 use std::time::{Duration, Instant};
 
@@ -13,21 +13,23 @@ use tokio::time::{sleep, timeout};
 use crate::operation::{Operation, ShardOperation, Survey};
 use crate::{Cluster, Error};
 
-/// How long a view change or a takeover may take, and how often it is looked for.
+/// Timeout and polling interval for a view change or a takeover.
 const WITHIN: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// The tree as the metadata has it now.
+/// Reads the current tree from the metadata.
 ///
 /// # Errors
-/// Those of the request; [`Error::Late`] if the metadata stays away.
+/// Those of the request; [`Error::Late`] if the metadata stays unreachable.
 pub async fn tree(cluster: &Cluster) -> Result<TreeInfo, Error> {
     let begun = Instant::now();
     loop {
         let tree = cluster.client().status().await?.tree;
         match &tree.stale {
             None => return Ok(tree),
-            Some(why) if begun.elapsed() > WITHIN => return Err(Error::Late(format!("the metadata is away: {why}"))),
+            Some(why) if begun.elapsed() > WITHIN => {
+                return Err(Error::Late(format!("the metadata is unreachable: {why}")));
+            }
             Some(_) => {
                 // A status stays at its node, but any lookup moves the client to one that reaches the metadata.
                 let _ = timeout(WITHIN.saturating_sub(begun.elapsed()), cluster.locate(Color::default())).await;
@@ -37,7 +39,7 @@ pub async fn tree(cluster: &Cluster) -> Result<TreeInfo, Error> {
     }
 }
 
-/// Whether `holds` does within [`WITHIN`].
+/// Polls a condition. Returns whether it became true within [`WITHIN`].
 async fn comes_true(mut holds: impl AsyncFnMut() -> Result<bool, Error>) -> Result<bool, Error> {
     let begun = Instant::now();
     while !holds().await? {
@@ -51,10 +53,10 @@ async fn comes_true(mut holds: impl AsyncFnMut() -> Result<bool, Error>) -> Resu
 
 fn shard_of(tree: &TreeInfo, replica: ReplicaId) -> Result<&ShardPlace, Error> {
     let found = tree.shards.iter().find(|shard| shard.replicas.iter().any(|it| it.replica == replica));
-    found.ok_or_else(|| Error::Impossible(format!("there is no replica {replica}: `flexlog status` names all")))
+    found.ok_or_else(|| Error::Impossible(format!("there is no replica {replica}: `flexlog status` lists them")))
 }
 
-/// Has a replica's leader keep it out of the view until it restarts, or take it in again.
+/// Tells a replica's leader to keep it out of the view until it restarts or is needed, or to let it rejoin.
 ///
 /// # Errors
 /// Those of the requests.
@@ -122,14 +124,14 @@ pub async fn check_majority(cluster: &Cluster, process: &str) -> Result<(), Erro
 /// Takes a replica out of its shard's view.
 ///
 /// # Errors
-/// [`Error::Impossible`] where the shard cannot do without it now; [`Error::Late`]; those of the requests.
+/// [`Error::Impossible`] if its shard or the metadata needs it now; [`Error::Late`]; those of the requests.
 pub async fn drain_replica(cluster: &Cluster, replica: ReplicaId) -> Result<(), Error> {
     let before = tree(cluster).await?;
     let ShardPlace { shard, view, min_view, .. } = shard_of(&before, replica)?;
     if view.members.contains(&replica) && view.members.len() <= *min_view as usize {
         return Err(Error::Impossible(format!(
-            "shard {shard} needs {min_view} members and has no more, so appends wait while replica {replica} is away: bring \
-             its other replicas back first, or add one"
+            "shard {shard} needs {min_view} members and has no more, so appends wait while replica {replica} is down: \
+             bring its other replicas back first, or add one"
         )));
     }
     check_majority(cluster, &Topology::replica_name(replica)).await?;
@@ -144,15 +146,15 @@ pub async fn drain_replica(cluster: &Cluster, replica: ReplicaId) -> Result<(), 
     )))
 }
 
-/// All processes that may hold a position: the first, then its standbys.
+/// The addresses of the processes that may hold a position: the primary, then its standbys.
 pub fn candidates(position: &PositionInfo) -> impl Iterator<Item = &String> {
     std::iter::once(&position.address).chain(&position.standbys)
 }
 
-/// Has the first of these processes that stands by take its position over. Gives its address once it serves.
+/// Hands a position over to the first available standby in `to`. Returns its address once it serves.
 ///
 /// # Errors
-/// [`Error::Impossible`] where none stands by; [`Error::Late`]; those of the requests.
+/// [`Error::Impossible`] if no standby is available; [`Error::Late`]; those of the requests.
 pub async fn hand_over(cluster: &Cluster, name: &str, to: &[String]) -> Result<String, Error> {
     let mut refusal = Error::Impossible(format!("no other process stands by for '{name}': add a standby, or start it"));
     for address in to {

@@ -1,11 +1,11 @@
-//! Why an operator's request has failed.
+//! The error type of administrative requests.
 
 use flexlog_client::{AppendError, ColorError, ConnectError, Failure, NoAnswer, SeqNum, ShardId, StatusError};
 
-/// See the module.
+/// The reason why an administrative request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A node says why not.
+    /// A node refused the request.
     #[error("{0}")]
     Failed(Failure),
     /// A node does not answer.
@@ -37,10 +37,10 @@ pub enum Error {
         /// The record.
         number: SeqNum,
     },
-    /// What was asked for cannot be done. The text says why, and what can.
+    /// The request cannot be fulfilled. The text gives the reason and an alternative.
     #[error("{0}")]
     Impossible(String),
-    /// Something did not happen in time. The text says what, and where to look.
+    /// A step timed out. The text names it, and what to check.
     #[error("{0}")]
     Late(String),
 }
@@ -57,7 +57,7 @@ impl From<StatusError> for Error {
 }
 
 impl Error {
-    /// Whether the same may succeed when it is begun again, with a new snapshot or from where the import has come to.
+    /// Whether a retry may succeed, with a new snapshot or by resuming the import.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         use flexlog_client::AppendRefusal::Conflict;
@@ -66,7 +66,7 @@ impl Error {
             Self::NoAnswer(_) | Self::Refused(_) | Self::NoCut(_) | Self::Missing { .. } | Self::Late(_) => true,
             Self::Connect(error) => error.is_retryable(),
             Self::Color(error) => error.is_retryable(),
-            // An append of an earlier attempt has come first.
+            // An append of an earlier attempt arrived first.
             Self::Append(AppendError::Refused { why: Conflict, .. }) => true,
             Self::Append(error) => error.is_retryable() || error.is_outcome_unknown(),
             Self::Outdated(_) | Self::Impossible(_) => false,

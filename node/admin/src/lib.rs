@@ -1,8 +1,8 @@
-//! What operators do to a running cluster. All of it is a client's work: it has no files and no metadata of the cluster.
+//! Administration of a running cluster. It works as a client, without access to the cluster's files or metadata store.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`cluster`] | the way to a cluster, and the [`operation`]s that its nodes carry out |
+//! | [`cluster`] | a connection to a cluster, and the [`operation`]s that its nodes execute |
 //! | [`snapshot`], [`cut`] | read colors as of one moment |
 //! | [`import`] | writes a color with given numbers |
 //! | [`backup`] | keeps cuts in a folder or a bucket, and restores them |

@@ -1,7 +1,8 @@
-//! Moves a color: copies it while it is in use, closes it, copies the rest, and has the new color take the name.
+//! Moves a color: copies it while it is in use, closes it, copies the rest, and transfers its name to the copy.
 //!
-//! It may be stopped at any point, and may run twice at once. The transfer in the metadata says which attempt can end the move, and
-//! shards refuse the commands of earlier ones. The color is closed for the last steps only, and opened again if one of them fails.
+//! The mover may be interrupted at any point, and two may run concurrently. The transfer in the metadata names the
+//! attempt that may complete the move, and shards refuse commands of earlier attempts. The color is closed only for the
+//! last steps, and is reopened if one fails.
 
 use std::time::{Duration, Instant};
 
@@ -23,13 +24,13 @@ const SHORT_PASS: Duration = Duration::from_millis(10);
 const MAX_CLOSED: Duration = Duration::from_secs(20);
 /// How long the client of an atomic append has to decide it once the color is closed.
 const DECIDE_WITHIN: Duration = Duration::from_millis(50);
-/// How long attempts may fail without copying anything, and the pause after each.
+/// How long attempts may fail without progress, and the delay after each.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// How long [`wait`] waits for an aborted move to reopen its color.
 const REOPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Has the cluster begin to move a color. `None`: it is there already.
+/// Starts a move. Returns `None` if the color is already at the target.
 ///
 /// # Errors
 /// [`Error::Late`] if a shard of the color or of the target is unreachable; those of the operation.
@@ -44,7 +45,7 @@ pub async fn request(cluster: &Cluster, name: &str, target: Target) -> Result<Op
     cluster.operate(&Operation::Move { name: name.to_owned(), target }).await
 }
 
-/// Waits until a move has ended, also while the cluster does not answer for a minute.
+/// Waits until a move has ended. Tolerates outages of the cluster of up to a minute.
 ///
 /// # Errors
 /// [`Error::Impossible`] if it was aborted; [`Error::Late`] if the abort waits for an unreachable shard; those of the
@@ -74,12 +75,13 @@ pub async fn wait(cluster: &Cluster, transfer: &Transfer) -> Result<(), Error> {
     }
 }
 
-/// Carries out the move into `to`, or gives it up.
+/// Completes or aborts the move into `to`.
 ///
 /// # Errors
-/// It could not even be given up: it is to be tried again.
+/// The abort failed too, and the caller must retry.
 pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error> {
-    let (mut progress, mut copied) = (Instant::now(), SeqNum::MIN);
+    let mut progress = Instant::now();
+    let mut copied = SeqNum::MIN;
     let transfer = loop {
         let Some(transfer) = cluster.operate::<Option<Transfer>>(&Operation::Claim(to)).await? else { return Ok(()) };
         if transfer.failure.is_some() {
@@ -92,14 +94,15 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         };
         let Err(error) = ended else { return Ok(()) };
         if attempt.copied > copied {
-            (progress, copied) = (Instant::now(), attempt.copied);
+            progress = Instant::now();
+            copied = attempt.copied;
         }
         tracing::warn!(color = %transfer.name, %error, "an attempt to move a color has failed");
         if attempt.has_closed || !error.is_transient() || progress.elapsed() > GIVE_UP_AFTER {
             let fail = Operation::Fail { to, attempt: transfer.attempt, why: error.to_string() };
             match cluster.operate::<Option<Transfer>>(&fail).await? {
                 Some(transfer) if transfer.failure.is_some() => break transfer,
-                // It has ended after all, or another process has taken it over.
+                // The move has completed after all, or another process has taken it over.
                 _ => return Ok(()),
             }
         }
@@ -117,7 +120,7 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
     cluster.operate(&Operation::Abandon(to)).await
 }
 
-/// Ends once the move into `to` is given up.
+/// Resolves once the move into `to` is aborted.
 async fn cancelled(cluster: &Cluster, to: Color) {
     loop {
         sleep(RETRY_AFTER).await;
@@ -132,7 +135,7 @@ async fn is_aborted(cluster: &Cluster, to: Color) -> bool {
     survey.is_ok_and(|survey| survey.transfers.iter().any(|it| it.to == to && it.failure.is_some()))
 }
 
-/// The color that is moved, unless it is deleted.
+/// The source of a move; `None` if it was deleted.
 async fn source_of(cluster: &Cluster, transfer: &Transfer) -> Result<Option<ColorInfo>, Error> {
     let Some(from) = transfer.from else { return Ok(None) };
     Ok(cluster.locate(from).await?.filter(|info| info.color == from))
@@ -141,7 +144,7 @@ async fn source_of(cluster: &Cluster, transfer: &Transfer) -> Result<Option<Colo
 struct Attempt<'a> {
     cluster: &'a Cluster,
     transfer: &'a Transfer,
-    /// Everything below was sent, by this attempt or an earlier one.
+    /// All records below this number were sent, by this attempt or an earlier one.
     copied: SeqNum,
     /// Whether the color may be closed.
     has_closed: bool,
@@ -162,16 +165,17 @@ impl Attempt<'_> {
             self.allowance = space.bytes / 4;
         }
         if source.color.owner() != import.info().color.owner() {
-            // So that it need not be done while the color is closed.
+            // Renew now, to shorten the time for which the color is closed.
             import.renew(Epoch(0), Some(source.color.owner())).await?;
         }
-        let (mut from, mut last_pass) = (import.next_number(), Duration::MAX);
+        let mut from = import.next_number();
+        let mut last_pass = Duration::MAX;
         loop {
             let begun = Instant::now();
             let (snapshot, image) = self.snapshot(&source).await?;
             import.check_width(&image)?;
             self.has_closed |= image.phase != Phase::Open;
-            // Behind the first undecided record, or behind stable, some number may yet turn out otherwise.
+            // Records after the first undecided one, or above stable, are not final yet.
             let settled = if source.color.is_wide() { image.stable } else { image.end };
             let upto = image.undecided.first().map_or(settled, |(numbers, _)| numbers.first);
             self.copy(&snapshot, &source, &mut import, from..upto).await?;
@@ -185,9 +189,10 @@ impl Attempt<'_> {
             }
         }
         self.has_closed = true;
-        let (closed, late) = (Instant::now(), |_| Error::Late("its last records were not copied in time".to_owned()));
+        let closed = Instant::now();
+        let late = |_| Error::Late("its last records were not copied in time".to_owned());
         timeout(MAX_CLOSED, self.switch(&source, import, from)).await.map_err(late)??;
-        // Clients wait for this. If it fails, the replicas do it when they hear of the tombstone.
+        // Clients wait for the drop. If it fails, the replicas drop the color when they see its tombstone.
         let dropped = cluster.enter(&source, *attempt, Phase::Dropped).await;
         tracing::info!(color = %name, closed = ?closed.elapsed(), is_dropped = dropped.is_ok(), "moved");
         Ok(())
@@ -256,9 +261,10 @@ fn waiting(shard: ShardId, image: &ColorImage) -> impl Iterator<Item = (ShardId,
     image.undecided.iter().map(move |(_, decision)| (shard, image.color, *decision))
 }
 
-/// Has the colors note what was decided, as a reader would. What is not decided yet is aborted.
+/// Records each decision in its color, as a reader would. Aborts the undecided ones.
 async fn resolve(cluster: &Cluster, waiting: Vec<(ShardId, Color, Token)>) -> Result<(), Error> {
-    let (client, shards) = (cluster.client(), cluster.client().find_shards().await?);
+    let client = cluster.client();
+    let shards = client.find_shards().await?;
     for (shard, color, decision) in waiting {
         let abort = Note::Decide { decision, commit: false };
         let commit = shards.contains(&decision.shard) && client.note(decision.shard, abort).await?;
@@ -267,7 +273,8 @@ async fn resolve(cluster: &Cluster, waiting: Vec<(ShardId, Color, Token)>) -> Re
     Ok(())
 }
 
-/// Resolves all records on `others` that wait for a decision of this shard. It has no colors any more, and is about to be removed.
+/// Resolves all records on `others` that wait for a decision of `shard`, which has no colors left and is about to be
+/// removed.
 ///
 /// # Errors
 /// Those of the requests.

@@ -1,56 +1,56 @@
-//! What a node is asked to do about the cluster as a whole, as JSON. Each may be repeated, and needs the role `admin` on everything.
+//! Cluster-wide operations, sent to a node as JSON. Each is idempotent, and needs the role `admin` on all colors.
 
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId};
 pub use flexlog_tree_config::fields::{Balance, Transfer};
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
-/// Where a color is to be. What is left out stays as it is, or is chosen as for a new color.
+/// The requested placement of a color. Omitted parts are kept, or chosen as for a new color.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Target {
     /// The name of its owner.
     pub owner: Option<String>,
-    /// How many shards it is on.
+    /// The number of shards.
     pub width: Option<u32>,
-    /// Which ones.
+    /// The shards; empty to let the cluster choose.
     pub shards: Vec<ShardId>,
 }
 
-/// See the module. Each says what the reply is, unless that is nothing.
+/// An administrative request. Its reply is `null` unless stated otherwise.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
-    /// Checks that all processes are updated, and bars earlier programs from then on. Commands to shards need that, and all below
-    /// up to `Survey` do it first.
+    /// Checks that all processes are updated, and excludes earlier releases from then on. Shard commands require it;
+    /// `Move`, `Restore`, `Balance` and `Renew` do it implicitly.
     Prepare,
-    /// Begins to move a color. The [`Transfer`]; none if it is there already.
+    /// Starts a move. Replies with the [`Transfer`], or `null` if the color is already at the target.
     Move {
         /// The color.
         name: String,
-        /// Where to.
+        /// The new placement.
         target: Target,
     },
-    /// Makes a color for a restore to fill, in place of an unfinished one of that name. The [`Transfer`].
+    /// Creates the target of a restore, replacing an unfinished one of that name. Replies with the [`Transfer`].
     Restore {
-        /// The name that it is to get, which no color has.
+        /// The color's future name, which must be unused.
         name: String,
-        /// Where.
+        /// The placement.
         target: Target,
     },
-    /// Sets what the cluster spreads by load.
+    /// Configures load balancing.
     Balance(Balance),
-    /// The epoch of a position's last claim.
+    /// Replies with the epoch of a position's last claim.
     Epoch(Position),
-    /// Waits until a position serves in an epoch above this one. That epoch.
+    /// Waits until a position serves in a later epoch than `above`. Replies with that epoch.
     Renew {
         /// The position.
         position: Position,
-        /// An epoch.
+        /// The epoch to exceed.
         above: Epoch,
     },
-    /// A [`Survey`].
+    /// Replies with a [`Survey`].
     Survey,
-    /// Begins another attempt at the transfer into this color. The [`Transfer`], unless it has ended.
+    /// Starts another attempt at the transfer into this color. Replies with the [`Transfer`], unless it has ended.
     Claim(Color),
     /// Gives a new color its name.
     Finish {
@@ -59,24 +59,24 @@ pub enum Operation {
         /// The attempt that has filled it.
         attempt: u64,
     },
-    /// Gives a transfer up. The [`Transfer`], unless it has ended.
+    /// Aborts a transfer. Replies with the [`Transfer`], unless it has ended.
     Fail {
         /// The new color.
         to: Color,
-        /// A later attempt than this goes on.
+        /// The last attempt to abort; a later one continues.
         attempt: u64,
-        /// Human-readable.
+        /// The reason, for the operator.
         why: String,
     },
-    /// Ends the restore into this color, or a move that was given up.
+    /// Deletes the target of a restore or of an aborted move.
     Abandon(Color),
-    /// Waits some time for a move to end. Its [`Outcome`].
+    /// Waits briefly for a move to end. Replies with its [`Outcome`].
     Await(Transfer),
     /// To the holder of a position: keep a replica out of its shard's view until it restarts, or take it in again.
     Drain {
         /// The replica.
         replica: ReplicaId,
-        /// Which of the two.
+        /// `true` to drain it, `false` to let it rejoin.
         is_drained: bool,
     },
     /// To a standby: claim the position now.
@@ -96,12 +96,12 @@ pub enum ShardOperation {
     Drained,
 }
 
-/// What the metadata says of the cluster, beside its tree.
+/// The cluster's transfers, balancing settings, active shards and voters.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Survey {
-    /// The moves and restores that are under way.
+    /// The moves and restores in progress.
     pub transfers: Vec<Transfer>,
-    /// What is to be spread by load.
+    /// The load balancing settings.
     pub balance: Balance,
     /// The shards that take new colors, each with its leaf.
     pub shards: Vec<(ShardId, Position)>,
@@ -109,14 +109,14 @@ pub struct Survey {
     pub voters: Vec<Voter>,
 }
 
-/// What became of a move.
+/// The outcome of a move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// Nothing yet.
+    /// The move is in progress.
     UnderWay,
-    /// The name leads to the new color.
+    /// The name refers to the new color.
     Moved,
-    /// The color stays where it was, and this is why.
+    /// The move was aborted for this reason.
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! What the holder of the root does beside counting: it carries out the moves that the metadata has, and spreads load.
+//! Background work of the root's holder: executes the moves recorded in the metadata, and balances load.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::balance::{self, Sample};
 use crate::operation::{Operation, Survey};
 use crate::{Cluster, Error, mover};
 
-/// The pause after a round that has failed.
+/// Delay after a failed round.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Works until there is nothing to move and nothing to watch. `changed` is notified when the cluster's record has changed.
+/// Runs until no move is pending and balancing is off. Notify `changed` when the cluster's record changes.
 pub async fn run(cluster: &Cluster, changed: &Notify) {
     run_boxed(cluster, changed).await;
 }
@@ -24,7 +24,8 @@ fn run_boxed<'a>(cluster: &'a Cluster, changed: &'a Notify) -> LocalBoxFuture<'a
 }
 
 async fn run_rounds(cluster: &Cluster, changed: &Notify) {
-    let (mut sample, mut warned) = (None, String::new());
+    let mut sample = None;
+    let mut warned = String::new();
     loop {
         match round(cluster, &mut sample).await {
             Ok(Some(pause)) => _ = timeout(pause, changed.notified()).await,
@@ -39,7 +40,7 @@ async fn run_rounds(cluster: &Cluster, changed: &Notify) {
     }
 }
 
-/// Gives the time until the next round, if one is needed.
+/// Returns the delay until the next round; `None` if no work is left.
 async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<Duration>, Error> {
     let survey: Survey = cluster.operate(&Operation::Survey).await?;
     let mut outcomes = Vec::new();
@@ -57,7 +58,8 @@ async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<
     if let Some(left) = sample.as_ref().and_then(|sample| every.checked_sub(sample.taken().elapsed())) {
         return Ok(Some(left));
     }
-    let (before, now) = (sample.take(), Sample::take(cluster, &survey).await?);
+    let before = sample.take();
+    let now = Sample::take(cluster, &survey).await?;
     match before {
         Some(before) if balance::spread(cluster, &survey, &before, &now).await? => Ok(Some(Duration::ZERO)),
         _ => {

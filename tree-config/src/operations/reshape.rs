@@ -1,4 +1,4 @@
-//! Changes to the tree of a cluster that runs. Each changes nothing where it is done already.
+//! Idempotent changes to the tree of a running cluster.
 
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 
@@ -10,7 +10,7 @@ use crate::record::{ClusterRecord, ColorRecord, PositionRecord, ReplicaRecord, S
 use crate::topology::Topology;
 use crate::transaction::{MAX_OPERATIONS, Transaction};
 
-/// From here on a process may start from a file that differs from the metadata.
+/// Allows processes to start from a topology file that differs from the metadata.
 ///
 /// # Errors
 /// Those of reading and committing.
@@ -27,10 +27,11 @@ pub async fn removed_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, Operat
     Ok(removed.into_iter().map(|record| record.shard).collect())
 }
 
-/// Adds the sequencers, shards and replicas that only the topology has, in one transaction. Sequencers and shards are joining.
+/// Adds the sequencers, shards and replicas that only the topology has, in one transaction. Sequencers and shards are
+/// joining.
 ///
 /// # Errors
-/// [`OperationError::Shape`] where they are too many, or an id is not free; those of reading and committing.
+/// [`OperationError::Shape`] if there are too many, or an id is taken; those of reading and committing.
 pub async fn add_missing(store: &dyn Metadata, topology: &Topology) -> Result<(), OperationError> {
     loop {
         let (version, mut cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
@@ -75,11 +76,10 @@ pub async fn add_missing(store: &dyn Metadata, topology: &Topology) -> Result<()
     }
 }
 
-/// Says how far a shard is part of the tree. No color is put on it after it has stopped being active. Removing it also removes its
-/// replicas.
+/// Sets a shard's stage. Only an active shard gets new colors. Removing a shard also removes its replicas.
 ///
 /// # Errors
-/// [`OperationError::Shape`] where a shard is to be removed that has colors; those of reading and committing.
+/// [`OperationError::Shape`] on removing a shard that has colors; those of reading and committing.
 pub async fn set_shard_stage(store: &dyn Metadata, shard: ShardId, stage: Stage) -> Result<(), OperationError> {
     let key = Key::Shard(shard);
     loop {
@@ -95,7 +95,7 @@ pub async fn set_shard_stage(store: &dyn Metadata, shard: ShardId, stage: Stage)
             }
             transaction.deletes = tree(store).await?.replicas_of(shard).map(|it| Key::Replica(it.replica)).collect();
         }
-        // A color that is being created then begins again, and sees the stage.
+        // Rewriting the cluster's record makes a concurrent color creation retry and see the stage.
         let (cluster_version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
         let transaction = transaction.replace(Key::Cluster, cluster_version, cluster);
         if try_commit(store, transaction.replace(key.clone(), version, record.with_stage(stage))).await? {
@@ -104,10 +104,10 @@ pub async fn set_shard_stage(store: &dyn Metadata, shard: ShardId, stage: Stage)
     }
 }
 
-/// Says how far a position is part of the tree.
+/// Sets a position's stage.
 ///
 /// # Errors
-/// [`OperationError::Shape`] where one is to be removed that has something below it; those of reading and committing.
+/// [`OperationError::Shape`] on removing a position that has shards or children; those of reading and committing.
 pub async fn set_position_stage(store: &dyn Metadata, position: Position, stage: Stage) -> Result<(), OperationError> {
     let known = tree(store).await?;
     let is_used = known.shards.iter().any(|shard| shard.leaf == position)
@@ -122,7 +122,7 @@ pub async fn set_position_stage(store: &dyn Metadata, position: Position, stage:
     update(store, Key::Position(position), staged).await.map(drop)
 }
 
-/// Says where a position's standbys listen.
+/// Sets the addresses of a position's standbys.
 ///
 /// # Errors
 /// Those of reading and committing.
@@ -131,7 +131,7 @@ pub async fn set_standbys(store: &dyn Metadata, position: Position, all: &[Strin
     update(store, Key::Position(position), changed).await.map(drop)
 }
 
-/// Sets the fewest members that a shard's view may have. `false`: it has fewer now.
+/// Sets the minimum size of a shard's view. Returns `false` if the current view is smaller.
 ///
 /// # Errors
 /// Those of reading and committing.
@@ -142,7 +142,7 @@ pub async fn set_min_view(store: &dyn Metadata, shard: ShardId, min_view: u32) -
     Ok(update(store, Key::Shard(shard), changed).await?.min_view == min_view)
 }
 
-/// Removes a replica for good. `false`: it is a member of its shard's view, so it stays.
+/// Removes a replica permanently. Returns `false`, and keeps it, if it is in its shard's view.
 ///
 /// # Errors
 /// Those of reading and committing.
@@ -162,7 +162,7 @@ pub async fn remove_replica(store: &dyn Metadata, replica: ReplicaId) -> Result<
     }
 }
 
-/// The colors that are on a shard, or are being brought there.
+/// The colors on a shard, including the targets of moves and restores.
 ///
 /// # Errors
 /// Those of reading.

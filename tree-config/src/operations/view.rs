@@ -1,4 +1,4 @@
-//! Changing a shard's view: by its leaf alone, and only while that holds the position.
+//! View changes, which only the current holder of a shard's leaf may make.
 
 use flexlog_protocol::{Incarnation, ShardId, View};
 
@@ -8,12 +8,12 @@ use crate::metadata::Metadata;
 use crate::record::{PositionRecord, ShardRecord};
 use crate::transaction::Transaction;
 
-/// What became of a change of view.
+/// The outcome of a view change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ViewChange {
     /// The shard has the new view.
     Applied,
-    /// The shard has another view than the one that was to be changed.
+    /// The shard's view is not the expected one.
     Refused,
     /// Another incarnation holds the position that leads the shard.
     Deposed,
