@@ -22,7 +22,7 @@ use crate::logging;
 /// The operation that a process accepts if it can forget colors.
 pub(super) const PROBE: &[u8] = br#""can-forget""#;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of new tombstones that starts a batch. Each batch costs every position an epoch.
+/// The default number of new tombstones that starts a batch. Each batch costs every position an epoch.
 const BATCH: u64 = 4096;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The least age of a tombstone, by which requests that raced with the deletion have ended.
@@ -45,12 +45,13 @@ impl Server {
     }
 
     async fn forget_batches(self: &Rc<Self>) {
+        let batch = batch_size();
         let mut kept = 0;
         loop {
             sleep(CHECK_EVERY).await;
             let tombstones = self.catalog.deleted();
             kept = tombstones.min(kept);
-            if !self.holds_root() || tombstones < kept + BATCH {
+            if !self.holds_root() || tombstones - kept < batch {
                 continue;
             }
             match self.forget_batch().await {
@@ -120,6 +121,14 @@ impl Server {
         // A color may have been both deleted and forgotten meanwhile.
         self.catalog.evict_served(|_| true);
     }
+}
+
+fn batch_size() -> u64 {
+    let Ok(value) = std::env::var("FLEXLOG_TOMBSTONE_BATCH") else { return BATCH };
+    value.parse().ok().filter(|size| *size > 0).unwrap_or_else(|| {
+        logging::warn!("invalid FLEXLOG_TOMBSTONE_BATCH '{value}': expected a number above 0; using {BATCH}");
+        BATCH
+    })
 }
 
 /// Returns the colors that all their shards have forgotten. A shard that is down holds back only its own.

@@ -1,5 +1,7 @@
 //! Deleted colors leave the metadata and the replicas, and do not count against the limit of colors.
 
+use std::process::Command;
+
 use flexlog_protocol::Color;
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_replica::Replica;
@@ -13,8 +15,14 @@ use futures::{StreamExt, stream};
 use super::positions::resume;
 use super::*;
 
-/// The number of tombstones at which a cluster forgets them.
-const BATCH: usize = 4096;
+/// The number of tombstones at which a cluster forgets them: more than fit into one transaction.
+const BATCH: usize = 130;
+
+fn flexlog(words: &[&str], path: &Path) -> Command {
+    let mut command = Command::new(binary());
+    command.args(words).arg(path).env("FLEXLOG_TOMBSTONE_BATCH", BATCH.to_string());
+    command
+}
 
 /// Creates and deletes colors until a batch is complete, and waits for the new epoch that ends their removal.
 async fn complete_batch(client: &Client, deleted: usize) {
@@ -22,7 +30,7 @@ async fn complete_batch(client: &Client, deleted: usize) {
     let before = witness.append("stays").await.unwrap().epoch();
     let short_lived = async |nth: usize| {
         let log = client.color(&format!("short-{nth}")).await.unwrap();
-        if nth.is_multiple_of(16) {
+        if nth.is_multiple_of(2) {
             log.tag(tag("t")).append("gone").await.unwrap();
         }
         assert_eq!(client.delete_color(log.name()).await, Ok(true));
@@ -35,7 +43,8 @@ async fn complete_batch(client: &Client, deleted: usize) {
 #[tokio::test]
 async fn nothing_remains_but_their_positions_stay_safe() {
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let server = start(folder.path(), "2");
+    let up = || flexlog(&["up", "--listen", "127.0.0.1:0", "--shards", "2", "--dir"], folder.path());
+    let server = Server::spawn(up()).unwrap();
     let client = connect(&server.address).await;
     let old = create(&client, wide("c")).await;
     let saved = resume(&old, SeqNum::MIN).await;
@@ -50,11 +59,9 @@ async fn nothing_remains_but_their_positions_stay_safe() {
     let (store, recovered) = inspect::recover(&folder.path().join("replica-1")).unwrap();
     let (replica, _) = Replica::restore(store.replica, flexlog_protocol::ShardId(1), recovered).unwrap();
     assert!(replica.colors().count() <= 2, "{:?}", replica.summary());
-    let mut verify = std::process::Command::new(binary());
-    verify.arg("verify").arg(folder.path());
-    let verified = flexlog_testkit::run(verify, b"");
+    let verified = flexlog_testkit::run(flexlog(&["verify"], folder.path()), b"");
     assert!(verified.status.success(), "{verified:?}");
-    assert_eq!(start(folder.path(), "2").run(&["read", "c"]), "next\n");
+    assert_eq!(Server::spawn(up()).unwrap().run(&["read", "c"]), "next\n");
 }
 
 #[tokio::test]
@@ -64,13 +71,10 @@ async fn a_replica_that_missed_it_all_rejoins_and_frees_their_records() {
     let plan =
         Plan { sequencers: &sequencers, with_standby: &[], replicas: 3, is_quic: false, etcd: None, settings: "" };
     let file = plan.write(folder.path());
-    let launch = |name: &str| {
-        let mut command = std::process::Command::new(binary());
-        command.args(words(name)).arg(&file.path);
-        Process::launch(command)
-    };
-    let _others = ["root", "leaf-1", "replica-1", "replica-2"].map(launch);
-    let absent = launch("replica-3");
+    let launch = |name: &str| Process::launch(flexlog(&words(name), &file.path));
+    let mut processes = ["root", "leaf-1", "replica-1", "replica-2", "replica-3"].map(launch);
+    processes.iter_mut().for_each(Process::wait_until_ready);
+    let [_others @ .., absent] = processes;
     let client = connect(file.address("root")).await;
     let log = client.color("c").await.unwrap();
     for _ in 0..3 {

@@ -44,8 +44,7 @@ async fn so_does_one_with_another_owner_or_width() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = start(folder.path(), "2");
     let client = connect(&server.address).await;
-    let positions = client.status().await.unwrap().tree.positions;
-    let under = |nth: usize| ColorSpec::new("c").owner(positions[nth].name.as_str());
+    let under = |nth: usize| ColorSpec::new("c").owner(["root", "shard-2"][nth]);
     let mut saved = SeqNum::MIN;
     for spec in [under(1), under(1), under(0), wide("c"), wide("c"), under(1), wide("c"), under(0)] {
         saved = resume(&create(&client, spec).await, saved).await;
