@@ -1,8 +1,8 @@
-//! [`Cursor`]: a consumer's position in a color, kept under a name.
+//! [`Cursor`]: a consumer's named position in a color.
 //!
-//! What is saved is a record of a color of its own, `NAME.cursors`, whose tag is the cursor's name: 8 bytes of the number to go
-//! on at, little-endian, and 16 that name who saved it. Each is appended on condition that the one before is the last, so of two
-//! that go by one name the slower one is told. What was saved before is trimmed under the tag now and then.
+//! Each save is a record of the color `NAME.cursors`, tagged with the cursor's name: the next number (8 bytes,
+//! little-endian) and the consumer's id (16 bytes). It is conditional on the previous save, so the slower of two
+//! consumers gets an error. Older saves are trimmed periodically.
 
 use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::{RecordError, SeqNum, Tag};
@@ -15,7 +15,7 @@ use crate::shell::Client;
 use crate::subscription::Subscription;
 use crate::tagged::Tagged;
 
-/// After so many saves what was saved before is forgotten.
+/// The number of saves between trims of the older ones.
 const TRIM_EVERY: u32 = 64;
 
 /// Why a cursor cannot be loaded.
@@ -28,13 +28,13 @@ pub enum CursorError {
         name: String,
         /// The color's name.
         color: String,
-        /// What is wrong with it.
+        /// Why the name is invalid.
         source: RecordError,
     },
-    /// The color that it is kept in cannot be had.
+    /// The color that stores the cursors cannot be opened.
     #[error("cannot load the cursor: {0}")]
     Color(#[from] ColorError),
-    /// What was saved cannot be read.
+    /// The saved position cannot be read.
     #[error("cannot load the cursor: {0}")]
     Read(#[from] ReadError),
 }
@@ -50,7 +50,7 @@ impl CursorError {
         }
     }
 
-    /// Never: loading a cursor does not move it.
+    /// Always `false`: loading does not change a cursor.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         false
@@ -70,10 +70,10 @@ pub enum SaveError {
         /// The color's name.
         color: String,
     },
-    /// It could not be appended. To save again is safe, whatever became of it.
+    /// The append failed. Saving again is safe, whatever its outcome.
     #[error("cannot save the cursor: {0}")]
     Append(#[from] AppendError),
-    /// What was saved last cannot be read. Nothing was saved.
+    /// The last save cannot be read. Nothing was saved.
     #[error("cannot save the cursor: {0}")]
     Read(#[from] ReadError),
 }
@@ -90,7 +90,7 @@ impl SaveError {
         }
     }
 
-    /// Whether the position may have been saved all the same.
+    /// Whether the position may have been saved despite the error.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Append(error) if error.is_outcome_unknown())
@@ -99,7 +99,7 @@ impl SaveError {
 
 /// A consumer's position in a color, kept in the cluster under a name, and as durable as records are.
 ///
-/// A name has one consumer at a time: the last to load and save it. The one before is told when it saves.
+/// A name has one consumer at a time: the last to load and save it. The previous consumer's next save fails.
 ///
 /// ```no_run
 /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -122,12 +122,12 @@ pub struct Cursor {
     log: Log,
     name: String,
     kept: Tagged,
-    /// Tells what was saved here from what others saved.
+    /// Distinguishes this consumer's saves from those of others.
     owner: Uuid,
     position: Option<SeqNum>,
-    /// The number of what was saved last, as far as is known here.
+    /// The number of the last known save.
     last: Option<SeqNum>,
-    /// Something may have been saved here behind `last`.
+    /// A save after `last` has an unknown outcome.
     is_in_doubt: bool,
     saves: u32,
 }
@@ -141,7 +141,7 @@ impl Log {
         let invalid = |source| CursorError::Name { name: name.to_owned(), color: self.name().to_owned(), source };
         let tag = Tag::new(name.to_owned()).map_err(invalid)?;
         let client = Client { handle: self.handle().clone() };
-        // Before, so that a deleted color leaves nothing behind; after, so that these are not the cursors of its successor.
+        // Check before, so that a deleted color gets no cursors, and after, so that these are not its successor's.
         client.check_not_deleted(self).await?;
         let kept = client.color(&cursors_of(self.name())).await?.tag(tag);
         client.check_not_deleted(self).await?;
@@ -161,26 +161,27 @@ impl Log {
 }
 
 impl Cursor {
-    /// Its name.
+    /// The cursor's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The number to go on at: as it was loaded or saved here last. `None`: it was never saved.
+    /// The number at which to resume, as last loaded or saved; `None` if it was never saved.
     #[must_use]
     pub fn position(&self) -> Option<SeqNum> {
         self.position
     }
 
-    /// The color's records from the position on; all of them where there is none.
+    /// Subscribes from the position, or from the beginning if there is none. The subscription fails if the position is
+    /// above the color's tail.
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
         let from = self.position.unwrap_or(SeqNum::MIN);
         self.log.follow_unchecked(None, from, &[]).checking(Start::Saved(from))
     }
 
-    /// Loads it again, and takes it over from the consumer that saved it last. Returns the position.
+    /// Reloads the cursor, taking it over from the consumer that saved it last. Returns the position.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -192,23 +193,23 @@ impl Cursor {
         Ok(self.position)
     }
 
-    /// Saves the number to go on at: one above the last record that was dealt with, or what [`Event::Progress`] said.
+    /// Saves the number at which to resume: one above the last processed record, or that of an [`Event::Progress`].
     ///
     /// # Errors
-    /// [`SaveError::Lost`] where another consumer has saved it meanwhile. After other errors it may be saved or not; to save again
-    /// is safe.
+    /// [`SaveError::Lost`] if another consumer has saved it meanwhile. After other errors the outcome may be unknown,
+    /// and saving again is safe.
     ///
     /// [`Event::Progress`]: crate::Event::Progress
     pub async fn save(&mut self, next: SeqNum) -> Result<(), SaveError> {
         let mut payload = next.to_raw().to_le_bytes().to_vec();
         payload.extend(self.owner.as_bytes());
         let number = loop {
-            // Until there is an answer: the future may be dropped before that.
+            // Set first, because the future may be dropped before the answer.
             let was_in_doubt = std::mem::replace(&mut self.is_in_doubt, true);
             match self.kept.append_after(self.last, &payload).await {
                 Ok(number) => break number,
                 Err(AppendError::ConditionFailed { .. }) => {
-                    // What was in doubt is there after all: this goes behind it.
+                    // If the save in doubt succeeded, retry after it.
                     let last = if was_in_doubt { self.kept.last().await? } else { None };
                     let is_own = |payload| parse(payload).is_some_and(|(_, owner)| owner == self.owner);
                     self.is_in_doubt = false;
@@ -226,17 +227,18 @@ impl Cursor {
             }
         };
         let before = self.last.replace(number);
-        (self.position, self.is_in_doubt) = (Some(next), false);
+        self.position = Some(next);
+        self.is_in_doubt = false;
         self.saves += 1;
         if let Some(before) = before.filter(|_| self.saves.is_multiple_of(TRIM_EVERY)) {
-            // It is saved; what could not be forgotten now is next time.
+            // The save succeeded, and the next trim makes up for a failed one.
             let _ = self.kept.trim(before).await;
         }
         Ok(())
     }
 }
 
-/// What was saved, and by whom.
+/// Decodes a save into its position and its consumer's id.
 fn parse(payload: &[u8]) -> Option<(SeqNum, Uuid)> {
     let (position, owner) = payload.split_first_chunk::<8>()?;
     Some((SeqNum::from_raw(u64::from_le_bytes(*position)), Uuid::from_slice(owner).ok()?))

@@ -7,15 +7,16 @@ use crate::log::Log;
 use crate::shell::{Client, is_missing};
 
 impl Client {
-    /// Deletes the color `name` with its records, tags and cursors, for good. Returns whether there was one.
+    /// Permanently deletes the color `name` with its records, tags and cursors. Returns whether it existed.
     ///
-    /// The name is free when this returns, and a color that is created under it starts empty. The replicas give the room back soon
-    /// after, also if they are restarted in between. Every [`Log`] of the old color fails from then on with `NoSuchColor`, and its
-    /// subscriptions end so. An append that races with the deletion may be acknowledged, and goes with the color.
+    /// The name is free when this returns. A new color of that name starts empty, and numbers above the old one. The
+    /// replicas reclaim the space soon after, even across restarts. Every [`Log`] and subscription of the old color
+    /// fails with `NoSuchColor`. An append that races with the deletion may be acknowledged, and is deleted with the
+    /// color.
     ///
     /// # Errors
-    /// [`ColorError`]; `Unsupported` from a node of an earlier release. After [`ColorError::NoAnswer`] the color may be deleted; to
-    /// ask again is safe.
+    /// [`ColorError`]; `Unsupported` from a node of an earlier release. After [`ColorError::NoAnswer`] the outcome is
+    /// unknown, and a retry is safe.
     pub async fn delete_color(&self, name: &str) -> Result<bool, ColorError> {
         let log = match self.existing_color(name).await {
             Err(error) if error.is_no_such_color() => return Ok(false),
@@ -41,7 +42,7 @@ impl Client {
         Err(ColorError::new(error, self.address(), name.to_owned()))
     }
 
-    /// Fails if the name of a log is not its color's any more.
+    /// Fails if the log's color was deleted, even if its name was reused.
     pub(crate) async fn check_not_deleted(&self, log: &Log) -> Result<(), ColorError> {
         let color = log.color();
         let error = |error| ColorError::new(error, self.address(), log.name().to_owned());

@@ -1,4 +1,4 @@
-//! [`Feed`]: a subscription that says when it has caught up.
+//! [`Feed`]: a subscription that reports when it has caught up.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::read::PrevOutcome;
 use crate::subscription::{Event, Subscription};
 use crate::tagged::Tagged;
 
-/// After so long without a record a feed that is catching up looks whether the one that it waits for was trimmed.
+/// How long a feed that is catching up waits before it checks whether its last record was trimmed.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// What a [`Feed`] brings. Made from the number at which it begins.
+/// Selects the records of a [`Feed`]. Created from the start number.
 #[derive(Debug, Clone)]
 pub struct FeedOptions {
     pub(crate) from: SeqNum,
@@ -41,15 +41,15 @@ impl FeedOptions {
     }
 }
 
-/// A [`Subscription`] whose first [`Event::Progress`] means: that was all that was acknowledged before the feed began. It comes
-/// also where there was nothing, and however fast new records follow.
+/// A [`Subscription`] whose first [`Event::Progress`] follows all records that were acknowledged before the feed began.
+/// That event also arrives for an empty color, and however fast new records follow.
 #[derive(Debug)]
 pub struct Feed {
     log: Log,
-    /// `from` is the first number that has not come.
+    /// `from` is the first number not yet delivered.
     options: FeedOptions,
     subscription: Subscription,
-    /// Where the records ended when it began, until it has said so.
+    /// The end of the records at the feed's start; `None` once it has caught up.
     end: Option<SeqNum>,
 }
 
@@ -59,17 +59,17 @@ pub struct Feed {
 pub struct Records {
     /// In order, all above `trimmed`.
     pub records: Vec<(SeqNum, Record)>,
-    /// The color's trim point, if some of what was asked for is at or below it.
+    /// The color's trim point, if requested records may have been trimmed.
     pub trimmed: Option<SeqNum>,
-    /// Where to go on.
+    /// The number at which to resume.
     pub next: SeqNum,
 }
 
 impl Feed {
-    /// The next event; waits for it. Loses nothing when dropped.
+    /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`]. After `NoAnswer` it goes on; other errors are its end.
+    /// [`ReadError`]. The feed continues after `NoAnswer`; any other error ends it.
     pub async fn next(&mut self) -> Result<Event, ReadError> {
         loop {
             let next = self.options.from;
@@ -111,7 +111,7 @@ impl Log {
     /// Begins a [`Feed`].
     ///
     /// # Errors
-    /// [`ReadError`]: the end cannot be had.
+    /// [`ReadError`] if the color's end cannot be read, or the start is in a future epoch.
     pub async fn feed(&self, options: impl Into<FeedOptions>) -> Result<Feed, ReadError> {
         let options: FeedOptions = options.into();
         let subscription = self.follow_unchecked(options.tag.as_ref(), options.from, &options.omitted);
@@ -122,7 +122,7 @@ impl Log {
         Ok(Feed { log: self.clone(), options, subscription, end })
     }
 
-    /// The number behind the last record, or trim, at or before `upto`.
+    /// The number after the last record or trim point at or before `upto`.
     async fn end_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<SeqNum, ReadError> {
         Ok(match self.prev_of(tag, upto).await? {
             PrevOutcome::Record { number, .. } | PrevOutcome::Trimmed { point: number } => number.above(),
@@ -132,8 +132,8 @@ impl Log {
 }
 
 impl Tagged {
-    /// All records of the sub-stream from `from` on that were acknowledged before this was called. They are in memory together: a
-    /// [`Feed`] brings them one by one. While it runs it is one of a connection's 256 subscriptions.
+    /// Reads into memory all records of the sub-stream from `from` on that were acknowledged before the call. A
+    /// [`Feed`] streams them instead. The call uses one of a connection's 256 subscriptions.
     ///
     /// # Errors
     /// [`ReadError`].

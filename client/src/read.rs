@@ -1,8 +1,8 @@
-//! Reads of a color, however many shards it is on.
+//! Reads of narrow and wide colors.
 //!
-//! On one shard each is one call. On several, a number is asked for at one shard, and at all others at once where it is
-//! elsewhere; neighbours are asked for at all, and the answers are put together by [`crate::core::record_search`]. All calls of one
-//! operation share its deadline.
+//! In a narrow color each read is one call. In a wide color, a read by number asks one shard, and then all others if
+//! the record is elsewhere. A search for the next or previous record asks all shards, and
+//! [`crate::core::record_search`] merges the answers. All calls of an operation share its deadline.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -20,21 +20,21 @@ use crate::log::Log;
 use crate::payload::IntoPayload;
 use crate::shell::join;
 
-/// What a number names.
+/// The result of reading a number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// This record.
+    /// The record with that number.
     Record(Record),
-    /// Nothing, and never will: the number was lost in a failure, or is behind the end of its epoch.
+    /// The number will never have a record: it was skipped, lost in a failure, or is past the end of its epoch.
     Hole,
-    /// A record that was trimmed, or may have been one.
+    /// The number is at or below the trim point.
     Trimmed {
-        /// Everything at or below this is gone.
+        /// The trim point, inclusive.
         point: SeqNum,
     },
-    /// Nothing yet.
+    /// The number has no record yet.
     NotYet {
-        /// The next number that will be given.
+        /// The next number to be assigned.
         tail: SeqNum,
     },
 }
@@ -42,21 +42,21 @@ pub enum ReadOutcome {
 /// The first record at or after a number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextOutcome {
-    /// This one.
+    /// The record that was found.
     Record {
         /// Its number.
         number: SeqNum,
-        /// It.
+        /// The record.
         record: Record,
     },
-    /// Records from that number on were trimmed: ask again from behind `point`.
+    /// The number is trimmed: continue after `point`.
     Trimmed {
-        /// Everything at or below this is gone.
+        /// The trim point, inclusive.
         point: SeqNum,
     },
     /// There is none yet.
     NotYet {
-        /// The next number that will be given.
+        /// The next number to be assigned.
         tail: SeqNum,
     },
 }
@@ -64,16 +64,16 @@ pub enum NextOutcome {
 /// The last record at or before a number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PrevOutcome {
-    /// This one.
+    /// The record that was found.
     Record {
         /// Its number.
         number: SeqNum,
-        /// It.
+        /// The record.
         record: Record,
     },
-    /// It was trimmed, if there was one.
+    /// Any such record was trimmed.
     Trimmed {
-        /// Everything at or below this is gone.
+        /// The trim point, inclusive.
         point: SeqNum,
     },
     /// There is none.
@@ -81,7 +81,7 @@ pub enum PrevOutcome {
 }
 
 impl Log {
-    /// What `number` names. What was appended before this was called is seen by it.
+    /// Reads the record at `number`. It sees every append that was acknowledged before the call.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -131,7 +131,7 @@ impl Log {
         let whole = handle.micros_until(deadline);
         loop {
             let asks = next.asks();
-            // The last part of the time is for an answer to get here.
+            // Reserve the last fifth of the time for the answer's way back.
             if asks.is_empty() || handle.micros_until(deadline) < whole / 5 {
                 break;
             }
@@ -199,7 +199,7 @@ impl Log {
         })
     }
 
-    /// The next number that will be given: above every append that was acknowledged before this was called.
+    /// The next number to be assigned. It is above every append that was acknowledged before the call.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -207,7 +207,7 @@ impl Log {
         self.ask_tail().await
     }
 
-    /// As [`Log::tail`], but under way before it is awaited.
+    /// Like [`Log::tail`], but sends the request before it is awaited.
     pub(crate) fn ask_tail(&self) -> impl Future<Output = Result<SeqNum, ReadError>> {
         let answer = self.ask(self.handle().deadline().0, |id, color| Request::Tail { id, color });
         async {
@@ -218,13 +218,13 @@ impl Log {
         }
     }
 
-    /// A lower bound of the numbers of all records that were appended after `time`, by the clocks of the cluster's nodes. Records
-    /// from some seconds before may be at or above it too.
+    /// A lower bound of the numbers of all records that were appended after `time`, by the clocks of the cluster's
+    /// nodes. Records from some seconds before may be at or above it too.
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn since(&self, time: SystemTime) -> Result<SeqNum, ReadError> {
-        // What is before 1970 is before everything.
+        // A time before 1970 precedes all records.
         let unix_secs = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
         match self.ask(self.handle().deadline().0, |id, color| Request::Since { id, color, unix_secs }).await {
             Ok(Answer::Since { number, .. }) => Ok(number),
@@ -232,10 +232,10 @@ impl Log {
         }
     }
 
-    /// Sets a record's auxiliary value, up to 4 KiB for later readers: a view's state as of there, say. It replaces the one before.
+    /// Sets or replaces a record's auxiliary value: up to 4 KiB for later readers, such as a view's state at that
+    /// record.
     ///
-    /// Best effort: a node keeps it in memory as long as there is room, and no other node has it. So a reader that finds none must
-    /// be able to do without.
+    /// Best effort: only one node caches it in memory, and may evict it. Readers must be able to do without it.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log, n: flexlog_client::SeqNum) -> Result<(), Box<dyn std::error::Error>> {
@@ -262,7 +262,7 @@ impl Log {
         self.aux_with(number, None).await
     }
 
-    /// Asks where the record itself is asked for first.
+    /// Uses the shard that a read of this number asks first.
     async fn aux_with(&self, number: SeqNum, set: Option<Bytes>) -> Result<Option<Bytes>, AuxError> {
         let error = |error| AuxError::new(error, self.handle().address(), self.name().to_owned(), number);
         if let Some(bytes) = set.as_ref().map(Bytes::len).filter(|bytes| *bytes > MAX_AUX_BYTES) {
@@ -318,14 +318,14 @@ impl Log {
     }
 }
 
-/// Whether another shard may have the number that this one said this of: it may be elsewhere, or be given and not settled
-/// on all shards, while the shard that has it knows it.
+/// Whether another shard may have the record, given one shard's answer. A number that is assigned but not yet stable is
+/// known only to the shard that has it.
 fn others_may_know(said: Option<&ReadOutcome>, number: SeqNum) -> bool {
     said.is_none_or(|said| matches!(said, ReadOutcome::NotYet { tail } if number < *tail))
 }
 
-/// What all shards of a color say of one number. One that knows counts, whatever is wrong with the others; when all say that it
-/// is elsewhere, it is a hole.
+/// Merges the shards' answers for one number. An answer takes precedence over errors. If every shard says that the
+/// record is elsewhere, the number is a hole.
 fn put_together(said: impl Iterator<Item = Result<Option<ReadOutcome>, CallError>>) -> Result<ReadOutcome, CallError> {
     let rank = |outcome: &ReadOutcome| match outcome {
         ReadOutcome::Record(_) => 2,
@@ -347,7 +347,7 @@ fn put_together(said: impl Iterator<Item = Result<Option<ReadOutcome>, CallError
     }
 }
 
-/// `None`: it is on another shard.
+/// Returns `None` if the record is on another shard.
 fn read_outcome(answer: Answer) -> Result<Option<ReadOutcome>, CallError> {
     Ok(Some(match answer {
         Answer::Record { record, .. } => ReadOutcome::Record(record),

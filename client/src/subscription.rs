@@ -1,4 +1,4 @@
-//! [`Subscription`]: the records of a color as they come.
+//! [`Subscription`]: a stream of a color's records.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -18,29 +18,29 @@ use crate::log::Log;
 use crate::position::Start;
 use crate::shell::Answered;
 
-/// What a subscription brings.
+/// An event of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The next record.
     Record {
         /// Its number.
         number: SeqNum,
-        /// It.
+        /// The record.
         record: Record,
     },
-    /// What was there up to and including `point` is gone; what follows comes.
+    /// The records up to and including `point` were trimmed. Delivery continues after it.
     Trimmed {
         /// The trim point.
         point: SeqNum,
     },
-    /// Every record below `upto` has come. Said when nothing else waits.
+    /// Every record below `upto` was delivered. Sent when no other event is ready.
     Progress {
-        /// Exclusive; where a subscription would go on.
+        /// Exclusive: the number at which to resume.
         upto: SeqNum,
     },
 }
 
-/// What has come and was not taken. The window of the subscription bounds it.
+/// Deliveries not yet consumed, bounded by the subscription's window.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
@@ -56,7 +56,7 @@ struct InboxState {
 impl Inbox {
     pub(crate) fn put(&self, delivery: Delivery) {
         self.update(|state| match (state.deliveries.back_mut(), delivery) {
-            // Progress alone must not fill the memory of a user that does not look.
+            // Merge progress marks, which would otherwise pile up for an idle consumer.
             (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
                 if records.is_empty() =>
             {
@@ -80,10 +80,9 @@ impl Inbox {
     }
 }
 
-/// The records of a color from some number on. A [`Stream`] too.
+/// The records of a color from a given number on. It implements [`Stream`].
 ///
-/// A record that a user takes makes room for another; a user that does not look stops its own subscription after a window of
-/// bytes, and no other.
+/// Flow control is by a window of bytes, so a slow consumer stalls only its own subscription.
 ///
 /// ```no_run
 /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -105,36 +104,38 @@ pub struct Subscription {
     log: Log,
     inbox: Arc<Inbox>,
     id: RequestId,
-    /// The color as it was asked for; `from` is the first number that has not come.
+    /// The current request; `from` is the first number not yet received.
     wanted: Wanted,
     omitted: Vec<Tag>,
-    /// Its color is not where it was: why, and the answer to where it is.
+    /// After the color was refused: the failure, and the pending lookup of its new location.
     locating: Option<(Failure, Answered)>,
     /// The start that is yet to be checked, and the request for the tail.
     unchecked: Option<(Start, Answered)>,
-    /// Records of the delivery that is being taken.
+    /// The remaining records of the current delivery.
     records: VecDeque<(SeqNum, Record)>,
-    /// How far everything has come, and whether the user was told.
+    /// Progress not yet reported to the consumer.
     upto: Option<SeqNum>,
-    /// Bytes taken that the core does not know of.
+    /// Consumed bytes not yet reported to the core.
     taken: u64,
     over: bool,
 }
 
 impl Log {
-    /// All records from `from` on, in order, as they become stable; [`SeqNum::MIN`] begins with the first there is.
+    /// Delivers all records from `from` on, in order, as they become stable. [`SeqNum::MIN`] starts at the first
+    /// record. The subscription fails if `from` is in a future epoch.
     ///
-    /// Returns at once. A subscription outlives lost connections and moves of the color, and ends with the color or when it is dropped.
+    /// Returns at once. A subscription outlives lost connections and moves of the color, and ends with the color or
+    /// when it is dropped.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {
         self.follow(None, from, &[])
     }
 
-    /// The records that are appended from now on: all whose append was acknowledged after this has returned, and perhaps some
-    /// from just before.
+    /// The records that are appended from now on: all whose append was acknowledged after this has returned, and
+    /// perhaps some from just before.
     ///
     /// # Errors
-    /// [`ReadError`]: the tail cannot be had.
+    /// [`ReadError`] if the tail cannot be read.
     pub async fn subscribe_from_now(&self) -> Result<Subscription, ReadError> {
         Ok(self.follow_unchecked(None, self.tail().await?, &[]))
     }
@@ -174,7 +175,7 @@ impl Log {
 }
 
 impl Subscription {
-    /// The next event; waits for it. After an error there is nothing more. Loses nothing when dropped.
+    /// Waits for the next event. An error ends the stream. Cancel-safe.
     pub async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
     }
@@ -210,21 +211,22 @@ impl Subscription {
         }
     }
 
-    /// Asks for what has not come, where the color is by now. All that came before was taken, so it has a whole window.
+    /// Subscribes at the color's current location. All earlier deliveries were consumed, so the window is whole.
     fn begin(&mut self) {
         let location = self.log.location();
-        (self.wanted.color, self.taken) = (location.color, 0);
+        self.wanted.color = location.color;
+        self.taken = 0;
         self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &location.shards, &self.inbox);
     }
 
-    /// Goes on at the color's new location once that is known. An error: there is none.
+    /// Resumes at the color's new location once that is known. Fails if there is none.
     fn poll_move(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SubscribeError>> {
         let Some((why, answer)) = &mut self.locating else { return Poll::Ready(Ok(())) };
         let located = self.log.handle().located(self.wanted.color, ready!(Pin::new(answer).poll(context)));
         let why = why.clone();
         self.locating = None;
         Poll::Ready(match located {
-            // Without an answer it meets the failure again, and asks again.
+            // After a timeout, the subscription fails again and repeats the lookup.
             Ok(Some(_)) | Err(CallError::NoAnswer(_)) => {
                 self.begin();
                 Ok(())
@@ -259,13 +261,15 @@ impl Subscription {
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
                 Some(Delivery::Records { records, upto }) => {
-                    (self.records, self.upto) = (records.into(), Some(upto));
+                    self.records = records.into();
+                    self.upto = Some(upto);
                     self.wanted.from = upto;
                     continue;
                 }
                 Some(Delivery::Trimmed(point)) => {
-                    // Perhaps nothing is behind it.
-                    (self.upto, self.wanted.from) = (Some(point.above()), point.above());
+                    // Report progress, because no record may follow.
+                    self.upto = Some(point.above());
+                    self.wanted.from = point.above();
                     Ok(Event::Trimmed { point })
                 }
                 Some(Delivery::Failed(why @ Failure::NoSuchColor(_))) => {
@@ -291,7 +295,7 @@ impl Subscription {
 
     fn take(&mut self, bytes: u64) {
         self.taken += bytes;
-        // No window is smaller than this part of it times eight.
+        // Return credit in steps of an eighth of the smallest window.
         if self.taken >= MIN_PART_WINDOW / 8 {
             self.log.handle().consumed(self.id, std::mem::take(&mut self.taken));
         }

@@ -1,4 +1,5 @@
-//! Fields of records that a cluster has once it is [prepared](crate::operations::prepare) for changes. They are kept in [`More`].
+//! Record fields that exist once a cluster is [prepared](crate::operations::prepare) for changes. They are stored in
+//! [`More`].
 
 use flexlog_protocol::{Color, Epoch};
 use serde::de::DeserializeOwned;
@@ -7,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ShardRecord};
 
-/// How far a position or a shard is part of the tree.
+/// The lifecycle stage of a position or shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
     /// Its processes may start. The position above does not wait for it, and it gets no colors.
     Joining,
-    /// It is.
+    /// It is a full part of the tree.
     #[default]
     Active,
     /// It serves its colors, and gets no new ones.
@@ -22,29 +23,29 @@ pub enum Stage {
     Removed,
 }
 
-/// A color that is being filled, and has no name yet: by a move, or by a restore.
+/// A move or restore in progress, which fills a color that has no name yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Transfer {
-    /// The name that it is to get.
+    /// The name that the new color will get.
     pub name: ColorName,
     /// The color that has the name now; none in a restore.
     pub from: Option<Color>,
     /// The new color.
     pub to: Color,
-    /// Only this attempt can end it. No two of a cluster have the same number.
+    /// The only attempt that can finish it. Attempt numbers are unique in a cluster.
     pub attempt: u64,
-    /// Why it is given up, if it is. `from` is yet to be opened again.
+    /// Why it failed, if it did. `from` must still be reopened.
     pub failure: Option<String>,
 }
 
-/// What a cluster spreads by load, on its own.
+/// The settings of automatic load balancing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Balance {
-    /// Colors over shards.
+    /// Whether colors are balanced over shards.
     pub colors: bool,
-    /// The holders of positions over hosts.
+    /// Whether the holders of positions are balanced over hosts.
     pub leaders: bool,
-    /// Over how many seconds load is measured.
+    /// The period over which load is measured, in seconds.
     pub every_secs: u64,
 }
 
@@ -52,7 +53,7 @@ fn get<T: DeserializeOwned + Default>(more: &More, name: &str) -> T {
     more.get(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
 }
 
-/// A default is left out.
+/// Default values are not stored.
 fn set<T: Serialize + Default + PartialEq>(more: &mut More, name: &str, value: &T) {
     if *value == T::default() {
         more.remove(name);
@@ -80,13 +81,13 @@ macro_rules! fields {
 
 fields! {
     ClusterRecord {
-        /// The moves and restores that are under way, oldest first.
+        /// The moves and restores in progress, oldest first.
         transfers, with_transfers: Vec<Transfer>;
-        /// The last [`Transfer::attempt`] that was given.
+        /// The last [`Transfer::attempt`] that was assigned.
         attempts, with_attempts: u64;
-        /// Whether its shape was ever changed. Then the files of its processes may be of different times.
+        /// Whether its shape was ever changed. If so, its processes' topology files may differ.
         is_reshaped, with_reshaped: bool;
-        /// What it spreads by load.
+        /// Its load balancing settings.
         balance, with_balance: Balance;
         /// How many of its [`colors`](ClusterRecord::colors) have no record any more.
         forgotten, with_forgotten: u64;
@@ -96,23 +97,23 @@ fields! {
         restored_epoch, with_restored_epoch: Epoch;
     }
     PositionRecord {
-        /// How far it is part of the tree.
+        /// Its lifecycle stage.
         stage, with_stage: Stage;
-        /// Where its standbys listen, once a change of shape has said so.
+        /// Its standbys' addresses, once a change of shape has set them.
         standbys, with_standbys: Option<Vec<String>>;
-        /// Its holder is to serve in this epoch or a later one, and to say so.
+        /// Its holder must serve in this epoch or a later one, and record that.
         wanted_epoch, with_wanted_epoch: Epoch;
         /// It has served in this epoch, so it gives no number of an earlier one any more.
         served_epoch, with_served_epoch: Epoch;
     }
     ShardRecord {
-        /// How far it is part of the tree.
+        /// Its lifecycle stage.
         stage, with_stage: Stage;
     }
     ColorRecord {
-        /// Of a tombstone: the color that it goes on as.
+        /// In a tombstone: the color that it was moved to.
         moved_to, with_moved_to: Option<Color>;
-        /// Why its last move was given up.
+        /// Why its last move failed.
         move_failure, with_move_failure: Option<String>;
     }
 }

@@ -1,8 +1,8 @@
-//! What a cluster does with its metadata, over any [`Metadata`].
+//! Operations on a cluster's metadata, over any [`Metadata`] store.
 //!
-//! Each operation reads, decides, and commits on the condition that what it read still holds; on a conflict it reads
-//! again, so another caller made progress each time. None holds anything between calls. Where a commit is in doubt
-//! ([`CommitError::Unknown`]) the operation says so and may be called again: each says what that does.
+//! Each operation reads, decides, and commits on condition that nothing it read has changed. It retries after a
+//! conflict, which means that another caller made progress. None keeps state between calls. A commit in doubt is
+//! returned as [`CommitError::Unknown`], and each operation documents the effect of repeating it.
 
 mod adopt;
 mod create;
@@ -52,43 +52,43 @@ use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, Holder, MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
-/// An operation on the metadata was not done.
+/// Why an operation on the metadata failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OperationError {
     /// The store could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The store did not take the change, or it is in doubt. A conflict is never passed on but by [`create_cluster`].
+    /// The commit failed or is in doubt. Only [`create_cluster`] returns a conflict.
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// Something that must be there is not.
+    /// A required record is missing.
     #[error("the metadata has no record of {0}: create the cluster first, or check the number")]
     Missing(Key),
-    /// A record is of another kind than its key: no store of this version writes such a thing.
+    /// A record's kind does not match its key. No store of this version writes that.
     #[error("the metadata holds a record of another kind under {0}: put a backup back")]
     Misplaced(Key),
-    /// Every epoch was given.
+    /// All epochs are used up.
     #[error("position {0} cannot be claimed: all 4294967295 epochs of the cluster were given")]
     EpochsExhausted(Position),
-    /// Ids of colors have no room for the position.
+    /// The position is too large to be encoded in a color's id.
     #[error("position {0} cannot own colors: only those up to {max} can", max = Color::MAX_OWNER)]
     Owner(Position),
-    /// The cluster has as many colors as it can.
+    /// The cluster has reached its limit of colors.
     #[error("the cluster has {0} colors, and can have {MAX_COLORS}: delete some")]
     TooManyColors(u64),
     /// The store is not the replica's.
     #[error(transparent)]
     Refused(#[from] IdentityRefusal),
-    /// The records that a cluster was to start with do not fit together.
+    /// A new cluster's records are inconsistent.
     #[error("the cluster cannot be created: {0}")]
     Layout(String),
     /// Another process is creating the cluster.
     #[error("the cluster is being created by another process: try again in a moment")]
     BeingCreated,
-    /// No color has such a width.
+    /// The width is out of range.
     #[error("a color is 1 to {MAX_WIDTH} shards wide, not {0}")]
     Width(u32),
-    /// A color was to be wider than the tree is below its owner.
+    /// The width exceeds the number of shards below the owner.
     #[error(
         "a color of width {width} needs as many shards, and below sequencer '{owner}' there are {shards}: choose a smaller \
          width, or an owner above more shards"
@@ -101,7 +101,7 @@ pub enum OperationError {
         /// The width that was asked for.
         width: u32,
     },
-    /// A color was to be on a shard that is not below its owner, which thus never hears of it.
+    /// A requested shard is not below the color's owner.
     #[error("shard {shard} is not below position {owner}: choose a shard that is, or an owner above it")]
     NotBelow {
         /// The shard.
@@ -109,10 +109,10 @@ pub enum OperationError {
         /// The owner.
         owner: Position,
     },
-    /// The number of a new replica is in use, or was.
+    /// A new replica's id is or was in use.
     #[error("the number {0} is or was another replica's: numbers are not used twice, choose a higher one")]
     Taken(ReplicaId),
-    /// A replica was to be replaced whose records no other replica has.
+    /// The replica to be replaced has the only copy of its records.
     #[error(
         "replica {replica} is the only one of shard {shard} that has its records: none could take its place. Start it, and \
          wait until others are in the view (`flexlog status`)"
@@ -123,21 +123,21 @@ pub enum OperationError {
         /// Its shard.
         shard: ShardId,
     },
-    /// A color was to be on a shard that is joining or leaving.
+    /// A requested shard is joining or leaving.
     #[error("shard {0} takes no colors now, as it is being added or removed")]
     NotActive(ShardId),
-    /// A color cannot be moved or restored.
+    /// A move or restore is refused, or a restore has reserved the name.
     #[error("color '{name}': {why}")]
     Transfer {
         /// The color.
         name: String,
-        /// Human-readable.
+        /// The reason, for display.
         why: String,
     },
-    /// The tree cannot be changed so. Human-readable.
+    /// The change of the tree is invalid, for this reason.
     #[error("{0}")]
     Shape(String),
-    /// The topology is not that of the cluster.
+    /// The topology file differs from the cluster.
     #[error("{file} is not the cluster that the metadata holds:\n{}", .differences.join("\n"))]
     Differs {
         /// The topology's file.
@@ -176,8 +176,8 @@ async fn try_commit(store: &dyn Metadata, transaction: Transaction) -> Result<bo
     }
 }
 
-/// Read-modify-write of one record, repeated after a conflict. Returns the record as it is then. A change that changes nothing
-/// writes nothing.
+/// Read-modify-write of one record, retried after a conflict. Returns the updated record. An unchanged record is not
+/// written.
 async fn update<T: Stored>(
     store: &dyn Metadata,
     key: Key,
@@ -193,7 +193,7 @@ async fn update<T: Stored>(
     }
 }
 
-/// The records of a kind that are `wanted`, in order of their keys. Read page by page, so not all of one moment.
+/// The `wanted` records of a kind, ordered by key. They are read in pages, so they are not a snapshot.
 async fn list<T: Stored>(
     store: &dyn Metadata,
     kind: Kind,
@@ -213,7 +213,7 @@ async fn list<T: Stored>(
 /// The cluster, or `None` before it was created.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn cluster(store: &dyn Metadata) -> Result<Option<ClusterRecord>, OperationError> {
     Ok(find(store, &Key::Cluster).await?.map(|(_, record)| record))
 }
@@ -221,7 +221,7 @@ pub async fn cluster(store: &dyn Metadata) -> Result<Option<ClusterRecord>, Oper
 /// The replica.
 ///
 /// # Errors
-/// [`OperationError::Missing`], and those of reading.
+/// [`OperationError::Missing`], and read errors.
 pub async fn replica(store: &dyn Metadata, replica: ReplicaId) -> Result<ReplicaRecord, OperationError> {
     Ok(read(store, &Key::Replica(replica)).await?.1)
 }
@@ -229,22 +229,22 @@ pub async fn replica(store: &dyn Metadata, replica: ReplicaId) -> Result<Replica
 /// The shard.
 ///
 /// # Errors
-/// [`OperationError::Missing`], and those of reading.
+/// [`OperationError::Missing`], and read errors.
 pub async fn shard(store: &dyn Metadata, shard: ShardId) -> Result<ShardRecord, OperationError> {
     Ok(read(store, &Key::Shard(shard)).await?.1)
 }
 
-/// Claims a position for a process, from the holder of the epoch `from`, or without `from` if it was never claimed: takes a
-/// fresh epoch and names the holder, in one transaction. `None` where another one holds it meanwhile.
+/// Claims a position from the holder of epoch `from` (`None` if it was never claimed): takes a fresh epoch and records
+/// the new holder in one transaction. Returns `None` if another process has claimed it meanwhile.
 ///
 /// Epochs of one position strictly grow, and no two claims of a cluster are given the same one.
 ///
-/// May be called again after a commit in doubt, with the same `uuid` and the same `from`, and does not claim twice then. So
-/// a process that claims more than once may draw its uuid once: epochs tell its claims apart.
+/// Repeating it with the same `uuid` and `from` after a commit in doubt does not claim twice. A process can use one
+/// uuid for all its claims, because their epochs differ.
 ///
 /// # Errors
-/// [`OperationError::Missing`] without the cluster or the position, [`OperationError::EpochsExhausted`], those of
-/// reading and committing.
+/// [`OperationError::Missing`] without the cluster or the position, [`OperationError::EpochsExhausted`], read and
+/// commit errors.
 pub async fn take_over(
     store: &dyn Metadata,
     position: Position,
@@ -256,7 +256,7 @@ pub async fn take_over(
     loop {
         let (version, place): (_, PositionRecord) = read(store, &key).await?;
         match &place.holder {
-            // A commit that was in doubt was made.
+            // An earlier commit in doubt succeeded.
             Some(holder) if holder.uuid == uuid && Some(holder.epoch) > from => return Ok(Some(holder.epoch)),
             holder if holder.as_ref().map(|holder| holder.epoch) != from => return Ok(None),
             _ => {}
@@ -277,15 +277,15 @@ pub async fn take_over(
 /// The position.
 ///
 /// # Errors
-/// [`OperationError::Missing`], and those of reading.
+/// [`OperationError::Missing`], and read errors.
 pub async fn position(store: &dyn Metadata, position: Position) -> Result<PositionRecord, OperationError> {
     Ok(read(store, &Key::Position(position)).await?.1)
 }
 
-/// The color of this name, in whichever form it was named; or `None`.
+/// Finds a color by name, in any Unicode normalization form.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option<ColorRecord>, OperationError> {
     for form in name.forms() {
         if let Some((_, color)) = find::<Color>(store, &Key::ColorName(form)).await? {
@@ -297,22 +297,22 @@ pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option
     Ok(None)
 }
 
-/// The color of this id, or its tombstone; `None` if there never was one.
+/// The color of this id, or its tombstone; `None` if it never existed or is forgotten.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn color(store: &dyn Metadata, color: Color) -> Result<Option<ColorRecord>, OperationError> {
     Ok(find(store, &Key::Color(color)).await?.map(|(_, record)| record))
 }
 
-/// Reads of a listing that are under way together. A remote store takes twice as many, so others get their turn.
+/// The most reads that a listing has in flight: half of a remote store's limit, so that others are not starved.
 const READS_AT_ONCE: usize = 32;
 
-/// Colors in byte order of their names, those above `after` only, at most `limit`. One that is deleted meanwhile may be
-/// among them.
+/// Up to `limit` colors after the name `after`, in byte order of their names. It may include a concurrently deleted
+/// color.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn colors_by_name(
     store: &dyn Metadata,
     after: Option<&ColorName>,
@@ -334,9 +334,9 @@ pub async fn colors_by_name(
 /// Where new colors go. [`Tree::place`] chooses the shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The position that counts for them.
+    /// The position that assigns their numbers.
     pub owner: Position,
-    /// The shards that they are spread over: below the owner, in ascending order, as many as the colors are wide.
+    /// Their shards, in ascending order and all below the owner.
     pub shards: Vec<ShardId>,
 }
 
@@ -360,13 +360,12 @@ async fn check_placement(store: &dyn Metadata, placement: &Placement) -> Result<
     Ok(())
 }
 
-/// Changes how long a color's records are kept, and answers with the color as it is then. A change that changes nothing
-/// writes nothing, and a tombstone stays as it is. It follows a color that was moved.
+/// Changes a color's retention, following moves, and returns the updated record. A tombstone is left unchanged.
 ///
-/// May be called again after a commit in doubt.
+/// Safe to repeat after a commit in doubt.
 ///
 /// # Errors
-/// [`OperationError::Missing`] without the color; those of reading and committing.
+/// [`OperationError::Missing`] without the color; read and commit errors.
 pub async fn set_retention(
     store: &dyn Metadata,
     mut color: Color,
@@ -389,19 +388,19 @@ pub async fn set_retention(
 /// The colors whose records are not kept until they are trimmed.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
     list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
 }
 
 /// Step 2 of opening a replica's store (see [`crate::identity`]): the store has made `intent(n, nonce)` durable.
 ///
-/// Once this is done the store makes `n + 1` durable, keeping the nonce. May be called again, with the same nonce, after
-/// a crash or a commit in doubt.
+/// Once this is done the store makes `n + 1` durable, keeping the nonce. Safe to repeat, with the same nonce, after a
+/// crash or a commit in doubt.
 ///
 /// # Errors
-/// [`OperationError::Refused`]: the store must not be used. [`OperationError::Missing`] without the replica; those of
-/// reading and committing.
+/// [`OperationError::Refused`]: the store must not be used. [`OperationError::Missing`] without the replica; read and
+/// commit errors.
 pub async fn begin_open(
     store: &dyn Metadata,
     replica: ReplicaId,
@@ -415,7 +414,7 @@ pub async fn begin_open(
 /// Step 4 of opening a replica's store (see [`crate::identity`]): the store has made `n + 1` durable, where `n` and the
 /// nonce are those that [`begin_open`] was called with.
 ///
-/// Once this is done the store may accept and report. May be called again after a crash or a commit in doubt.
+/// Once this is done the store may accept and report. Safe to repeat after a crash or a commit in doubt.
 ///
 /// # Errors
 /// As [`begin_open`].

@@ -1,7 +1,7 @@
-//! Fills a color that has no name yet with records under given numbers.
+//! Imports records with their original numbers into a color that has no name yet.
 //!
-//! Each append names the end of the one before it, so a shard has all of its share up to its end, whatever has failed. After an error
-//! an import is begun again, and goes on there.
+//! Each append names the end of its predecessor, so a shard's share has no gaps, whatever fails. After an error, a new
+//! import resumes at each shard's end.
 
 use std::collections::VecDeque;
 
@@ -16,24 +16,25 @@ use crate::operation::{Operation, Transfer};
 use crate::snapshot::{Records, Snapshot};
 use crate::{Cluster, Error};
 
-/// So many numbers in a row go to one shard of a wide color. It follows from the number alone, so all attempts agree.
+/// Consecutive numbers that go to one shard of a wide color. The shard depends only on the number, so all attempts
+/// agree.
 const STRIPE: u32 = 1024;
-/// Bytes at which an append is long enough. Other colors of the shard wait behind it.
+/// The target size of an append, in bytes. The shard's other colors wait while it is written.
 const APPEND_BYTES: usize = 256 << 10;
 const _: () = assert!(APPEND_BYTES <= MAX_TOKEN_BYTES / 2 && STRIPE as usize <= MAX_RECORDS_PER_TOKEN);
-/// The most appends under way, and the most bytes in them.
+/// The most appends in flight, and their total bytes.
 const MAX_PENDING: (usize, usize) = (512, 1 << 20);
-/// Commands with tags that are under way together.
+/// The most `SetTags` commands in flight.
 const TAG_COMMANDS: usize = 64;
 
-/// See the module.
+/// One attempt to fill the new color of a move or restore.
 #[derive(Debug)]
 pub struct Import {
     cluster: Cluster,
     info: ColorInfo,
     attempt: u64,
     parts: Vec<Part>,
-    /// With their bytes.
+    /// The appends in flight, with their sizes in bytes.
     pending: VecDeque<(Pending, usize)>,
     pending_bytes: usize,
 }
@@ -41,22 +42,24 @@ pub struct Import {
 #[derive(Debug)]
 struct Part {
     shard: ShardId,
-    /// The exclusive end of what it has, or was sent.
+    /// The exclusive end of the numbers that the shard has or was sent.
     end: SeqNum,
-    /// An earlier attempt has finished there.
+    /// An earlier attempt finished the import on this shard.
     is_finished: bool,
 }
 
 impl Import {
-    /// Begins to fill the new color of a transfer, or goes on with that.
+    /// Starts or resumes the import into a transfer's new color.
     ///
     /// # Errors
-    /// Those of the requests; [`Error::Impossible`] where the transfer was given up.
+    /// A request failed; [`Error::Impossible`] if the transfer was abandoned.
     pub async fn begin(cluster: &Cluster, transfer: &Transfer) -> Result<Self, Error> {
-        let (color, attempt) = (transfer.to, transfer.attempt);
+        let color = transfer.to;
+        let attempt = transfer.attempt;
         let given_up = || Error::Impossible(format!("filling '{}' was given up by another process", transfer.name));
         let info = cluster.locate(color).await?.filter(|info| info.color == color).ok_or_else(given_up)?;
-        let (shards, command) = (shards_of(&info), PhaseChange { color, attempt, phase: Phase::Importing });
+        let shards = shards_of(&info);
+        let command = PhaseChange { color, attempt, phase: Phase::Importing };
         let entered =
             try_join_all(shards.iter().map(|shard| cluster.try_command(*shard, Command::Enter(command)))).await?;
         let snapshot = Snapshot::take(cluster, &shards, Scope::Color(color), false).await?;
@@ -75,29 +78,33 @@ impl Import {
         &self.info
     }
 
-    /// No record below this number is still needed.
+    /// The number at which to resume: all records below it are imported.
     #[must_use]
     pub fn next_number(&self) -> SeqNum {
         self.parts.iter().map(|part| part.end).min().unwrap_or_default()
     }
 
-    /// Sends the next records, and passes over those that the color has. It waits only while much is under way.
+    /// Sends the next records, skipping those already imported. Waits only while too much is in flight.
     ///
     /// # Errors
-    /// Those of an append, perhaps an earlier one.
+    /// This append or an earlier one failed.
     pub async fn push(&mut self, records: Records) -> Result<(), Error> {
         let mut records = records.into_iter().peekable();
         while let Some((first, record)) = records.next() {
-            let (stripe, count) = (first.counter() / STRIPE, self.parts.len());
+            let stripe = first.counter() / STRIPE;
+            let count = self.parts.len();
             let Some(part) = self.parts.get_mut(stripe as usize % count).filter(|part| part.end <= first) else {
                 continue;
             };
-            let (mut bytes, mut run, mut end) = (record.encoded_len(), vec![record], first.above());
+            let mut bytes = record.encoded_len();
+            let mut run = vec![record];
+            let mut end = first.above();
             while bytes < APPEND_BYTES
                 && let Some((_, record)) =
                     records.next_if(|(number, _)| *number == end && end.counter() / STRIPE == stripe)
             {
-                (bytes, end) = (bytes + record.encoded_len(), end.above());
+                bytes += record.encoded_len();
+                end = end.above();
                 run.push(record);
             }
             let placement = Placement { after: std::mem::replace(&mut part.end, end), first };
@@ -109,10 +116,10 @@ impl Import {
         Ok(())
     }
 
-    /// Waits until all that was pushed is in the color.
+    /// Waits until all pushed records are acknowledged.
     ///
     /// # Errors
-    /// Those of an append.
+    /// An append failed.
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.wait_until((0, 0)).await
     }
@@ -127,13 +134,15 @@ impl Import {
         Ok(())
     }
 
-    /// Flushes, and makes the tags' last numbers and trims those of `source`. Records do not tell of trimmed and forgotten ones.
+    /// Flushes, then copies the tags' last numbers and trim points from `source`. The records alone do not show trimmed
+    /// or forgotten tags.
     ///
     /// # Errors
-    /// Those of the requests; [`Error::Impossible`] where the new color is wide, and would show what is trimmed under a tag.
+    /// A request failed; [`Error::Impossible`] if the new color is wide and `source` has trimmed tags.
     pub async fn copy_tags(&mut self, source: &ColorImage) -> Result<(), Error> {
         self.flush().await?;
-        let (color, attempt) = (self.info.color, self.attempt);
+        let color = self.info.color;
+        let attempt = self.attempt;
         let [Part { shard, is_finished: false, .. }] = self.parts[..] else { return self.check_width(source) };
         if source.color.is_wide() {
             return Ok(());
@@ -148,7 +157,7 @@ impl Import {
         Ok(())
     }
 
-    /// Checks that the new color can show what `source` does.
+    /// Checks that the new color's width supports the tag trims of `source`.
     ///
     /// # Errors
     /// [`Error::Impossible`].
@@ -162,19 +171,22 @@ impl Import {
         Ok(())
     }
 
-    /// Has the new color's owner count above `above`, and above all that the position `after` has counted.
+    /// Moves the new color's owner to an epoch above `above`, and above that of the position `after`.
     pub(crate) async fn renew(&self, above: Epoch, after: Option<Position>) -> Result<Epoch, Error> {
         self.cluster.renew(self.info.color.owner(), above, after).await
     }
 
-    /// Gives the color the tags and the trim point of `source`, and its name. All records must have been pushed. `after` is the
-    /// position that counted for `source`, if that is in this cluster.
+    /// Copies the tags and the trim point of `source`, and names the color. All records must have been pushed. In a
+    /// move, `after` is the owner of `source`. In a restore it is `None`, and the color continues in an epoch derived
+    /// from the clock, which may take 2 s.
     ///
     /// # Errors
-    /// Those of the requests.
+    /// A request failed.
     pub async fn finish(mut self, source: &ColorImage, after: Option<Position>) -> Result<(), Error> {
         self.copy_tags(source).await?;
-        let (color, attempt, trim) = (self.info.color, self.attempt, source.trim);
+        let color = self.info.color;
+        let attempt = self.attempt;
+        let trim = source.trim;
         let end = if let [part] = &self.parts[..] { part.end } else { source.end };
         let mut above = end.max(source.end).max(source.stable).max(trim.unwrap_or_default()).epoch();
         if after.is_none() {
@@ -190,7 +202,8 @@ impl Import {
     }
 }
 
-/// What must be set so that `own` tags are as `wanted`. Both ascend. A trim that only `own` has is below the color's trim point.
+/// The changes that turn `own` into `wanted`; both are sorted. A trim that only `own` has is below the color's trim
+/// point.
 fn difference(own: &[TagState], wanted: &[TagState]) -> Vec<TagState> {
     let find = |among: &[TagState], state: &TagState| among.binary_search_by(|other| other.tag.cmp(&state.tag)).ok();
     let differs =

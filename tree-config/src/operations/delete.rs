@@ -18,25 +18,25 @@ use crate::transaction::{MAX_OPERATIONS, Transaction};
 /// The number of moves through which an idle client can still follow a color.
 const KEPT_MOVES: usize = 16;
 
-/// Deletes a color and the color of its cursors, in one transaction. Returns their tombstones, the color's first; none if there
-/// never was such a color. It follows a color that was moved.
+/// Deletes a color and the color of its cursors in one transaction, following moves. Returns their tombstones, the
+/// color's first, or none if the id is unknown.
 ///
-/// May be called again after a commit in doubt: of a color that is deleted it changes nothing, whichever has its name by now.
+/// Safe to repeat after a commit in doubt: it never affects a newer color of the same name.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<ColorRecord>, OperationError> {
     loop {
         // A color of cursors that is created meanwhile changes this record.
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-        // It has no name yet, and only its transfer ends it.
+        // An unnamed color is deleted only by abandoning its transfer.
         if cluster.transfers().iter().any(|transfer| transfer.to == color) {
             return Ok(Vec::new());
         }
         // The new version tells creators that their index of the tombstones is stale.
         let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster);
         let (mut tombstones, mut next) = (Vec::new(), Some(color));
-        // Cursors may have cursors. Names get longer on the way, so it ends within the bounds of a transaction.
+        // Cursors may have cursors. Each name is longer than the last, so the chain fits into a transaction.
         while let Some(color) = next {
             let key = Key::Color(color);
             let Some((version, record)) = find::<ColorRecord>(store, &key).await? else { return Ok(Vec::new()) };
@@ -65,18 +65,18 @@ pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<Colo
     }
 }
 
-/// The colors that are deleted.
+/// The ids of all tombstones.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn deleted_colors(store: &dyn Metadata) -> Result<Vec<Color>, OperationError> {
     Ok(tombstones(store).await?.into_iter().map(|record| record.color).collect())
 }
 
-/// What stays of the colors that were deleted or moved.
+/// The tombstones of deleted and moved colors.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn tombstones(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
     list(store, Kind::Color, ColorRecord::is_tombstone).await
 }
@@ -84,7 +84,7 @@ pub async fn tombstones(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Operat
 /// The tombstones that no transfer needs, and that do not lead to a live color within 16 moves.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
     let all = tombstones(store).await?;
     let transfers = read::<ClusterRecord>(store, &Key::Cluster).await?.1.transfers();
@@ -107,7 +107,7 @@ pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Opera
 /// Bars programs that cannot forget colors from the cluster. All of its processes must be updated.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn allow_forgetting(store: &dyn Metadata) -> Result<(), OperationError> {
     let marked =
         |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(FORGETTING_FORMAT), ..cluster });
@@ -118,7 +118,7 @@ pub async fn allow_forgetting(store: &dyn Metadata) -> Result<(), OperationError
 /// replaces them as [`ClusterRecord::forgotten_epoch`]. Safe to repeat after a commit in doubt.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn forget_colors(store: &dyn Metadata, colors: &[Color]) -> Result<Epoch, OperationError> {
     let (_, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
     let latest = Epoch(cluster.next_epoch.0.saturating_sub(1));

@@ -1,6 +1,6 @@
-//! Making up for what metadata has forgotten from what replicas know, where its newest copy is lost for good.
+//! Rebuilds lost metadata from the replicas' state, when its newest copy is gone.
 //!
-//! Each of these changes nothing where nothing is missing, and may be called again after a commit in doubt.
+//! Each operation changes nothing if nothing is missing, and is safe to repeat after a commit in doubt.
 
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, ReplicaId, ShardId, StoreId, View};
@@ -12,10 +12,10 @@ use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, ReplicaRecord, ShardRecord, StoreState};
 use crate::transaction::Transaction;
 
-/// Takes the store of a replica for its own though it was opened more often, `opened` times, than the metadata knows.
+/// Accepts a replica's store that was opened more often (`opened` times) than the metadata records.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn trust_store(
     store: &dyn Metadata,
     replica: ReplicaId,
@@ -26,7 +26,7 @@ pub async fn trust_store(
         let known = match record.store {
             StoreState::Fresh => 0,
             StoreState::Opened { store, n } | StoreState::Opening { store, n, .. } if store == id => n,
-            // It is another one, whatever was forgotten.
+            // A different store is never accepted.
             StoreState::Opened { .. } | StoreState::Opening { .. } => return Ok(record),
         };
         let store = if known < opened { StoreState::Opened { store: id, n: opened } } else { record.store };
@@ -35,10 +35,10 @@ pub async fn trust_store(
     update(store, Key::Replica(replica), trusted).await.map(drop)
 }
 
-/// Takes the view that a shard's log has, where it is a later one.
+/// Adopts the view from a shard's log, if it is newer.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn trust_view(store: &dyn Metadata, shard: ShardId, view: &View) -> Result<(), OperationError> {
     let trusted = |record: ShardRecord| {
         Ok(if record.view.number < view.number { ShardRecord { view: view.clone(), ..record } } else { record })
@@ -46,10 +46,10 @@ pub async fn trust_view(store: &dyn Metadata, shard: ShardId, view: &View) -> Re
     update(store, Key::Shard(shard), trusted).await.map(drop)
 }
 
-/// Gives a color that a shard has records of, and whose name is lost, the name `lost-` and its id.
+/// Names a color `lost-ID` if a shard has its records and the metadata lacks it.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn name_lost_color(store: &dyn Metadata, color: Color, shard: ShardId) -> Result<(), OperationError> {
     let key = Key::Color(color);
     loop {
@@ -57,7 +57,7 @@ pub async fn name_lost_color(store: &dyn Metadata, color: Color, shard: ShardId)
         let mut transaction = Transaction::new().when(Key::Cluster, cluster_version);
         let record = match find::<ColorRecord>(store, &key).await? {
             Some((_, record)) if record.shards.contains(&shard) => return Ok(()),
-            // A wide one, that another shard has named.
+            // A wide color that another shard has already added.
             Some((version, mut record)) => {
                 transaction = transaction.when(key.clone(), version);
                 record.shards.push(shard);
@@ -72,7 +72,7 @@ pub async fn name_lost_color(store: &dyn Metadata, color: Color, shard: ShardId)
                 ColorRecord::new(color, name, vec![shard])
             }
         };
-        // What is counted from now on was not counted before.
+        // Future ids must not repeat this one.
         let counted = Color((color.serial() - 1) % MAX_COLORS as u64 + 2);
         let cluster = ClusterRecord { next_color: cluster.next_color.max(counted), ..cluster };
         if try_commit(store, transaction.put(key.clone(), record).put(Key::Cluster, cluster)).await? {

@@ -1,6 +1,6 @@
-//! Moves and restores: a new color is filled while no name leads to it, and then takes the name in one transaction.
+//! Moves and restores: a new color is filled without a name, and then takes the name in one transaction.
 //!
-//! Each of these may be called again after a commit in doubt.
+//! Each operation is safe to repeat after a commit in doubt.
 
 use flexlog_protocol::{Color, Epoch, Incarnation, Position};
 
@@ -13,32 +13,32 @@ use crate::name::ColorName;
 use crate::record::{CHANGES_FORMAT, ClusterRecord, ColorRecord, PositionRecord};
 use crate::transaction::Transaction;
 
-/// The most transfers at once.
+/// The most concurrent transfers.
 pub const MAX_TRANSFERS: usize = 64;
-/// The most characters of a reason that are kept.
+/// The length at which a failure's reason is truncated, in characters.
 const MAX_REASON_CHARS: usize = 400;
 
-/// Marks the cluster as one that earlier programs must not take part in. All of its processes must be updated.
+/// Bars earlier programs from the cluster. All of its processes must be updated.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn prepare(store: &dyn Metadata) -> Result<(), OperationError> {
     let marked = |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(CHANGES_FORMAT), ..cluster });
     update(store, Key::Cluster, marked).await.map(drop)
 }
 
-/// Says what the cluster spreads by load.
+/// Sets the cluster's load balancing.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn set_balance(store: &dyn Metadata, balance: Balance) -> Result<(), OperationError> {
     update(store, Key::Cluster, |cluster: ClusterRecord| Ok(cluster.with_balance(balance))).await.map(drop)
 }
 
-/// The color that an id leads to by now, through any number of moves; a tombstone if that was deleted.
+/// The current color that an id refers to, following moves; a tombstone if that was deleted.
 ///
 /// # Errors
-/// Those of reading.
+/// A read failed.
 pub async fn locate(store: &dyn Metadata, mut color: Color) -> Result<Option<ColorRecord>, OperationError> {
     loop {
         let found = super::color(store, color).await?;
@@ -49,11 +49,11 @@ pub async fn locate(store: &dyn Metadata, mut color: Color) -> Result<Option<Col
     }
 }
 
-/// Begins to move the color `from`, or without one to restore a color of this name.
+/// Starts a move of the color `from`, or a restore of this name if `from` is `None`.
 ///
 /// # Errors
-/// [`OperationError::Transfer`] where the name is taken or on its way elsewhere, or too many transfers are under way; those of
-/// [`create_color`](super::create_color).
+/// [`OperationError::Transfer`] if the name is taken or being moved, or too many transfers are in progress; the errors
+/// of [`create_color`](super::create_color).
 pub async fn begin_transfer(
     store: &dyn Metadata,
     name: &ColorName,
@@ -115,12 +115,12 @@ pub async fn try_begin_transfer(
     }
 }
 
-/// Shards remember attempts. They begin with the epoch, so they go on upwards where the metadata is rebuilt or brought forward.
+/// Shards remember attempts. The epoch in the high bits keeps them increasing after the metadata is rebuilt.
 fn next_attempt(cluster: &ClusterRecord) -> u64 {
     (cluster.attempts() + 1).max(u64::from(cluster.next_epoch.0) << 32)
 }
 
-/// Changes the transfer into `to`, and gives it as it is then; `None` if it has ended.
+/// Updates and returns the transfer into `to`; `None` if it has ended.
 async fn change(
     store: &dyn Metadata,
     to: Color,
@@ -135,18 +135,18 @@ async fn change(
     Ok(update(store, Key::Cluster, changed).await?.transfers().into_iter().find(|known| known.to == to))
 }
 
-/// Begins another attempt at a transfer; no earlier one can end it any more. `None` if it has ended.
+/// Starts a new attempt at a transfer, which fences all earlier ones. Returns `None` if the transfer has ended.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn claim_transfer(store: &dyn Metadata, to: Color) -> Result<Option<Transfer>, OperationError> {
     change(store, to, |transfer, next| transfer.attempt = next).await
 }
 
-/// Gives a transfer up, unless a later attempt than `attempt` has begun. From here on its color cannot get the name.
+/// Marks a transfer as failed, unless an attempt after `attempt` has started. Its color can then never get the name.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn fail_transfer(
     store: &dyn Metadata,
     to: Color,
@@ -161,10 +161,10 @@ pub async fn fail_transfer(
     .await
 }
 
-/// Ends a restore, or a move that was given up and whose color is open again: the new color is deleted.
+/// Abandons a restore, or a failed move whose source is open again, and deletes the new color.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn abandon_transfer(store: &dyn Metadata, to: Color) -> Result<(), OperationError> {
     loop {
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
@@ -185,10 +185,10 @@ pub async fn abandon_transfer(store: &dyn Metadata, to: Color) -> Result<(), Ope
     }
 }
 
-/// Ends a transfer in an earlier copy of the metadata, whose new color may have been used since. That is called `lost-` and its id.
+/// Ends a transfer in an older copy of the metadata. Its new color may have been used since, so it is named `lost-ID`.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn name_lost_transfer(store: &dyn Metadata, to: Color) -> Result<(), OperationError> {
     let name = ColorName::new(format!("lost-{to}")).map_err(|error| OperationError::Layout(error.to_string()))?;
     loop {
@@ -208,11 +208,11 @@ pub async fn name_lost_transfer(store: &dyn Metadata, to: Color) -> Result<(), O
     }
 }
 
-/// Gives the new color its name, and the retention of the color that had it. That one becomes a tombstone which leads here.
+/// Gives the new color its name and the source's retention. The source becomes a tombstone that points to it.
 ///
 /// # Errors
-/// [`OperationError::Transfer`] where this attempt is not the current one, or the name is not to be had; those of reading and
-/// committing.
+/// [`OperationError::Transfer`] if this attempt is not the current one, or the name is unavailable; read and commit
+/// errors.
 pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> Result<(), OperationError> {
     loop {
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
@@ -255,10 +255,10 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
     }
 }
 
-/// Asks the holder of a position to serve in an epoch above `above`, and to say so. Gives the position as it is then.
+/// Asks a position's holder to serve in an epoch above `above`, and to record that. Returns the updated position.
 ///
 /// # Errors
-/// [`OperationError::EpochsExhausted`]; those of reading and committing.
+/// [`OperationError::EpochsExhausted`]; read and commit errors.
 pub async fn want_epoch(
     store: &dyn Metadata,
     position: Position,
@@ -281,10 +281,10 @@ pub async fn want_epoch(
     }
 }
 
-/// Notes that everything below a position has sealed to this incarnation.
+/// Records that everything below a position has sealed to this incarnation.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// A read or the commit failed.
 pub async fn note_served(store: &dyn Metadata, by: Incarnation) -> Result<(), OperationError> {
     let noted = |record: PositionRecord| {
         let served = record.served_epoch().max(by.epoch);
