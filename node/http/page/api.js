@@ -1,4 +1,4 @@
-// Asks the node. The token stays in this tab, and goes out only as a header.
+// The API client. The token stays in this tab, and is sent only as a header.
 
 /** @import { Bytes, LogRecord } from "./types.js" */
 /** @typedef {Record<string, string | number | boolean | Uint8Array | null | undefined>} Query */
@@ -13,7 +13,7 @@ export const token = {
   forget: () => sessionStorage.removeItem(TOKEN),
 };
 
-/** A refusal by the node, or with the code `away` no answer of it. */
+/** An error from the node, or with the code `unreachable`, the lack of a response. */
 export class Problem extends Error {
   /** @param {{ code: string, detail: string, next_step: string }} problem */
   constructor({ code, detail, next_step }) {
@@ -22,9 +22,9 @@ export class Problem extends Error {
     this.nextStep = next_step;
   }
 
-  static away() {
-    const next_step = "What is shown may be out of date. The page goes on by itself when the node is back.";
-    return new Problem({ code: "away", detail: "", next_step });
+  static unreachable() {
+    const next_step = "What is shown may be out of date. The page resumes when the node is back.";
+    return new Problem({ code: "unreachable", detail: "", next_step });
   }
 }
 
@@ -52,12 +52,12 @@ async function request(path, query, signal) {
   const response = await fetch(pairs.length > 0 ? `${path}?${pairs.join("&")}` : path, { headers, signal, cache: "no-store" });
   if (response.ok) return response;
   const isProblem = response.headers.get("Content-Type") === "application/problem+json";
-  throw isProblem ? new Problem(await response.json()) : Problem.away();
+  throw isProblem ? new Problem(await response.json()) : Problem.unreachable();
 }
 
 /** @param {unknown} error @returns {never} */
 function rethrow(error) {
-  throw error instanceof Problem ? error : Problem.away();
+  throw error instanceof Problem ? error : Problem.unreachable();
 }
 
 /**
@@ -74,7 +74,7 @@ export async function get(path, query, signal, seconds = 15) {
 }
 
 /**
- * The records of a color's stream as they come, until the node ends it. `EventSource` could not send the token.
+ * Yields a color's records until the node ends the stream. `EventSource` would need the token in the URL.
  * @param {string} name
  * @param {Query} query
  * @param {AbortSignal} signal

@@ -5,13 +5,13 @@ import { duration, UNKNOWN } from "./format.js";
 
 /** @typedef {{ age: number, value: number | null }} Point `age` in seconds; no value where the rate is not known. */
 
-/** A chart shows so much time at most, and less while there is little. */
+/** The maximum time span of a chart. It is shorter while there is little history. */
 export const SPAN_SECONDS = 300;
-/** An older value does not count as the present one. */
+/** An older value is not shown as current. */
 const RECENT_SECONDS = 20;
 const HEIGHT = 100;
 
-/** The stretches without a gap, each as coordinates. @param {Point[]} points @param {number} span @param {number} peak */
+/** The coordinates of each unbroken segment. @param {Point[]} points @param {number} span @param {number} peak */
 function stretches(points, span, peak) {
   /** @type {[number, number][][]} */
   const all = [[]];

@@ -1,4 +1,4 @@
-// What the status of a cluster looks like: its tree, its shards and its processes.
+// Renders a cluster's status: its tree, shards and processes.
 
 import { badge, figures, h, notice, prose, svg, table } from "./dom.js";
 import { count, counted, duration, size, UNKNOWN } from "./format.js";
@@ -10,11 +10,11 @@ export function health(status) {
   return status.healthy ? badge("good", "Healthy") : badge("bad", "Needs attention");
 }
 
-/** What an operator should act on. @param {Status} status */
+/** Notices that need an operator's attention. @param {Status} status */
 export function troubles(status) {
   const away = status.processes.filter((process) => process.away).map((process) => process.name);
   return [
-    away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, "Start what does not run; the table of processes has the reasons."),
+    away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, "Start the stopped processes; the table of processes has the reasons."),
     status.metadata_away && notice("bad", "The metadata is away.", status.metadata_away),
     ...status.warnings.map((warning) => notice("warn", "Warning:", warning)),
   ];
@@ -98,7 +98,7 @@ function area({ replica, used_bytes: used, limit_bytes: limit, full, shortage })
   );
 }
 
-/** What is wrong with a replica's store. @param {Replica} replica */
+/** The problems of a replica's store. @param {Replica} replica */
 function findings({ replica, shortage, damaged, repaired, lost }) {
   const damage = (damaged || lost) && `${counted(damaged ?? 0, "record")} damaged, ${count(repaired)} repaired, ${count(lost)} lost`;
   return [shortage, damage].map((text) => !!text && h("footer", { class: "bar long" }, h("b", {}, `Replica ${replica}: `), ...prose(text)));

@@ -1,7 +1,7 @@
-// The view of one color: what it holds, and its records, the newest first.
+// The view of one color: its stats and its records, newest first.
 //
-// Live, it shows the last page and adds what the stream brings. After anything that breaks the stream it simply begins again
-// with the last page. It does so too when records come faster than anybody reads, so it never lags behind the log.
+// In live mode it loads the last page and adds records from the stream. It reloads the last page if the stream breaks,
+// or if records arrive too fast to read, so it never lags behind the log.
 
 import { bytesOf, colorPath, follow, get } from "./api.js";
 import { retention } from "./colors.js";
@@ -12,11 +12,11 @@ import { recordItem, tagText } from "./record.js";
 /** @import { Bytes, Color, LogRecord, Page } from "./types.js" */
 /** @import { View } from "./view.js" */
 
-/** The list has no more records and bytes than these, and the stream may bring no more in a second. */
+/** The maximum records and bytes in the list, and from the stream in one second. */
 const PAGE = 100;
 const PAGE_BYTES = 8 << 20;
 
-/** A number as one integer, which compares rightly. @param {string} number */
+/** A sequence number as one integer, for comparisons. @param {string} number */
 function rank(number) {
   return number.split(".").reduce((high, part) => (high << 32n) + BigInt(part), 0n);
 }
@@ -74,18 +74,18 @@ class List {
   }
 }
 
-/** The tag that the address names. @param {URLSearchParams} params @returns {Bytes | null} */
+/** The tag in the URL. @param {URLSearchParams} params @returns {Bytes | null} */
 function tagOf(params) {
   const base64 = params.get("tag64");
   try {
     if (base64 && atob(base64)) return { base64 };
   } catch {
-    // It is no base64, so it is taken for the text that it is.
+    // Invalid base64 is treated as text.
   }
   return base64 || params.get("tag") || null;
 }
 
-/** Fills the view, and gives its head. @param {View} view @param {string} name */
+/** Fills the view, and returns its header. @param {View} view @param {string} name */
 export function color(view, name) {
   const [path, list, turn] = [colorPath(name), new List(name), view.turns()];
   const [about, summary, nothing] = [h("small", { class: "end long" }), h("div", {}, facts(null)), h("div")];
@@ -144,7 +144,7 @@ export function color(view, name) {
     view.repeat(1, live, turn());
   }
 
-  /** Keeps the list as it is; gives the signal for what comes instead. */
+  /** Freezes the list, and returns the abort signal of the next task. */
   function stop() {
     [isLive, hasNewer] = [false, true];
     draw();
@@ -164,7 +164,7 @@ export function color(view, name) {
       draw();
       return /** @type {const} */ ("done");
     };
-    // A reload before the answer is there shows what was asked for.
+    // A reload before the response arrives must show the requested page.
     if ("to" in range) view.remember({ to: range.to });
     view.repeat(2, load, stop());
   }
@@ -186,7 +186,7 @@ export function color(view, name) {
     }
     show();
   });
-  // A record must not slip away from under somebody who looks at it.
+  // A record must not scroll away while the user inspects it.
   for (const event of ["focusin", "pointerdown"]) list.element.addEventListener(event, () => isLive && stop());
 
   view.repeat(3, async (signal) => {
@@ -194,7 +194,7 @@ export function color(view, name) {
     const info = await get(path, {}, signal, 300);
     update(summary, facts(info));
     update(about, `numbered by ${info.owner} · on ${info.shards.length === 1 ? `shard ${info.shards}` : counted(info.shards.length, "shard")}`);
-    // The stream does not tell of a trim behind it.
+    // The stream does not report trims of records that it has already delivered.
     const [oldest, first] = [list.items[0]?.number, info.stats?.first ?? info.stats?.tail];
     if (isLive && oldest && first && rank(oldest) < rank(first)) start();
     draw();

@@ -9,7 +9,7 @@ import { colorName, count, counted, duration, moment, size, visible } from "./fo
 
 const PAGE = 50;
 
-/** The address of a color's view. @param {string} name @param {Record<string, string>} more */
+/** The URL of a color's view. @param {string} name @param {Record<string, string>} more */
 export function colorLink(name, more = {}) {
   return `#/colors?${new URLSearchParams({ name, ...more })}`;
 }
@@ -19,12 +19,12 @@ export function retention({ max_age_secs: age, max_bytes: bytes }) {
   return [age && duration(age), bytes && size(bytes)].filter(Boolean).join(" or ") || "all";
 }
 
-/** A name just below all that begin with `prefix`, since the API lists what is above a name. @param {string} prefix */
+/** A name just before all with this prefix, since the API lists names after a given one. @param {string} prefix */
 function below(prefix) {
   const letters = [...prefix];
   const last = letters.pop()?.codePointAt(0);
   if (!last) return letters.join("");
-  // The code points below U+E000 are surrogates, which are no characters.
+  // The code points just below U+E000 are surrogates, not characters.
   return `${letters.join("")}${String.fromCodePoint(last === 0xe000 ? 0xd7ff : last - 1)}\u{10ffff}`;
 }
 
@@ -45,7 +45,7 @@ function list(colors) {
   );
 }
 
-/** Fills the view, and gives its head. @param {View} view */
+/** Fills the view, and returns its header. @param {View} view */
 export function colors(view) {
   const filter = field({ value: view.params.get("prefix"), placeholder: "orders/", maxlength: 256 });
   const [content, place] = [h("div"), h("small", { role: "status" })];

@@ -1,4 +1,4 @@
-// Builds the page's elements. A string only ever becomes a text node or an attribute, so nothing that a user wrote is parsed.
+// Builds the page's elements. Strings become only text nodes or attributes, so user data is never parsed as markup.
 
 /** @typedef {Node | string | null | undefined | false} Child */
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Attributes */
@@ -37,7 +37,7 @@ export function svg(name, attributes, ...children) {
 }
 
 /**
- * Gives `parent` these children, and leaves in place what is the same, so that focus, selection and scrolling outlast a
+ * Sets the children of `parent`, and keeps unchanged nodes, so that focus, selection and scrolling survive a
  * refresh. The children must have no listeners, since an old element may stand in for a new one.
  * @param {Element} parent
  * @param {Child[]} children
@@ -57,7 +57,7 @@ export function update(parent, ...children) {
   while (parent.childNodes.length > wanted.length) parent.lastChild?.remove();
 }
 
-/** A button that keeps the focus when it cannot be used any more. @param {string} text @param {() => void} act */
+/** A button that keeps the focus when it is disabled. @param {string} text @param {() => void} act */
 export function button(text, act) {
   const element = h("button", { type: "button" }, text);
   element.addEventListener("click", () => element.ariaDisabled === "true" || act());
@@ -71,12 +71,12 @@ export function field(attributes) {
 
 /** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
 
-/** A state in a word or two. @param {Tone} tone @param {string} text */
+/** A short status label. @param {Tone} tone @param {string} text */
 export function badge(tone, text) {
   return h("span", { class: `badge ${tone}` }, text);
 }
 
-/** A message of the node, whose `commands` are set apart. @param {string} text */
+/** A message from the node, with its `commands` formatted as code. @param {string} text */
 export function prose(text) {
   return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", {}, part) : part));
 }
@@ -86,7 +86,7 @@ export function notice(tone, title, text) {
   return h("div", { class: `notice ${tone}` }, h("strong", {}, title), " ", ...prose(text));
 }
 
-/** Stands where a list has nothing to show. @param {string} title @param {string} text */
+/** The placeholder for an empty list. @param {string} title @param {string} text */
 export function empty(title, text) {
   return h("div", { class: "empty" }, h("strong", {}, title), h("p", {}, ...prose(text)));
 }

@@ -1,8 +1,8 @@
-// Numbers, times and bytes as people read them.
+// Formats numbers, times and bytes for display.
 
 import { h } from "./dom.js";
 
-/** Stands for what is not known. */
+/** The placeholder for an unknown value. */
 export const UNKNOWN = "–";
 
 const whole = new Intl.NumberFormat("en");
@@ -49,7 +49,7 @@ export function moment(time, withMilliseconds = false) {
   return h("time", { datetime: time, title: time }, local.slice(0, withMilliseconds ? 23 : 19).replace("T", " "));
 }
 
-/** Spells out the characters that are invisible or that reorder their neighbours. @param {string} text */
+/** Escapes characters that are invisible or that reorder their neighbours. @param {string} text */
 export function visible(text) {
   const hidden = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u200b\u202a-\u202e\u2066-\u2069\ufeff]/g;
   return text.replace(hidden, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
@@ -96,7 +96,7 @@ export function indented(text) {
   });
 }
 
-/** A color's name behind a dot whose hue follows from it. @param {string} name */
+/** A color's name, after a dot whose hue is derived from it. @param {string} name */
 export function colorName(name) {
   const hash = [...name].reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 65521, 7);
   return h("span", { class: `color hue-${hash % 8}` }, h("bdi", {}, visible(name)));

@@ -1,4 +1,4 @@
-// Shows the view that the address names, or asks for a token.
+// Routes the URL to its view, or asks for a token.
 
 import { token } from "./api.js";
 import { color } from "./color.js";
@@ -11,7 +11,7 @@ const main = /** @type {HTMLElement} */ (document.querySelector("main"));
 const tokenButton = /** @type {HTMLElement} */ (document.getElementById("token"));
 let shown = new AbortController();
 
-/** Ends the view that is shown; gives the signal of the next. */
+/** Aborts the current view, and returns the abort signal of the next. */
 function leave() {
   shown.abort();
   shown = new AbortController();
@@ -52,7 +52,7 @@ function login(refusal) {
     "form",
     { class: "card login" },
     h("h1", {}, "Enter a token"),
-    h("p", { class: "muted" }, ...prose("This cluster asks who you are. `flexlog token create` makes a token. It is kept until this tab is closed.")),
+    h("p", { class: "muted" }, ...prose("This cluster requires a token, from `flexlog token create`. It is kept until this tab is closed.")),
     refusal && h("div", { role: "alert" }, notice("bad", "The token was not accepted:", refusal)),
     h("label", {}, "Token", input),
     h("button", { class: "primary" }, "Continue"),

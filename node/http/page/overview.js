@@ -8,7 +8,7 @@ import { clusterRates, note, ownRates } from "./rates.js";
 /** @import { Recent, Status } from "./types.js" */
 /** @import { View } from "./view.js" */
 
-/** Fills the view, and gives its head. @param {View} view */
+/** Fills the view, and returns its header. @param {View} view */
 export function overview(view) {
   const [health, about] = [h("span", { role: "status" }), h("small", { class: "end long" })];
   const troubles = h("div", { class: "stack" });

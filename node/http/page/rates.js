@@ -1,5 +1,5 @@
-// Turns counters into rates. A process remembers its own counters. Those of the whole cluster are noted here from each
-// status, since every process would have to ask all others for them all the time.
+// Turns counters into rates. A process keeps the history of its own counters. The cluster's history is sampled here
+// from each status, since otherwise every process would have to poll all others.
 
 import { chart, SPAN_SECONDS } from "./chart.js";
 import { h } from "./dom.js";

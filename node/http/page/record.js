@@ -1,4 +1,4 @@
-// One record in a list: a line that opens to all of it.
+// One record in a list: a summary line that expands.
 
 import { bytesOf } from "./api.js";
 import { colorLink } from "./colors.js";
@@ -8,7 +8,7 @@ import { hex, hexDump, indented, moment, size, visible } from "./format.js";
 /** @import { Bytes, LogRecord } from "./types.js" */
 
 const PREVIEW_LENGTH = 240;
-/** So much of a payload is shown; all of it can be saved. */
+/** The displayed length of a payload. The download has all of it. */
 const TEXT_LENGTH = 65_536;
 const BINARY_LENGTH = 4096;
 

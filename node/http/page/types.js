@@ -1,4 +1,5 @@
-// What the node answers, as far as the page uses it. `openapi.json` and `docs/reference/json.md` describe it. Only the type checker reads this.
+// The parts of the API's responses that the page uses, for the type checker only. See `openapi.json` and
+// `docs/reference/json.md`.
 
 /** @typedef {string | { base64: string }} Bytes */
 /** @typedef {{ number: string, time: string | null, data: Bytes, tags: Bytes[], traceparent?: string }} LogRecord */

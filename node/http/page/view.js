@@ -1,19 +1,19 @@
-// The life of one view: what it asks again and again, and what it says when that fails.
+// The lifecycle of a view: polling, and reporting failures.
 
 import { Problem } from "./api.js";
 import { h, notice, update } from "./dom.js";
 
 /** @type {Record<string, { title: string, step?: string }>} a step where the API's is meant for programs */
 const WORDS = {
-  away: { title: "The node does not answer." },
+  unreachable: { title: "The node does not answer." },
   denied: { title: "You have no right to see this." },
   no_such_color: { title: "Not found.", step: "It shows here once an append creates it." },
 };
 
 export class View {
-  /** Says what fails now. */
+  /** Shows the current failure. */
   alert = h("div", { role: "alert", class: "stack" });
-  /** What it shows; grey while the node is away. */
+  /** The content, greyed out while the node is unreachable. */
   body = h("div", { class: "stack" });
   /** @type {Map<unknown, Problem>} by the task that met it */
   #problems = new Map();
@@ -63,12 +63,12 @@ export class View {
     const detail = first?.message.replace(/^./, (letter) => letter.toUpperCase()).replace(/[^.]$/, "$&.");
     const { title = "This cannot be shown now.", step = first?.nextStep } = WORDS[first?.code ?? ""] ?? {};
     update(this.alert, first && notice("bad", title, `${detail} ${step}`));
-    this.body.classList.toggle("stale", first?.code === "away");
+    this.body.classList.toggle("stale", first?.code === "unreachable");
     this.body.hidden = first?.code === "denied" || first?.code === "no_such_color";
     if (problem) this.#onProblem(problem);
   }
 
-  /** Notes in the address what is shown, for a reload or a link. @param {Record<string, string | null>} changes */
+  /** Saves the view's state in the URL, for a reload or a link. @param {Record<string, string | null>} changes */
   remember(changes) {
     for (const [name, value] of Object.entries(changes)) {
       if (value) this.params.set(name, value);
@@ -77,7 +77,7 @@ export class View {
     history.replaceState(null, "", `${location.hash.split("?")[0]}?${this.params}`.replace(/\?$/, ""));
   }
 
-  /** Gives a function whose signal lasts until its next call: for a task that takes the place of another. */
+  /** Returns a function whose signal is aborted by its next call, for tasks that replace one another. */
   turns() {
     let turn = new AbortController();
     return () => {

@@ -17,11 +17,11 @@ use serde_json::value::RawValue;
 use crate::call::{self, BYTE_ORDER_MARK, Call, Query};
 use crate::caller::Missing;
 use crate::idempotency;
-use crate::json::{self, Given, Number};
+use crate::json::{self, NewRecord, Number};
 use crate::problem::{Code, Problem};
 
-/// An append that fails within this time has not waited for its own deadline.
-const AT_ONCE: Duration = Duration::from_secs(1);
+/// An append that fails within this time did not reach its own deadline.
+const IMMEDIATE_FAILURE: Duration = Duration::from_secs(1);
 /// The query parameters of every append to one color.
 const PARAMETERS: &[&str] = &["tag", "if_tail", "if_last", "if_none"];
 
@@ -87,12 +87,12 @@ impl AppendedMany {
     }
 }
 
-/// What a request appends. It is checked in full first, so that one that is refused creates no color.
+/// The records and conditions of a request. They are fully validated first, so that a refused request creates no color.
 pub(crate) struct Append {
     pub(crate) records: Vec<Record>,
-    /// That on the key first.
+    /// The idempotency key's condition comes first.
     pub(crate) conditions: Vec<Condition>,
-    /// Of all records, beside the key.
+    /// The tags for every record, excluding the key.
     tags: Vec<Tag>,
     key: Option<Tag>,
     trace: Option<TraceContext>,
@@ -110,7 +110,7 @@ struct Attributes {
     time: Option<SystemTime>,
 }
 
-/// The first number of an append, and whether an earlier request has made it.
+/// The first number of an append, and whether an earlier request made it.
 pub(crate) struct Outcome {
     pub(crate) first: SeqNum,
     pub(crate) is_replay: bool,
@@ -134,7 +134,7 @@ impl Append {
         }
         conditions.iter().try_for_each(Condition::check)?;
         let tags = query.all("tag").map(call::tag).collect::<Result<_, _>>()?;
-        // The standard has a header that is not valid ignored.
+        // W3C Trace Context requires an invalid header to be ignored.
         let trace = call.header("traceparent").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
         let may_split = query.flag("split")?;
         if may_split && (key.is_some() || !conditions.is_empty()) {
@@ -154,7 +154,7 @@ impl Append {
     }
 
     fn add_json(&mut self, record: &RawValue) -> Result<(), Problem> {
-        let Given { data, tags, traceparent, time, .. } = serde_json::from_str(record.get())
+        let NewRecord { data, tags, traceparent, time, .. } = serde_json::from_str(record.get())
             .map_err(|error| Problem::bad_request(format!("{error} of the record")))?;
         let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
         let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
@@ -176,7 +176,8 @@ impl Append {
         if self.records.len() == max_records {
             return Err(self.too_large(&format!("there are more than {max_records} records")));
         }
-        let (mut tags, most) = (Vec::new(), MAX_TAGS - usize::from(self.key.is_some()));
+        let mut tags = Vec::new();
+        let max_tags = MAX_TAGS - usize::from(self.key.is_some());
         for tag in own.tags.into_iter().chain(self.tags.iter().cloned()) {
             if idempotency::is_key(&tag) {
                 return Err(Problem::bad_request(format!("tags that begin with {} are reserved", idempotency::PREFIX)));
@@ -184,9 +185,9 @@ impl Append {
             if !tags.contains(&tag) {
                 tags.push(tag);
             }
-            if tags.len() > most {
-                let with = if self.key.is_some() { " beside an Idempotency-Key" } else { "" };
-                return Err(Problem::bad_request(format!("a record may have {most} tags{with}")));
+            if tags.len() > max_tags {
+                let with = if self.key.is_some() { " besides an Idempotency-Key" } else { "" };
+                return Err(Problem::bad_request(format!("a record may have {max_tags} tags{with}")));
             }
         }
         tags.extend(self.key.clone());
@@ -222,7 +223,7 @@ impl Append {
         }
         let extra_records = self.records.len().saturating_sub(MAX_RECORDS_PER_TOKEN);
         let memory = call.caller.shares.bodies.take(extra_records * split::RECORD_OVERHEAD_BYTES)?;
-        // An append goes on when its caller leaves, so the call keeps what it has taken until it is done.
+        // An append continues if its client disconnects, so a task holds its reservations until it completes.
         let task = tokio::spawn(async move {
             let _memory = memory;
             let warning = self.warning;
@@ -265,19 +266,21 @@ impl Append {
         }
     }
 
-    /// Where an append fails, a client fails those behind it too, to keep its user's order. Requests have no order, and the first may
-    /// have failed for its size or its deadline: so one that is turned away at once gets a second try.
+    /// Submits the records, and retries once after an immediate failure. To preserve order, the client fails all
+    /// appends queued after a failed one. But requests are independent, and the cause may have been another request's
+    /// size or deadline.
     pub(crate) async fn submit(&self, log: &Log, records: &[Record]) -> Result<SeqNum, AppendError> {
-        let mut second_try = Some(());
+        let mut may_retry = true;
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             match log.append_batch_if(records.to_vec(), &self.conditions).await {
                 Err(error)
                     if (error.is_retryable() || matches!(error, AppendError::Full { .. }))
-                        && begun.elapsed() < AT_ONCE
-                        && second_try.take().is_some() =>
+                        && started.elapsed() < IMMEDIATE_FAILURE
+                        && may_retry =>
                 {
-                    // The color takes appends again once the failure has reached its own request.
+                    may_retry = false;
+                    // The color accepts appends again once the request that caused the failure has observed it.
                     tokio::task::yield_now().await;
                 }
                 done => return done.map(|numbers| numbers.start),

@@ -1,6 +1,6 @@
 //! A request as its route sees it: the caller, the color, the query and the body.
 //!
-//! Queries are strict. A condition with a typo in its name must not become an append without one.
+//! Unknown query parameters are refused, so that a misspelled condition cannot become an unconditional append.
 
 use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use serde::{Deserialize, Serialize};
 use crate::caller::Caller;
 use crate::precondition;
 use crate::problem::{Code, Problem};
-use crate::share::{Buffer, Taken};
+use crate::share::{Buffer, Reservation};
 
-/// What some programs write before text in UTF-8.
+/// The UTF-8 byte order mark, which some programs write before text.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// What the front has found out about a request.
+/// The caller and body of a request that has passed the shared checks.
 #[derive(Clone)]
 pub(crate) struct Admitted {
     pub(crate) caller: Arc<Caller>,
     pub(crate) connection: Arc<Connection>,
-    /// How long a follower may go without a sign of life.
+    /// The interval between the heartbeats of an idle follower.
     pub(crate) heartbeat: Duration,
     pub(crate) body: Bytes,
-    /// Its place among its caller's requests, and the room for its body.
-    pub(crate) _taken: Arc<(Taken, Option<Taken>)>,
+    /// The request's slot, and the memory reserved for its body.
+    pub(crate) _reserved: Arc<(Reservation, Option<Reservation>)>,
 }
 
 pub(crate) struct Call {
     admitted: Admitted,
     head: Parts,
-    /// The variable parts of the path.
+    /// The path parameters.
     path: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ impl<S: Sync + Send> FromRequest<S> for Call {
 impl Call {
     pub(crate) fn color(&self) -> &str {
         match self.path.first().map_or("", String::as_str) {
-            // Clients take `.` and `..` out of a path, even encoded. No name ends with a space.
+            // Clients remove `.` and `..` from a path, even if encoded. No valid name ends with a space.
             dots @ (". " | ".. ") => dots.trim_end(),
             name => name,
         }
@@ -83,22 +83,22 @@ impl Call {
         self.head.headers.get(name).map(HeaderValue::as_bytes)
     }
 
-    /// The query, which may have these parameters.
+    /// Parses the query, and refuses parameters that are not `known`.
     pub(crate) fn query(&self, known: &[&'static str]) -> Result<Query, Problem> {
         let parse = |(name, value): (&str, &str)| {
             let name = known.iter().find(|known| **known == name).ok_or_else(|| {
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                Problem::bad_request(format!("there is no parameter '{name}' here: this route takes {known}"))
+                Problem::bad_request(format!("unknown parameter '{name}': this route takes {known}"))
             })?;
             Ok((*name, decode(value)))
         };
         pairs(&self.head.uri).map(parse).collect::<Result<_, _>>().map(Query)
     }
 
-    /// The body as JSON, whatever its Content-Type: `curl -d` calls everything a form.
+    /// Parses the body as JSON regardless of its Content-Type, since `curl -d` labels everything as a form.
     pub(crate) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Problem> {
         serde_json::from_slice(self.body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.body))
-            .map_err(|error| Problem::bad_request(format!("the body is not the JSON that this route takes: {error}")))
+            .map_err(|error| Problem::bad_request(format!("invalid JSON body for this route: {error}")))
     }
 
     pub(crate) fn answer(&self, value: &impl Serialize) -> Result<Response, Problem> {
@@ -148,7 +148,7 @@ impl Query {
         self
     }
 
-    /// Refuses more than one of these.
+    /// Refuses a query with more than one of these parameters.
     pub(crate) fn either(&self, names: &[&str]) -> Result<(), Problem> {
         match names.iter().filter(|name| self.all(name).next().is_some()).collect::<Vec<_>>()[..] {
             [one, other, ..] => Err(Problem::bad_request(format!("'{one}' and '{other}' exclude each other"))),
@@ -156,7 +156,7 @@ impl Query {
         }
     }
 
-    /// What `parse` makes of a text; where it gives nothing, the caller is told to write `what`.
+    /// Parses a text parameter. If `parse` fails, the error asks the caller to write `what`.
     pub(crate) fn parsed<T>(
         &self,
         name: &str,

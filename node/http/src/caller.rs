@@ -1,4 +1,4 @@
-//! Callers: all requests with one token, or without any, and the clients of the log that they share.
+//! A caller stands for all requests with one token, or without any. They share its clients of the log.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ use crate::problem::{Code, Problem};
 use crate::share::{Pool, Share};
 use crate::{Limits, Node};
 
-/// Callers whose clients are kept. Each has two connections to the node at most, which serves 1024.
+/// The number of cached callers. Each uses at most two of the node's 1024 connections.
 const MAX_CALLERS: usize = 128;
-/// Colors that a client remembers by name.
+/// The number of name lookups that a client caches.
 const MAX_COLORS: usize = 1024;
-/// Reads of many records or colors that one caller has under way.
+/// A caller's concurrent reads of many records or colors.
 const MAX_SCANS: usize = 16;
 /// Followers of all callers that open at once. Each may read a few large records before it has reserved memory.
 const MAX_OPENINGS: usize = 32;
 /// An opening that takes longer stops counting, so that an unreachable shard does not block other followers.
 const OPENING_TERM: Duration = Duration::from_secs(1);
-/// An append of up to so many bytes never waits for larger ones.
+/// An append of up to this size never waits for larger ones.
 const SMALL_APPEND_BYTES: usize = 32 << 10;
-/// Bytes of larger appends that one caller has under way. With all small ones that stays below the 32 MiB at which a client makes
-/// appends wait, in no order.
+/// A caller's bytes of larger appends in flight. Together with all small ones, this stays below the 32 MiB at which the
+/// client applies backpressure without ordering.
 const LARGE_APPENDS_BYTES: usize = 12 << 20;
 /// How long a request waits for its turn.
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The owner of a set of [`Shares`].
 #[derive(PartialEq, Eq, Hash)]
@@ -53,7 +53,7 @@ pub(crate) struct Shares {
 
 pub(crate) struct Callers {
     node: Arc<dyn Node>,
-    /// By a hash of the token, so that the time of a lookup says nothing about tokens.
+    /// Keyed by the token's hash, so that the timing of a lookup reveals nothing about tokens.
     known: Cache<Option<blake3::Hash>, Arc<Caller>>,
     /// These outlive the eviction of a caller, which therefore cannot get a second share.
     shares: Mutex<HashMap<Tenant, Arc<Shares>>>,
@@ -80,7 +80,7 @@ impl Callers {
         }
     }
 
-    /// A token that the node refuses takes no place.
+    /// Finds or connects the caller. A token that the node refuses is not cached.
     pub(crate) async fn get(&self, token: Option<&str>) -> Result<Arc<Caller>, Problem> {
         let new = async {
             Ok(Arc::new(Caller {
@@ -97,7 +97,7 @@ impl Callers {
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
             }))
         };
-        let caller = tokio::time::timeout(PATIENCE, self.known.get_or_insert_async(&key(token), new)).await;
+        let caller = tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&key(token), new)).await;
         let caller = caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?;
         caller.inspect(|caller| caller.is_used.store(true, Ordering::Relaxed))
     }
@@ -119,7 +119,7 @@ impl Callers {
         Arc::clone(all.entry(tenant).or_insert_with(new))
     }
 
-    /// Gives the connections of those back that have had no request since the last call: their principals have only so many.
+    /// Disconnects callers that have been idle since the last call, because a principal's connections are limited.
     pub(crate) fn close_unused(&self) {
         self.known.retain(|_, caller| {
             let is_busy = Arc::strong_count(caller) > 1;
@@ -131,12 +131,12 @@ impl Callers {
         });
     }
 
-    /// Its next request connects anew.
+    /// Evicts a caller, so that its next request reconnects.
     pub(crate) fn forget(&self, caller: &Caller) {
         self.known.remove(&key(caller.token.as_deref()));
     }
 
-    /// Gives their sessions back.
+    /// Closes the sessions of all callers.
     pub(crate) async fn close(&self) {
         let writers = self.known.drain().filter_map(|(_, caller)| Some(caller.writer.get()?.client.clone()));
         futures::future::join_all(writers.map(Client::close)).await;
@@ -148,9 +148,9 @@ fn key(token: Option<&str>) -> Option<blake3::Hash> {
 }
 
 pub(crate) struct Caller {
-    /// For all but appends.
+    /// The client for everything except appends.
     pub(crate) reader: Logs,
-    /// A client of its own, so that answers to appends do not queue behind records that are read.
+    /// A separate client, so that acknowledgements do not queue behind records being read.
     writer: OnceCell<Logs>,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) token: Option<String>,
@@ -203,14 +203,16 @@ impl Caller {
     }
 }
 
-/// First come, first served.
+/// Waits for permits, in arrival order.
 async fn turn<'a>(queue: &'a Semaphore, amount: u32, what: &str) -> Result<SemaphorePermit<'a>, Problem> {
-    let permit = tokio::time::timeout(PATIENCE, queue.acquire_many(amount)).await.ok().and_then(Result::ok);
-    let seconds = PATIENCE.as_secs();
-    permit.ok_or_else(|| Problem::unavailable(format!("it waited {seconds} s behind other {what} of the same caller")))
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, queue.acquire_many(amount)).await.ok().and_then(Result::ok);
+    let seconds = QUEUE_TIMEOUT.as_secs();
+    permit.ok_or_else(|| {
+        Problem::unavailable(format!("timed out after {seconds} s waiting for other {what} of the same caller"))
+    })
 }
 
-/// Whether a color is created if there is none.
+/// What to do if a color does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
     Create,
@@ -228,7 +230,8 @@ impl Logs {
         Self { client, known: Cache::new(MAX_COLORS) }
     }
 
-    /// Does something with a color; once more where the one that it remembers was deleted, as the name may be another's by now.
+    /// Runs `act` on a color. If the cached color was deleted, looks the name up and retries, since it may have been
+    /// recreated.
     pub(crate) async fn with<T, F>(&self, name: &str, missing: Missing, act: impl Fn(Log) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
@@ -244,7 +247,7 @@ impl Logs {
             Missing::Fail => self.client.existing_color(name).await,
         };
         let log = found.map_err(|error| {
-            // At most the color was created, which is not what the request is about.
+            // The color may have been created, but the request itself had no effect.
             let mut problem = Problem::from(error);
             problem.is_outcome_unknown = false;
             problem

@@ -1,4 +1,4 @@
-//! Colors: listed, created, changed, trimmed and deleted.
+//! The routes that list, create, change, trim and delete colors.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -19,15 +19,15 @@ use crate::json::{Number, time};
 use crate::problem::{Code, Problem};
 use crate::read::{DEFAULT_LIMIT, MAX_LIMIT};
 
-/// Colors whose stats are asked for at once.
+/// The concurrent requests for stats to one set of shards.
 const STATS_AT_ONCE: usize = 16;
 /// How long a list waits for stats. A replica that has just started counts its records first.
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn shown(info: &ColorInfo) -> Value {
+fn color_json(info: &ColorInfo) -> Value {
     json!({
         "name": info.name,
-        // It may be above what JavaScript counts exactly.
+        // A string, since it may exceed JavaScript's exact integers.
         "id": info.color.0.to_string(),
         "owner": info.owner,
         "shards": info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>(),
@@ -37,7 +37,8 @@ fn shown(info: &ColorInfo) -> Value {
 }
 
 async fn with_stats(client: &Client, info: &ColorInfo) -> Result<Value, Problem> {
-    let (log, mut color) = (client.log(info)?, shown(info));
+    let log = client.log(info)?;
+    let mut color = color_json(info);
     let stats = log.stats().await?;
     color["stats"] = json!({
         "tail": Number(log.tail().await?),
@@ -54,8 +55,10 @@ async fn with_stats(client: &Client, info: &ColorInfo) -> Result<Value, Problem>
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     let query = call.query(&["after", "limit", "stats"])?;
     let after = query.parsed("after", "a color's name", |name| Some(name.to_owned()))?.filter(|name| !name.is_empty());
-    let (limit, has_stats) = (query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT), query.flag("stats")?);
-    let (client, _turn) = (&call.caller.reader.client, call.caller.turn_to_scan().await?);
+    let limit = query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT);
+    let has_stats = query.flag("stats")?;
+    let client = &call.caller.reader.client;
+    let _turn = call.caller.turn_to_scan().await?;
     // One more than the limit shows whether there is a next page.
     let mut infos: Vec<ColorInfo> = Vec::new();
     while infos.len() <= limit {
@@ -67,7 +70,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = infos.get(limit).and(infos.get(limit - 1)).map(|last| last.name.clone());
     infos.truncate(limit);
-    let mut colors: Vec<Value> = infos.iter().map(shown).collect();
+    let mut colors: Vec<Value> = infos.iter().map(color_json).collect();
     if has_stats {
         add_stats(client, &infos, &mut colors).await;
     }
@@ -101,7 +104,8 @@ async fn add_group_stats(client: &Client, mut group: Vec<(&ColorInfo, &mut Value
 
 pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     call.query(&[])?;
-    let (client, _turn) = (&call.caller.reader.client, call.caller.turn_to_scan().await?);
+    let client = &call.caller.reader.client;
+    let _turn = call.caller.turn_to_scan().await?;
     call.answer(&with_stats(client, &client.color_info(call.color()).await?).await?)
 }
 
@@ -125,7 +129,7 @@ impl Settings {
         RetentionChange { max_age_secs: self.max_age_secs, max_bytes: self.max_bytes }
     }
 
-    fn hold_for(&self, info: &ColorInfo) -> bool {
+    fn matches(&self, info: &ColorInfo) -> bool {
         self.owner.as_ref().is_none_or(|owner| *owner == info.owner)
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
             && self.retention().apply(info.retention) == info.retention
@@ -136,7 +140,7 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     call.query(&[])?;
     let settings: Settings = if call.body.is_empty() { Settings::default() } else { call.json()? };
     let client = &call.caller.reader.client;
-    // A color that is there must not lose records by a request that meant a new one.
+    // An existing color must not lose records to a retention that was meant for a new one.
     let (status, info) = match client.color_info(call.color()).await {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(call.color()).width(settings.width).retention(settings.retention());
@@ -145,10 +149,10 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
         }
         found => (StatusCode::OK, found?),
     };
-    if status == StatusCode::OK && !settings.hold_for(&info) {
-        return Err(Problem::new(Code::COLOR_EXISTS, format!("the color is there already, as {}", shown(&info))));
+    if status == StatusCode::OK && !settings.matches(&info) {
+        return Err(Problem::new(Code::COLOR_EXISTS, format!("the color already exists, as {}", color_json(&info))));
     }
-    Ok((status, call.answer(&shown(&info))?).into_response())
+    Ok((status, call.answer(&color_json(&info))?).into_response())
 }
 
 pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
@@ -158,7 +162,7 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
         let problem = Problem::bad_request("the owner and the width of a color are fixed at its creation");
         return Err(problem.next_step("Leave them out, or create another color."));
     }
-    call.answer(&shown(&call.caller.reader.client.set_retention(call.color(), settings.retention()).await?))
+    call.answer(&color_json(&call.caller.reader.client.set_retention(call.color(), settings.retention()).await?))
 }
 
 pub(crate) async fn delete(call: Call) -> Result<StatusCode, Problem> {

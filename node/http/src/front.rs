@@ -1,4 +1,4 @@
-//! What every request passes before its route: the check of its origin, its caller, and the reading of its body.
+//! The steps that all routes share: checking the origin, identifying the caller, and reading the body.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(crate) struct Front {
 
 impl Front {
     pub(crate) fn new(Config { node, routes: more, tls, hosts, origins, limits }: Config, is_loopback: bool) -> Self {
-        let no_route = async |uri: Uri| Problem::new(Code::NO_ROUTE, format!("there is nothing at {}", uri.path()));
+        let no_route = async |uri: Uri| Problem::new(Code::NO_ROUTE, format!("there is no route {}", uri.path()));
         let wrong_method = async |method: Method, uri: Uri| {
             Problem::new(Code::METHOD_NOT_ALLOWED, format!("{} does not take {method}", uri.path()))
         };
@@ -119,7 +119,7 @@ impl Front {
             }
             Err(problem) => {
                 if is_sending && !problem.is(Code::BODY_TIMEOUT) {
-                    // The answer is the same whether the body ends or not.
+                    // The response is the same whether or not the body ends in time.
                     let _ = timeout(self.limits.body, body::discard(body)).await;
                 }
                 problem.into_response()
@@ -133,7 +133,8 @@ impl Front {
         response
     }
 
-    /// The caller and the body of a request to the log; `None` for other requests. Sets `is_sending` once it asks for the body.
+    /// Identifies the caller and reads the body. Returns `None` for routes that do not use the log. Sets `is_sending`
+    /// when it starts to read, which triggers `100 Continue`.
     async fn admit(
         &self,
         head: &Parts,
@@ -149,11 +150,12 @@ impl Front {
         let reader = body::Reader::new(head, body)?;
         *is_sending = true;
         let buffer = timeout(self.limits.body, reader.read(body, &caller.shares.bodies)).await.map_err(|_| {
-            Problem::new(Code::BODY_TIMEOUT, format!("the body did not come within {} s", self.limits.body.as_secs()))
+            Problem::new(Code::BODY_TIMEOUT, format!("the body did not arrive within {} s", self.limits.body.as_secs()))
         })??;
-        let (body, room) = buffer.split();
-        let (_taken, heartbeat) = (Arc::new((caller.shares.requests.take(1)?, room)), self.limits.idle / 4);
-        Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _taken }))
+        let (body, memory) = buffer.split();
+        let _reserved = Arc::new((caller.shares.requests.take(1)?, memory));
+        let heartbeat = self.limits.idle / 4;
+        Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _reserved }))
     }
 }
 
@@ -182,9 +184,7 @@ fn bearer_token(head: &Parts) -> Result<Option<&str>, Problem> {
 
 fn forbidden(refusal: Refusal) -> Problem {
     match refusal {
-        Refusal::UnknownHost(host) => {
-            Problem::new(Code::UNKNOWN_HOST, format!("this node does not answer to the name '{host}'"))
-        }
+        Refusal::UnknownHost(host) => Problem::new(Code::UNKNOWN_HOST, format!("unknown host '{host}'")),
         Refusal::CrossOrigin => Problem::new(Code::CROSS_ORIGIN, "a page of another origin sent this request"),
     }
 }

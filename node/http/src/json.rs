@@ -1,4 +1,4 @@
-//! Records in JSON, both ways.
+//! The JSON encoding of records.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use crate::idempotency;
 
-/// A number, as text: 1.10 is not 1.1.
+/// A sequence number, serialized as a string because 1.10 differs from 1.1.
 #[derive(Clone, Copy)]
 pub(crate) struct Number(pub(crate) SeqNum);
 
@@ -24,7 +24,7 @@ impl Serialize for Number {
     }
 }
 
-/// In RFC 3339, with the microseconds that most languages can hold.
+/// Formats a time in RFC 3339 with microseconds, which most languages can represent.
 pub(crate) fn time(time: SystemTime) -> Option<String> {
     jiff::Timestamp::try_from(time).ok().map(|time| format!("{time:.6}"))
 }
@@ -35,7 +35,7 @@ pub(crate) fn parse_time(json: &RawValue) -> Option<SystemTime> {
     Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(time.as_nanosecond().try_into().ok()?))
 }
 
-/// Any bytes: a string where they are text, else `{"base64": …}`.
+/// Arbitrary bytes: a string if they are text, otherwise `{"base64": …}`.
 pub(crate) struct Data(pub(crate) Bytes);
 
 impl Serialize for Data {
@@ -56,7 +56,7 @@ impl<'de> Deserialize<'de> for Data {
     }
 }
 
-/// An untagged enum would buffer whatever stands there, and not say what is wrong with it.
+/// An untagged enum would buffer the whole value, and give no useful error.
 struct DataVisitor;
 
 impl<'de> Visitor<'de> for DataVisitor {
@@ -83,14 +83,14 @@ impl<'de> Visitor<'de> for DataVisitor {
         if object.next_key::<IgnoredAny>()?.is_some() {
             return Err(other_object());
         }
-        let bytes = STANDARD.decode(base64).map_err(|error| de::Error::custom(format!("no base64: {error}")))?;
+        let bytes = STANDARD.decode(base64).map_err(|error| de::Error::custom(format!("invalid base64: {error}")))?;
         Ok(Data(bytes.into()))
     }
 }
 
-/// A record that was read.
+/// A record in a response.
 #[derive(Serialize)]
-pub(crate) struct Shown {
+pub(crate) struct StoredRecord {
     number: Number,
     time: Option<String>,
     data: Data,
@@ -99,7 +99,7 @@ pub(crate) struct Shown {
     traceparent: Option<String>,
 }
 
-impl Shown {
+impl StoredRecord {
     pub(crate) fn new(number: SeqNum, record: &Record) -> Self {
         let tags = record.tags().iter().filter(|tag| !idempotency::is_key(tag));
         Self {
@@ -112,10 +112,10 @@ impl Shown {
     }
 }
 
-/// A record that is to be appended. It takes all that [`Shown`] gives.
+/// A record to append. It accepts every field of [`StoredRecord`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Given {
+pub(crate) struct NewRecord {
     pub(crate) data: Data,
     #[serde(default)]
     pub(crate) tags: Vec<Data>,

@@ -1,9 +1,10 @@
 //! The HTTP API of a FlexLog node, and its web page.
 //!
-//! It is a client of the log like any other: it sees nothing of the server, and passes a request's token on, so that the node alone
-//! decides what a caller may do. `openapi.json` describes the API, and `docs/reference/http.md` shows how it is used.
+//! It is an ordinary client of the log: it has no access to the server's state, and forwards each request's token, so
+//! the node alone authorizes callers. `openapi.json` describes the API, and `docs/reference/http.md` shows how to use
+//! it.
 //!
-//! A request goes from `server` (connections) through `front` (origin, caller, body) to its route.
+//! A request passes through `server` (connections) and `front` (origin, caller, body) to its route.
 
 mod append;
 mod body;
@@ -39,7 +40,8 @@ pub use server::serve;
 /// The description of the API, in OpenAPI 3.1.
 pub const OPENAPI: &str = include_str!("../openapi.json");
 
-/// The way to the log. Its methods MUST act with the rights of `token`, and without one with those of a stranger.
+/// The port's access to the log. A method that takes a `token` must act with that token's rights, or as an anonymous
+/// caller if there is none.
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// Connects a new client. The limit on followers' memory assumes that it has a
@@ -58,10 +60,11 @@ pub trait Node: Send + Sync + 'static {
     /// The status of the whole cluster. `client` was connected with `token`.
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem>;
 
-    /// Refuses an append that is known to have to wait long for a limit. Once it was sent, its outcome would be unknown.
+    /// Refuses an append that a rate limit would delay for too long. If it timed out after being sent, its outcome
+    /// would be unknown.
     ///
     /// # Errors
-    /// Which limit it is.
+    /// A problem that names the limit.
     fn admits_append(&self, _token: Option<&str>, _color: &str) -> Result<(), Problem> {
         Ok(())
     }
@@ -83,26 +86,26 @@ pub trait Node: Send + Sync + 'static {
     }
 }
 
-/// What is served, and how.
+/// The configuration of an HTTP port.
 #[non_exhaustive]
 pub struct Config {
-    /// The log.
+    /// The connection to the log.
     pub node: Arc<dyn Node>,
     /// Routes outside of `/v1`, which are served without a token.
     pub routes: Router,
-    /// With it the port speaks HTTPS.
+    /// Serves HTTPS if set.
     pub tls: Option<Arc<rustls::ServerConfig>>,
     /// The accepted values of `Host`, besides `localhost` and IP addresses. Any name is accepted with TLS, and beyond
     /// loopback if the list is empty.
     pub hosts: Vec<String>,
     /// The origins whose pages may use the API (CORS), as browsers send them: `https://app.example.com`.
     pub origins: Vec<String>,
-    /// The bounds.
+    /// The resource limits.
     pub limits: Limits,
 }
 
 impl Config {
-    /// Plain HTTP with the default bounds.
+    /// Plain HTTP with the default limits.
     pub fn new(node: Arc<dyn Node>) -> Self {
         Self {
             node,
@@ -119,15 +122,15 @@ impl Config {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Connections at once. One more takes the place of the one that has waited longest for its caller.
+    /// The maximum number of open connections. At the limit, a new one evicts the one that has been idle longest.
     pub connections: usize,
-    /// Followers at once; fewer than `connections`.
+    /// The maximum number of followers. Must be below `connections`.
     pub followers: usize,
     /// The memory for large request bodies. Large responses and followers' backlogs each get the same amount.
     pub buffered_bytes: usize,
-    /// How long a caller may take to send a request's head, or to take an answer or a follower's next events.
+    /// How long a client may take to send a request's head, or to read a response or the next events.
     pub idle: Duration,
-    /// How long a caller may take to send a body.
+    /// How long a client may take to send a body.
     pub body: Duration,
 }
 
@@ -135,7 +138,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connections: 1024,
-            // A caller's half is below the subscriptions that one connection to a node may have.
+            // Half of this must stay below a connection's limit on subscriptions.
             followers: 500,
             buffered_bytes: 256 << 20,
             idle: Duration::from_secs(60),

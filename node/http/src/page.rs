@@ -1,12 +1,13 @@
 //! The web page: the files of `page/`, compiled in.
 //!
-//! They hold nothing of the cluster, so they are served without a token. The page asks the API for all that it shows.
+//! They contain no cluster data, so they are served without a token. The page gets its data from the API.
 
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
 
-/// The page may load its own files and ask its own node. Trusted Types make the browser refuse to parse a string as markup.
+/// The page may load only its own files and call only its own node. Trusted Types make the browser refuse to parse a
+/// string as markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
@@ -34,7 +35,7 @@ pub fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
             (header::CONTENT_SECURITY_POLICY, POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "no-referrer"),
-            // Modules of two releases must not meet in a browser after an update.
+            // A browser must not mix modules of two releases after an upgrade.
             (header::CACHE_CONTROL, "no-cache"),
         ];
         router.route(path, get(async move || (headers, content)))

@@ -1,4 +1,4 @@
-//! Errors as callers get them: `application/problem+json` (RFC 9457), each with a code and the next step.
+//! Error responses in `application/problem+json` (RFC 9457), each with a code and a next step.
 
 use std::fmt::Display;
 
@@ -10,12 +10,12 @@ use flexlog_client::{
 };
 use serde_json::{Value, json};
 
-/// What programs tell problems apart by.
+/// The machine-readable kind of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Code {
     name: &'static str,
     pub(crate) status: StatusCode,
-    /// Unless the problem knows a better one.
+    /// The default advice, which a problem may override.
     next_step: &'static str,
 }
 
@@ -39,7 +39,7 @@ codes! {
     UNKNOWN_HOST = "unknown_host", FORBIDDEN, "Use localhost or an address, or start the node with --http-host NAME.";
     NO_ROUTE = "no_route", NOT_FOUND, "See /v1/openapi.json for the routes. A slash in a color's name is written %2F.";
     NO_SUCH_COLOR = "no_such_color", NOT_FOUND, "GET /v1/colors lists the colors. An append creates one.";
-    HOLE = "hole", NOT_FOUND, "Read on with GET …/records?from=NUMBER, which passes over holes.";
+    HOLE = "hole", NOT_FOUND, "Continue with GET …/records?from=NUMBER, which skips holes.";
     NOT_YET = "not_yet", NOT_FOUND, "Wait for it with GET …/follow?from=NUMBER.";
     METHOD_NOT_ALLOWED = "method_not_allowed", METHOD_NOT_ALLOWED, "Use a method that the header Allow names.";
     BODY_TIMEOUT = "body_timeout", REQUEST_TIMEOUT, "Send the request again, faster or in smaller parts.";
@@ -54,23 +54,23 @@ codes! {
     UNSUPPORTED_ENCODING = "unsupported_encoding", UNSUPPORTED_MEDIA_TYPE, "Send it uncompressed, or with gzip.";
     KEY_REUSED = "key_reused", UNPROCESSABLE_ENTITY,
         "Use a new Idempotency-Key for each append, and the same one only for its retries.";
-    UNSUPPORTED = "unsupported", UNPROCESSABLE_ENTITY, "Do without it, or use a color and nodes that can do it.";
+    UNSUPPORTED = "unsupported", UNPROCESSABLE_ENTITY, "Omit the option, or use a color and nodes that support it.";
     OVER_LIMIT = "over_limit", TOO_MANY_REQUESTS, "Wait, and try again with less at once.";
     FAILED = "failed", INTERNAL_SERVER_ERROR, "See `flexlog status` and the node's log.";
     UNAVAILABLE = "unavailable", SERVICE_UNAVAILABLE,
-        "Try again, here or at another node. If it lasts, see `flexlog status`.";
-    TIMEOUT = "timeout", GATEWAY_TIMEOUT, "Try again, here or at another node. If it lasts, see `flexlog status`.";
-    FULL = "full", INSUFFICIENT_STORAGE, "Trim colors, or give the replicas more room: `flexlog status` says where.";
+        "Try again, here or at another node. If it persists, see `flexlog status`.";
+    TIMEOUT = "timeout", GATEWAY_TIMEOUT, "Try again, here or at another node. If it persists, see `flexlog status`.";
+    FULL = "full", INSUFFICIENT_STORAGE, "Trim colors, or give the replicas more space: `flexlog status` says where.";
 }
 
-/// Why a request was not done.
+/// The reason why a request failed.
 #[derive(Clone, Debug)]
 pub struct Problem {
     pub(crate) code: Code,
     detail: String,
     pub(crate) is_retryable: bool,
     pub(crate) is_outcome_unknown: bool,
-    /// A field for programs.
+    /// An extra field of the response: its name and value.
     number: Option<(&'static str, SeqNum)>,
     progress: Option<Progress>,
 }
@@ -90,7 +90,7 @@ impl Problem {
         Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, number: None, progress: None }
     }
 
-    /// The log cannot be reached now.
+    /// A retryable problem with status 503: the log is currently unreachable.
     pub fn unavailable(detail: impl Display) -> Self {
         Self::new(Code::UNAVAILABLE, detail)
     }
@@ -247,16 +247,17 @@ impl From<ConnectError> for Problem {
         match &error {
             ConnectError::Refused { reason, .. } => match error.access_refusal() {
                 Some(refusal) => Self::refused(refusal, reason),
-                None => Self::new(Code::DENIED, format!("the node does not let its HTTP port in: {reason}")).next_step(
-                    "A cluster with certificates serves HTTP only with rights: run `flexlog rights enable`.",
-                ),
+                None => Self::new(Code::DENIED, format!("the node refuses the connection of its HTTP port: {reason}"))
+                    .next_step(
+                        "A cluster with certificates serves HTTP only with rights: run `flexlog rights enable`.",
+                    ),
             },
             _ => Self::unavailable(error),
         }
     }
 }
 
-/// The errors of operations that are safe to repeat.
+/// Converts the errors of idempotent operations.
 macro_rules! operations {
     ($($error:ident),+) => {$(
         impl From<$error> for Problem {

@@ -1,4 +1,4 @@
-//! Reads: of one record, of a page of them, and of the tail.
+//! The routes that read one record, a page of records, or the tail.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -12,21 +12,22 @@ use serde_json::json;
 
 use crate::call::Call;
 use crate::caller::Missing;
-use crate::json::{self, Number, Shown};
+use crate::json::{self, Number, StoredRecord};
 use crate::problem::{Code, Problem};
 
-/// Records or colors of a page, unless the caller says otherwise; and at most.
+/// The default and the maximum number of records or colors in a page.
 pub(crate) const DEFAULT_LIMIT: usize = 100;
 pub(crate) const MAX_LIMIT: usize = 1000;
-/// A page ends with the record that brings it to so many bytes.
+/// A page ends with the record that brings it to this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// Records that a scan asks for at once, at most.
+/// The maximum number of concurrent reads in a scan.
 const MAX_STRIDE: usize = 16;
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     let is_json = |text: &str| ["raw", "json"].contains(&text).then_some(text == "json");
     let is_json = call.query(&["format"])?.parsed("format", "raw or json", is_json)? == Some(true);
-    let (color, number) = (call.color(), call.number()?);
+    let color = call.color();
+    let number = call.number()?;
     let read = |log: Log| async move { Ok(log.read(number).await?) };
     let problem = |code, what| Problem::new(code, format!("{number} of color '{color}' {what}"));
     let record = match call.caller.reader.with(color, Missing::Fail, read).await? {
@@ -36,10 +37,10 @@ pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
         ReadOutcome::NotYet { tail } => return Err(problem(Code::NOT_YET, "has no record yet").with("tail", tail)),
     };
     if is_json {
-        return call.answer(&Shown::new(number, &record));
+        return call.answer(&StoredRecord::new(number, &record));
     }
     let mut response = call.answer_with("application/octet-stream", record.payload().to_vec())?;
-    // Anybody who may append chooses these bytes: a browser must not show or run them as a part of the node's origin.
+    // Any writer controls these bytes, so a browser must not render or run them in the node's origin.
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox"));
@@ -58,12 +59,12 @@ pub(crate) async fn tail(call: Call) -> Result<Response, Problem> {
     call.answer(&json!({ "tail": Number(tail) }))
 }
 
-/// A page that takes longer is cut short: under a limit on its rate, a caller waits for each record.
+/// A page ends early after this time, since a rate limit delays each of its records.
 const PAGE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 struct Page {
-    records: Vec<Shown>,
+    records: Vec<StoredRecord>,
     more: bool,
     next: Number,
     previous: Option<Number>,
@@ -74,7 +75,10 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
     let query = call.query(&["from", "since", "to", "limit", "last", "tag"])?.without_default("limit", DEFAULT_LIMIT);
     query.either(&["from", "since"])?;
     query.either(&["limit", "last"])?;
-    let (from, since, to, tag) = (query.number("from")?, query.time("since")?, query.number("to")?, &query.tag()?);
+    let from = query.number("from")?;
+    let since = query.time("since")?;
+    let to = query.number("to")?;
+    let tag = &query.tag()?;
     let (direction, limit) = match query.count("last", 1..=MAX_LIMIT)? {
         Some(last) => (Direction::Backwards, last),
         None => (Direction::Forwards, query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT)),
@@ -94,7 +98,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
             next: Number(records.last().map_or(without_records, |(number, _)| number.above())),
             previous: rest.end.below().filter(|_| is_backwards && !rest.is_empty()).map(Number),
             trimmed: trimmed.map(Number),
-            records: records.iter().map(|(number, record)| Shown::new(*number, record)).collect(),
+            records: records.iter().map(|(number, record)| StoredRecord::new(*number, record)).collect(),
         })
     };
     let _turn = call.caller.turn_to_scan().await?;
@@ -109,24 +113,24 @@ pub(crate) enum Direction {
 
 /// A search for the first or the last records of a range.
 ///
-/// It asks for neighbours, several at once while records stand side by side. A subscription would have the node send megabytes for a
-/// page of ten records, and cannot go backwards.
+/// It reads neighbouring records, several at once while their numbers are consecutive. A subscription would fetch far
+/// more than a small page needs, and cannot go backwards.
 pub(crate) struct Scan {
     pub(crate) tag: Option<Tag>,
-    /// It ends at the tail or below.
+    /// Must not extend beyond the tail.
     pub(crate) range: Range<SeqNum>,
     pub(crate) direction: Direction,
     pub(crate) limit: usize,
-    /// It ends with the record that brings it to so many bytes.
+    /// The scan ends with the record that brings it to this size.
     pub(crate) bytes: usize,
 }
 
 pub(crate) struct Found {
     /// In ascending order.
     pub(crate) records: Vec<(SeqNum, Record)>,
-    /// What was not searched.
+    /// The part of the range that was not searched.
     pub(crate) rest: Range<SeqNum>,
-    /// The trim point, if it was met.
+    /// The trim point, if the scan reached it.
     pub(crate) trimmed: Option<SeqNum>,
 }
 
@@ -141,17 +145,21 @@ impl Scan {
         self.run_until(log, None).await
     }
 
-    /// Behind the deadline it ends as soon as it has a record.
+    /// After the deadline, the scan ends as soon as it has one record.
     async fn run_until(&self, log: &Log, deadline: Option<Instant>) -> Result<Found, ReadError> {
-        let (mut records, mut trimmed, mut rest) = (Vec::new(), None, self.range.clone());
-        let (mut stride, mut bytes) = (1, 0);
+        let mut records = Vec::new();
+        let mut trimmed = None;
+        let mut rest = self.range.clone();
+        let mut stride = 1;
+        let mut bytes = 0;
         let is_forwards = self.direction == Direction::Forwards;
         while !rest.is_empty() && records.len() < self.limit && bytes < self.bytes {
             let step = |number: &SeqNum| if is_forwards { Some(number.above()) } else { number.below() };
             let first = if is_forwards { Some(rest.start) } else { rest.end.below() };
             let numbers = std::iter::successors(first, step).take_while(|number| rest.contains(number));
             let asked = numbers.take(stride.min(self.limit - records.len())).map(|number| self.nearest(log, number));
-            let (answers, before) = (join_all(asked.collect::<Vec<_>>()).await, records.len());
+            let answers = join_all(asked.collect::<Vec<_>>()).await;
+            let before = records.len();
             for answer in answers {
                 match answer? {
                     _ if rest.is_empty() || bytes >= self.bytes => break,
@@ -160,11 +168,11 @@ impl Scan {
                         bytes += record.payload().len();
                         records.push((number, record));
                     }
-                    // Several numbers have it as their nearest.
+                    // A duplicate: the same record is nearest to several numbers.
                     Nearest::Record(number, _) if self.range.contains(&number) => {}
                     Nearest::Trimmed(point) if is_forwards => {
                         rest.start = rest.start.max(point.above());
-                        // The page must have no gap behind its first record.
+                        // The page must have no gap after its first record.
                         records.retain(|(number, _)| *number > point);
                         trimmed = Some(point);
                         break;

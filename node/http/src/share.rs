@@ -1,4 +1,4 @@
-//! Resources that callers share. None gets more than half of one, so that there is some left for the others.
+//! Resources that principals share. Each gets at most half of a resource, so that it cannot starve the others.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::problem::{Code, Problem};
 
-/// A body or an answer of up to so many bytes is not counted: the number of connections bounds those.
+/// Bodies of up to this size are not counted, since the connection limit bounds their total.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// All that there is of a resource.
+/// The port's total of one resource.
 pub(crate) struct Pool {
     what: &'static str,
     size: usize,
@@ -23,27 +23,27 @@ impl Pool {
     }
 
     pub(crate) fn share(&self) -> Share {
-        let most = self.size.div_ceil(2);
-        Share { what: self.what, most, own: Arc::new(Semaphore::new(most)), all: Arc::clone(&self.free) }
+        let limit = self.size.div_ceil(2);
+        Share { what: self.what, limit, own: Arc::new(Semaphore::new(limit)), all: Arc::clone(&self.free) }
     }
 }
 
-/// What one caller may take of a [`Pool`].
+/// One principal's quota of a [`Pool`].
 #[derive(Clone)]
 pub(crate) struct Share {
     what: &'static str,
-    most: usize,
+    limit: usize,
     own: Arc<Semaphore>,
     all: Arc<Semaphore>,
 }
 
-/// Given back when it is dropped.
-pub(crate) struct Taken {
+/// An amount reserved from a [`Share`]. Dropping it releases the amount.
+pub(crate) struct Reservation {
     own: OwnedSemaphorePermit,
     all: OwnedSemaphorePermit,
 }
 
-impl Taken {
+impl Reservation {
     pub(crate) fn amount(&self) -> usize {
         self.own.num_permits()
     }
@@ -58,42 +58,46 @@ impl Taken {
 
 impl Share {
     pub(crate) fn limit(&self) -> usize {
-        self.most
+        self.limit
     }
 
     /// Waits for `amount`, in arrival order. The waiter must hold nothing of this share, or waiters could deadlock.
-    pub(crate) async fn wait_for(&self, amount: usize) -> Option<Taken> {
+    pub(crate) async fn wait_for(&self, amount: usize) -> Option<Reservation> {
         let amount = u32::try_from(amount).ok()?;
         let own = Arc::clone(&self.own).acquire_many_owned(amount).await.ok()?;
         let all = Arc::clone(&self.all).acquire_many_owned(amount).await.ok()?;
-        Some(Taken { own, all })
+        Some(Reservation { own, all })
     }
 
-    /// Increases `taken` to `total` without waiting.
-    pub(crate) fn grow(&self, taken: &mut Option<Taken>, total: usize) -> Result<(), Problem> {
-        match taken {
-            Some(taken) => {
-                let Taken { own, all } = self.take(total.saturating_sub(taken.amount()))?;
-                taken.own.merge(own);
-                taken.all.merge(all);
+    /// Increases `reserved` to `total` without waiting.
+    pub(crate) fn grow(&self, reserved: &mut Option<Reservation>, total: usize) -> Result<(), Problem> {
+        match reserved {
+            Some(reserved) => {
+                let Reservation { own, all } = self.take(total.saturating_sub(reserved.amount()))?;
+                reserved.own.merge(own);
+                reserved.all.merge(all);
             }
-            None => *taken = Some(self.take(total)?),
+            None => *reserved = Some(self.take(total)?),
         }
         Ok(())
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
-        self.own.available_permits() < self.most
+        self.own.available_permits() < self.limit
     }
 
-    /// It never waits: callers that each hold a part and wait for more would wait for one another.
-    pub(crate) fn take(&self, amount: usize) -> Result<Taken, Problem> {
-        let (what, amount) = (self.what, u32::try_from(amount).unwrap_or(u32::MAX));
+    /// Reserves `amount` without waiting: requests that each hold a part and wait for more could deadlock.
+    pub(crate) fn take(&self, amount: usize) -> Result<Reservation, Problem> {
+        let what = self.what;
+        let amount = u32::try_from(amount).unwrap_or(u32::MAX);
         let own = Arc::clone(&self.own).try_acquire_many_owned(amount).map_err(|_| {
-            Problem::new(Code::OVER_LIMIT, format!("one principal may have {} {what} at once at a node", self.most))
+            Problem::new(Code::OVER_LIMIT, format!("one principal may have {} {what} at once at a node", self.limit))
         })?;
         let all = Arc::clone(&self.all).try_acquire_many_owned(amount);
-        Ok(Taken { own, all: all.map_err(|_| Problem::unavailable(format!("the node has no room for more {what}")))? })
+        Ok(Reservation {
+            own,
+            all: all.map_err(|_| Problem::unavailable(format!("the node has reached its limit of {what}")))?,
+        })
     }
 }
 
@@ -101,29 +105,29 @@ impl Share {
 #[derive(Default)]
 pub(crate) struct Buffer {
     bytes: Vec<u8>,
-    taken: Option<Taken>,
+    reserved: Option<Reservation>,
 }
 
 impl Buffer {
     pub(crate) fn of(bytes: Vec<u8>, share: &Share) -> Result<Bytes, Problem> {
-        let taken = (bytes.len() > SMALL_BYTES).then(|| share.take(bytes.len())).transpose()?;
-        Ok(Bytes::from_owner(Self { bytes, taken }))
+        let reserved = (bytes.len() > SMALL_BYTES).then(|| share.take(bytes.len())).transpose()?;
+        Ok(Bytes::from_owner(Self { bytes, reserved }))
     }
 
-    /// Bytes count as they come, so a caller that only announces a large body takes nothing.
+    /// Bytes are charged as they arrive, so merely announcing a large body reserves nothing.
     pub(crate) fn extend(&mut self, more: &[u8], share: &Share) -> Result<(), Problem> {
         let length = self.bytes.len() + more.len();
         if length > SMALL_BYTES {
-            share.grow(&mut self.taken, length)?;
+            share.grow(&mut self.reserved, length)?;
         }
         self.bytes.extend_from_slice(more);
         Ok(())
     }
 
-    /// The bytes, which the log may keep for long, and what they have taken.
-    pub(crate) fn split(mut self) -> (Bytes, Option<Taken>) {
+    /// Separates the bytes from their reservation, since the log may keep them after the request ends.
+    pub(crate) fn split(mut self) -> (Bytes, Option<Reservation>) {
         self.bytes.shrink_to_fit();
-        (self.bytes.into(), self.taken)
+        (self.bytes.into(), self.reserved)
     }
 }
 

@@ -16,10 +16,10 @@ use tokio::sync::SetOnce;
 
 use super::{Stop, address};
 
-/// The default port is so far above the node's own, so that nodes on neighbouring ports do not meet.
+/// The default port's distance from the node's own, large enough that nodes on neighbouring ports do not collide.
 const PORT_OFFSET: u16 = 1000;
 
-/// What `--http` says.
+/// The value of `--http`.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Place {
     Nowhere,
@@ -60,7 +60,7 @@ pub(super) struct Http {
     pub(super) opener: Opener,
 }
 
-/// What is done for the port once the node is ready.
+/// Connects the port to the log once the node is ready.
 #[derive(Default, Clone)]
 pub(super) struct Opener {
     entrance: Arc<SetOnce<Entrance>>,
@@ -69,7 +69,7 @@ pub(super) struct Opener {
 }
 
 impl Opener {
-    /// Lets requests through to the log. Gives the line for standard output, if there is a port.
+    /// Lets requests through to the log. Returns the line for standard output, if there is a port.
     pub(super) fn open(&self, entrance: Entrance) -> Option<String> {
         self.entrance.set(entrance).ok()?;
         self.note.iter().for_each(|note| tracing::warn!("{note}"));
@@ -78,8 +78,9 @@ impl Opener {
 }
 
 impl HttpArgs {
-    /// Takes the address, and serves from now on: health can be asked for while the node starts. `own` is the node's address, and
-    /// `others` are those of the cluster's processes, which may start later. `builder` makes the port's clients.
+    /// Binds the address and starts serving, so that health probes work while the node starts. `own` is the node's
+    /// address, and `others` are those of the cluster's processes, which may start later. `builder` creates the port's
+    /// clients.
     pub(super) fn start(&self, own: &str, others: &[&str], builder: ClientBuilder) -> Result<Http, Stop> {
         let (listener, note) = match &self.place {
             Some(Place::Nowhere) => return Ok(Http::default()),
@@ -102,7 +103,7 @@ impl HttpArgs {
         Ok(Http { port: Some(Port::start(listener, config)?), opener: Opener { entrance, line: Some(line), note } })
     }
 
-    /// Its address, where one was chosen: the node refuses to start if that would be open to everybody.
+    /// The address, if one was chosen. The node refuses to start if it would be exposed without rights.
     pub(super) fn door(&self) -> Option<HttpEndpoint> {
         let Some(Place::At(address)) = &self.place else { return None };
         Some(HttpEndpoint { address: address.clone(), is_encrypted: self.certificate.is_some() })
@@ -129,10 +130,11 @@ impl HttpArgs {
 }
 
 impl Http {
-    /// Done when `stopped` is, and the port is closed.
+    /// Waits for `stopped`, then closes the port.
     pub(super) async fn until(self, stopped: impl Future<Output = ()> + Send + 'static) {
         match self.port {
-            // A task of its own, so that it is not polled whenever the engine has work. It fails only where the runtime ends.
+            // A separate task, so that it is not polled whenever the engine has work. It fails only if the runtime
+            // shuts down.
             Some(port) => _ = tokio::spawn(port.until(stopped)).await,
             None => stopped.await,
         }
@@ -163,7 +165,7 @@ fn listen(address: &str) -> Result<TcpListener, Stop> {
     })
 }
 
-/// With a note where it is not at the usual port.
+/// Binds the default port, or else any port with a warning to log.
 fn listen_by_default(own: &str, others: &[&str]) -> Result<(TcpListener, Option<String>), Stop> {
     let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let Some(own) = port_of(own).filter(|port| *port != 0) else { return Ok((listen("127.0.0.1:0")?, None)) };

@@ -191,7 +191,7 @@ def test_what_users_wrote_stays_text(page: Page, node: Node, client: Client) -> 
     page.get_by_label("Tag").fill("<i>none")
     press(page, "Show")
     expect(page.get_by_text("No records with the tag “<i>none”")).to_be_visible()
-    # Even a slip in the page's own code could not turn text into markup.
+    # Even a bug in the page's own code could not turn text into markup.
     slip = "() => { try { document.body.innerHTML = '<b>' } catch (error) { return error.name } }"
     other = page.context.new_page()
     other.goto(node.url)

@@ -1,4 +1,4 @@
-//! An append to several colors, which counts in all of them or in none.
+//! An append to several colors, which commits in all of them or in none.
 
 use axum::response::Response;
 use flexlog_client::{AppendError, AtomicAppendError, RecordError};
@@ -35,7 +35,7 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
         return Err(RecordError::AppendTooLarge { bytes }.into());
     }
     parts.iter().try_for_each(|(color, _)| call.caller.admits_append(color))?;
-    // It goes on when its caller leaves, so the call keeps what it has taken until it is done.
+    // The append continues if its client disconnects, so a task holds its reservations until it completes.
     let task = tokio::spawn(async move {
         let _turn = call.caller.turn_to_append(bytes).await?;
         let client = &call.caller.writer().await?.client;
@@ -59,12 +59,12 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
     task.await.unwrap_or_else(|error| Err(with_outcome(Problem::new(Code::FAILED, error), true)))
 }
 
-/// The names and records, checked in full before any color is created.
+/// Parses and validates all parts before any color is created.
 fn parts_of(call: &Call) -> Result<Vec<(String, Append)>, Problem> {
     let query = call.query(&["keep_time"])?;
     if call.header("idempotency-key").is_some() {
         let problem = Problem::new(Code::UNSUPPORTED, "an atomic append takes no Idempotency-Key");
-        return Err(problem.next_step("Leave the key out. Where an answer is lost, read the end of one of the colors."));
+        return Err(problem.next_step("Omit the key. If a response is lost, read the end of one of the colors."));
     }
     let Parts { parts } = call.json()?;
     if !(1..=MAX_PARTS).contains(&parts.len()) {

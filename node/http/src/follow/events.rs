@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::call::{Admitted, Call};
 use crate::problem::Problem;
-use crate::share::Taken;
+use crate::share::Reservation;
 
 const MEDIA_TYPE: &str = "text/event-stream";
 const COMMENT: &[u8] = b":\n\n";
@@ -72,7 +72,7 @@ pub(super) struct Output {
 
 impl Output {
     /// The response holds the follower's `slot` until its body ends.
-    pub(super) fn new(call: &Call, slot: Taken) -> (Self, Response) {
+    pub(super) fn new(call: &Call, slot: Reservation) -> (Self, Response) {
         let (chunks, mut receiver) = mpsc::channel(1);
         let connection = Arc::clone(&call.connection);
         let held = (slot, Admitted::clone(call));

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::events::{Events, Output};
 use super::lease::{Lease, TERM};
 use crate::caller::Caller;
-use crate::json::{Number, Shown};
+use crate::json::{Number, StoredRecord};
 use crate::metrics::{self, Counted};
 use crate::problem::Problem;
 
@@ -169,7 +169,7 @@ impl Follower {
         match event {
             Ok(Event::Record { number, record }) => {
                 if record.payload().len() < CHUNK_BYTES || self.renew_or_pause(self.unsent.bytes()) {
-                    self.unsent.push(None, Some(number), &Shown::new(number, &record));
+                    self.unsent.push(None, Some(number), &StoredRecord::new(number, &record));
                     self.next = number.above();
                 }
             }

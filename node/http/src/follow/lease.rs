@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 
-use crate::share::{Share, Taken};
+use crate::share::{Reservation, Share};
 
 /// How long a follower keeps its reservation while others wait.
 pub(super) const TERM: Duration = Duration::from_millis(250);
@@ -17,7 +17,7 @@ pub(super) struct Lease {
     share: Share,
     /// The size of a full reservation.
     bytes: usize,
-    taken: Option<Taken>,
+    taken: Option<Reservation>,
     /// When the reservation was first used.
     since: Option<Instant>,
 }
