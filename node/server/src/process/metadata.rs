@@ -85,13 +85,15 @@ impl Process<'_> {
 
     /// Completes with an error message if this voter's copy turns out to be an earlier one.
     pub(super) async fn copy_refused(&self) -> String {
-        while self.topology.metadata == MetadataPlace::Embedded {
+        if self.topology.metadata != MetadataPlace::Embedded {
+            return std::future::pending().await;
+        }
+        loop {
             match self.host.get() {
                 Some(host) => return host.refused().await,
                 None => tokio::time::sleep(super::RETRY_AFTER).await,
             }
         }
-        std::future::pending().await
     }
 
     /// The voters that share this process's loopback address, and so its data folder, and have no data there.

@@ -64,16 +64,16 @@ pub enum Invariant {
     MovesKeepEverything,
     /// I16: a cut is a state that the cluster could have been in, and its records stay readable.
     CutsAreConsistent,
-    /// I18: while the SSD has space, appends are neither refused as `Full` nor blocked by a small area.
-    SpaceIsReclaimed,
     /// I17: under one name, a saved position is never reused.
     PositionsAreNotReused,
+    /// I18: while the SSD has space, appends are neither refused as `Full` nor blocked by a small area.
+    SpaceIsReclaimed,
     /// I19: a principal stays within its rights and limits, and they hold up nothing else.
     TenantsAreIsolated,
-    /// What clients of a color saw is the history of one log.
-    History,
     /// I20: a lost shard stops only the colors that have a part on it.
     LostShardStopsNoOther,
+    /// What clients of a color saw is the history of one log.
+    History,
     /// What the client's core tells an application is so.
     ClientTellsTheTruth,
     /// A link delivers every message once and in order, or tells its sender of a loss.
