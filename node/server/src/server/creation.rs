@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::{Epoch, Position};
-use flexlog_tree_config::operations::{self, Deletions, OperationError};
+use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
 
@@ -40,12 +40,27 @@ impl Server {
             OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),
             error => metadata_failure(error),
         };
-        let create =
-            async |deletions| operations::try_create_color(&*self.metadata, &name, &placement, deletions).await;
+        let create = async |deletions| {
+            self.check_sealed(&name, &placement).await?;
+            operations::try_create_color(&*self.metadata, &name, &placement, deletions).await
+        };
         let record = self.take_name(&name, placement.owner, failure, create).await?;
         // The color may belong to another shard.
         let _ = self.catalog.admit(&record);
         Ok(record)
+    }
+
+    /// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
+    async fn check_sealed(&self, name: &ColorName, placement: &Placement) -> Result<(), OperationError> {
+        let owner = operations::position(&*self.metadata, placement.owner).await?;
+        let (epoch, missing) = owner.served_without();
+        match placement.shards.iter().find(|shard| epoch > owner.served_epoch() && missing.contains(shard)) {
+            Some(shard) => Err(OperationError::Transfer {
+                name: name.to_string(),
+                why: format!("its shard {shard} does not answer: see `flexlog status`"),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Repeats `attempt`, which creates a color of this name and owner, until it returns a value. Before each attempt
