@@ -71,11 +71,12 @@ fn a_key_holds_after_a_move_and_ends_with_its_records() {
     let producer = node.header(&admin.producer("shop")).header("Idempotency-Key: k");
     let send = |body: &str| producer.post("/v1/colors/a/lines", body);
     let first = send("one\ntwo").ok();
-    admin.run("trim a 1.0");
+    let trim = |end: &str| admin.run(&format!("trim a {}", first[end].as_str().unwrap()));
+    trim("first");
     admin.run("color move a --shard 2");
     assert_eq!(send("one\ntwo").ok(), first);
     send("1\ntwo").problem("key_reused");
-    admin.run("trim a 1.1");
+    trim("last");
     assert!(!send("new").is_replay());
     assert_eq!(admin.curl().get("/v1/colors/a/records").ok()["records"][0]["data"], "new");
 }
