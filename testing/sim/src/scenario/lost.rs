@@ -5,13 +5,16 @@ use flexlog_sequencer::ShardLeader;
 use super::{Checked, Cluster, Invariant, Play, Scenario, Violation};
 use crate::faults::Kind;
 use crate::machine::replica_id;
-use crate::shape::{Shape, shard_id};
+use crate::shape::{Shape, place_of, shard_id};
+use crate::world::World;
 
 const ROOT: usize = 0;
 const INNER: usize = 1;
 const LEAF: usize = 2;
 /// The shard that loses its replicas.
 const LOST: usize = 2;
+/// How often a tail is asked for: a query may time out during a failover.
+const TRIES: usize = 5;
 
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
@@ -70,12 +73,21 @@ fn failovers_beside_a_lost_shard(play: &mut Play<'_>) -> Checked {
 
 /// Asks for the tail of each color on shard 0. Those that are on the lost shard too must not hold up the others.
 fn other_colors_are_served(play: &mut Play<'_>) -> Checked {
-    play.until("the intact shards serve", |w| w.serves(0) && w.serves(1))?;
+    play.until("the intact shards serve", |w| w.serves(0) && w.serves(1) && w.epoch(ROOT).is_some())?;
     for (color, shards) in play.world.shape.colors.clone().into_iter().filter(|(_, shards)| shards.contains(&0)) {
-        let reader = play.asks_of(0, color, false);
-        if !shards.contains(&LOST) {
-            play.until("the tail of an intact color is answered", |w| w.readers[reader].open() == 0)?;
+        if shards.contains(&LOST) {
+            play.asks_of(0, color, false);
+            continue;
         }
+        let is_current = |w: &World| Some(w.stable(0, color).epoch()) == w.epoch(place_of(color.owner()));
+        for _ in 0..TRIES {
+            let reader = play.asks_of(0, color, false);
+            play.until("the query ends", |w| w.readers[reader].open() == 0)?;
+            if is_current(play.world) {
+                break;
+            }
+        }
+        play.until("an intact color is stable in its owner's epoch", is_current)?;
     }
     Ok(())
 }
