@@ -95,6 +95,8 @@ fields! {
         forgotten, with_forgotten: u64;
         /// No forgotten color has a number in a later epoch.
         forgotten_epoch, with_forgotten_epoch: Epoch;
+        /// The count in `next_color` when colors were last forgotten.
+        forgotten_at, with_forgotten_at: u64;
         /// An upper bound of the epochs of the clusters whose backups were restored here.
         restored_epoch, with_restored_epoch: Epoch;
     }

@@ -28,7 +28,7 @@ use futures::future::try_join_all;
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, adopt_as, agree};
-pub use self::create::{Deletions, create_color, try_create_color};
+pub use self::create::{Deletions, create_color, is_created_since_forgetting, try_create_color};
 pub use self::delete::{allow_forgetting, delete_color, deleted_colors, forget_colors, forgettable, tombstones};
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};

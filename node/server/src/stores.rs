@@ -269,6 +269,8 @@ pub async fn nameless_colors<'a>(
     if let Some(cluster) = operations::cluster(metadata).await?.filter(|cluster| cluster.forgotten() > 0) {
         let is_later = |core: &Replica, color| core.latest_epoch(color) > Some(cluster.forgotten_epoch());
         colors.retain(|color, _| logs.iter().any(|(_, core)| is_later(core, *color)));
+        // So does a forgotten color, if an append to it was still staged at some replica.
+        colors.retain(|color, _| operations::is_created_since_forgetting(&cluster, *color));
     }
     Ok(colors)
 }

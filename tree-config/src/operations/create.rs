@@ -17,6 +17,8 @@ use crate::transaction::Transaction;
 /// The position of the tenure mark in a serial.
 const MARK_SHIFT: u32 = MAX_COLORS.ilog2();
 const MARKS: u64 = (Color::SUCCESSOR >> MARK_SHIFT) - 2;
+/// How many counts beyond its own the metadata attributes to a newer copy of itself.
+const LOOKAHEAD: u64 = 1 << 16;
 
 /// What the creator of a color knows of the tombstones. The metadata has no index of them, but every server has one.
 /// The default assumes that there are none.
@@ -139,5 +141,34 @@ fn tenure_mark(root: &PositionRecord) -> u64 {
     match &root.holder {
         Some(holder) if holder.epoch > Epoch(1) => 1 + holder.uuid.as_u64_pair().1 % MARKS,
         _ => 0,
+    }
+}
+
+/// Whether the id was issued after colors were last forgotten, by this metadata or by a newer copy of it.
+#[must_use]
+pub fn is_created_since_forgetting(cluster: &ClusterRecord, color: Color) -> bool {
+    has_count_between(color, cluster.forgotten_at(), cluster.next_color.0 + LOOKAHEAD)
+}
+
+/// A serial has only the low bits of its count, so the comparison wraps.
+fn has_count_between(color: Color, start: u64, end: u64) -> bool {
+    color.serial().wrapping_sub(start) % (1 << MARK_SHIFT) < end.saturating_sub(start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_are_compared_without_the_mark_and_across_a_carry() {
+        let color =
+            |count: u64| Color::new(Position(1), false, Color::SUCCESSOR | ((77 << MARK_SHIFT) + count)).unwrap();
+        for start in [5, (3 << MARK_SHIFT) - 2] {
+            let counts = [start - 1, start, start + 9, start + 10];
+            assert_eq!(
+                counts.map(|count| has_count_between(color(count), start, start + 10)),
+                [false, true, true, false]
+            );
+        }
     }
 }

@@ -140,6 +140,7 @@ async fn try_forget(store: &dyn Metadata, colors: &[Color], latest: Epoch) -> Re
     let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
     let forgotten = cluster.forgotten() + transaction.deletes.len() as u64;
     let epoch = cluster.forgotten_epoch().max(latest);
-    let cluster = cluster.with_forgotten(forgotten).with_forgotten_epoch(epoch);
+    let count = cluster.next_color.0;
+    let cluster = cluster.with_forgotten(forgotten).with_forgotten_epoch(epoch).with_forgotten_at(count);
     try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await
 }
