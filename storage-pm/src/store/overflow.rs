@@ -12,6 +12,8 @@ use super::Store;
 
 /// How long an area must be blocked before it grows, in microseconds.
 const DELAY_MICROS: u64 = 2_000_000;
+/// The same while many appends are staged. They usually wait for another member, but some are never numbered.
+const STAGED_DELAY_MICROS: u64 = 20_000_000;
 /// The most segments beyond the limit: enough for five members that each have another append of the largest size.
 const MAX_EXTRA_SEGMENTS: usize = 4;
 
@@ -33,9 +35,13 @@ impl<D: Device> Store<D> {
     }
 
     fn is_blocked(&self) -> bool {
-        // Many staged appends are normal while the shard waits for another member.
-        let is_waiting = || self.is_freeing_space() || self.log.segments.staged_bytes() > self.log.segment_bytes() / 8;
-        self.left_at_last() == 0 && self.may_overflow() && (self.overflow.has_refused || !is_waiting())
+        self.left_at_last() == 0 && self.may_overflow() && (self.overflow.has_refused || !self.is_freeing_space())
+    }
+
+    /// When an area that is blocked from `now` on should grow.
+    fn deadline(&self, now: Time) -> Time {
+        let has_many_staged = self.log.segments.staged_bytes() > self.log.segment_bytes() / 8;
+        now.after(if has_many_staged && !self.overflow.has_refused { STAGED_DELAY_MICROS } else { DELAY_MICROS })
     }
 
     /// Whether the replica's state is so large that its checkpoint and the reserve for the next leave no whole segment.
@@ -50,8 +56,14 @@ impl<D: Device> Store<D> {
         while self.is_outgrown() && self.may_move() && self.may_overflow() && self.add_extra_segment()? {}
         if !self.is_blocked() {
             self.overflow = Overflow::default();
-        } else if *self.overflow.due.get_or_insert(now.after(DELAY_MICROS)) <= now {
-            self.overflow = Overflow { has_refused: false, due: Some(now.after(DELAY_MICROS)) };
+            return Ok(());
+        }
+        let deadline = self.deadline(now);
+        let due = self.overflow.due.map_or(deadline, |due| due.min(deadline));
+        self.overflow.due = Some(due);
+        if due <= now {
+            self.overflow.has_refused = false;
+            self.overflow.due = Some(self.deadline(now));
             if self.add_extra_segment()? {
                 self.consider();
             }
