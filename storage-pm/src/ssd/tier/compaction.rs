@@ -94,6 +94,7 @@ impl Tier {
             let written = self.write(changes.next_id, &mut live, old.meta().upto, old.meta().sources.clone());
             self.publish(changes, written, others)?;
             self.discard(old);
+            self.recompute_highest();
             Ok(())
         })
     }
