@@ -11,6 +11,8 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Reque
 use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::{Append, Note, SessionId, ShardId, Token};
+use flexlog_tree_config::fields::Stage;
+use flexlog_tree_config::operations;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -138,6 +140,12 @@ impl Server {
     /// proposed.
     pub(super) async fn fetch_decision(self: &Rc<Self>, decision: Token) -> Result<bool, Failure> {
         let shard = decision.shard;
+        // A shard that was given up decides nothing any more.
+        let has_replicas = self.catalog.tree().replicas_of(shard).next().is_some();
+        if !has_replicas && operations::shard(&*self.metadata, shard).await.is_ok_and(|it| it.stage() == Stage::Removed)
+        {
+            return Ok(false);
+        }
         let addresses =
             self.catalog.tree().replicas_of(shard).map(|it| it.addresses.first().cloned()).collect::<Vec<_>>();
         for address in addresses {
