@@ -1,7 +1,7 @@
 //! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
 
 use flexlog_protocol::tag_map::TagId;
-use flexlog_protocol::{Color, Tag};
+use flexlog_protocol::{Color, Tag, Token};
 
 use super::Replica;
 
@@ -22,6 +22,12 @@ impl Replica {
     #[must_use]
     pub fn is_new_tag(&self, color: Color, tag: &Tag) -> bool {
         self.state.tags.is_new(color, tag)
+    }
+
+    /// Whether the append is already staged or numbered.
+    #[must_use]
+    pub fn has_append(&self, token: Token) -> bool {
+        self.state.sessions.slot(token).is_some()
     }
 
     /// The colors that have idempotency keys, in no order.

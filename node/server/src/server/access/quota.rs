@@ -30,6 +30,9 @@ impl Server {
         }
         let engine = self.engine.borrow();
         let Some(member) = engine.current_member().or_else(|| engine.replicas().next()) else { return true };
+        if member.has_append(append.token()) {
+            return true;
+        }
         let color = append.color();
         let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag)).collect();
         new.sort_unstable();
