@@ -16,7 +16,6 @@ use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcom
 use flexlog_protocol::limits::{MAX_TAG_BYTES, MAX_TAGS, MAX_TOKEN_BYTES};
 pub(crate) use flexlog_protocol::quota::KEY_PREFIX as PREFIX;
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX};
-use flexlog_tree_config::access::composed;
 use quick_cache::sync::Cache;
 
 use crate::append::{Append, Outcome};
@@ -121,12 +120,16 @@ struct Keyed<'a> {
 }
 
 impl Keyed<'_> {
-    /// Part of the stored format: BLAKE3 of the key's tag and the hash of each record.
+    /// Part of the stored format: BLAKE3 of the key's tag and, for each record, its hash and any time that
+    /// the caller gave it.
     fn digest(&self, prefix: &str) -> Result<Tag, Problem> {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.key.as_bytes());
         for record in self.records {
             hasher.update(hash_of(record).as_bytes());
+            if let Some(time) = record.time().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok()) {
+                hasher.update(&time.as_nanos().to_le_bytes());
+            }
         }
         hash_tag(prefix, hasher.finalize())
     }
@@ -169,7 +172,10 @@ impl Keyed<'_> {
         let mut stored = record;
         let mut number = last;
         loop {
-            if ours.next().map(hash_of) != Some(hash_of(&stored)) {
+            let is_same = |own: &Record| {
+                hash_of(own) == hash_of(&stored) && own.time().is_none_or(|time| stored.time() == Some(time))
+            };
+            if !ours.next().is_some_and(is_same) {
                 return Ok(false);
             }
             if has_tag_with(&stored, INLINE_DIGEST_PREFIX) {
@@ -217,16 +223,13 @@ fn has_tag_with(record: &Record, prefix: &str) -> bool {
     record.tags().iter().any(|tag| tag.as_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// BLAKE3 of the payload and the caller's tags, each after its length. All Unicode forms of a tag are equal.
+/// BLAKE3 of the payload and the caller's tags, each after its length.
 fn hash_of(record: &Record) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     let mut add = |bytes: &[u8]| _ = hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
     add(record.payload());
     for tag in record.tags().iter().filter(|tag| !is_key(tag)) {
-        match std::str::from_utf8(tag.as_bytes()) {
-            Ok(text) if !text.is_ascii() => add(composed(text).as_bytes()),
-            _ => add(tag.as_bytes()),
-        }
+        add(tag.as_bytes());
     }
     hasher.finalize()
 }

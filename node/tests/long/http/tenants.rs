@@ -64,6 +64,21 @@ fn a_producer_that_cannot_read_gets_only_its_own_body_acknowledged_at_any_node_a
 }
 
 #[test]
+fn a_key_refuses_another_time_or_another_spelling_of_a_tag() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    let send = |tag: &str, year: u32| {
+        let record = |tag, year| format!(r#"{{"data":"x","tags":["{tag}"],"time":"{year}-01-01T00:00:00Z"}}"#);
+        let body = format!(r#"{{"records":[{},{}]}}"#, record(tag, year), record("last", 2020));
+        node.header("Idempotency-Key: k").post("/v1/colors/a/batch?keep_time=true", &body)
+    };
+    send("\u{fc}", 2020).ok();
+    assert!(send("\u{fc}", 2020).is_replay());
+    send("\u{fc}", 2021).problem("key_reused");
+    send("u\u{308}", 2020).problem("key_reused");
+}
+
+#[test]
 fn a_key_holds_after_a_move_and_ends_with_its_records() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &["--shards", "2"]);
