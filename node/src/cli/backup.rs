@@ -113,6 +113,9 @@ impl BackupArgs {
             return find_cluster(store, self.of.as_deref()).await;
         }
         let connected = tokio::time::timeout(IDENTIFY_TIMEOUT, self.common.connect()).await;
+        if !matches!(connected, Ok(Ok(_))) {
+            note("the cluster does not answer, so its identity is not checked: name it with --of ID");
+        }
         Ok(connected.ok().and_then(Result::ok).map(|client| client.cluster()))
     }
 }

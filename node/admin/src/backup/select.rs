@@ -64,12 +64,15 @@ pub(super) async fn entries(
         wanted.insert(name);
     }
     if options.names.is_empty() {
-        wanted.extend(present.iter().cloned().chain(omitted));
+        wanted.extend(present.iter().cloned().chain(omitted.iter().cloned()));
         if options.only_missing {
             wanted.extend(older.keys().cloned());
         }
     }
     entries.retain(|entry| wanted.contains(&entry.name));
+    for name in omitted.iter().filter(|name| present.contains(*name) && wanted.contains(*name)) {
+        remark(&format!("color '{name}' may lack atomic appends: their deciding shard was unavailable at backup {id}"));
+    }
 
     let mut sources = BTreeMap::<u64, BTreeSet<String>>::new();
     for (name, backup) in &older {
