@@ -451,9 +451,9 @@ impl World {
         if self.put(Body::Trim { color: Color(color), upto })? {
             self.committed = self.lsn;
             let committed = self.store.commit(self.lsn);
-            if self.did(committed, Write::Committed(self.lsn))? {
-                self.store.trim(Color(color), upto);
-            }
+            // A replica also trims when the commit marker does not fit.
+            self.did(committed, Write::Committed(self.lsn))?;
+            self.store.trim(Color(color), upto);
         }
         Ok(())
     }
