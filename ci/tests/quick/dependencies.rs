@@ -38,6 +38,8 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("edge/node/tests/common/rig.rs", "the pace at which a condition is looked at"),
     ("bench/src/consensus/load.rs", "the stall that is to be measured"),
     ("functions/tests/long/transfer.rs", "how far apart kills are, and how soon people try again"),
+    ("node/tests/long/chaos/positions.rs", "random pauses between the recreations of a color"),
+    ("tree-config/src/stores/raft/tests/guards.rs", "the clock is simulated"),
 ];
 
 fn root() -> PathBuf {

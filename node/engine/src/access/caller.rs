@@ -308,7 +308,7 @@ mod tests {
         let of = |name: &str| Caller::new(&policy(&[]), &Credential::Certificate(name.into()), 0, hash);
         let nonce = of("a").nonce(Uuid::from_u128(1), hash);
         assert!(of("a").owns(nonce) && !of("b").owns(nonce) && !of("a").owns(of("b").nonce(nonce, hash)));
-        assert!(Caller::is_owned(nonce) && !Caller::is_owned(Uuid::new_v4()));
+        assert!(Caller::is_owned(nonce) && !Caller::is_owned(uuid::Builder::from_random_bytes([7; 16]).into_uuid()));
         assert_ne!(nonce, of("a").nonce(Uuid::from_u128(2), hash));
     }
 }

@@ -80,7 +80,6 @@ impl<'a> Requirement<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
     use std::mem::discriminant;
     use std::sync::Arc;
 
@@ -164,8 +163,8 @@ mod tests {
 
     #[test]
     fn every_variant_round_trips_and_needs_its_right() {
-        let mut variants = HashSet::new();
-        let mut aux_variants = HashSet::new();
+        let mut variants = rustc_hash::FxHashSet::default();
+        let mut aux_variants = rustc_hash::FxHashSet::default();
         for (request, right) in every_variant() {
             let decoded = DecodedRequest::from(request.clone());
             assert_eq!(Requirement::of(&decoded), right, "{request:?}");
