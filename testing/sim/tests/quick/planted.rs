@@ -94,10 +94,18 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
 
 fn finds(bug: Bug) -> Option<String> {
     let config = Config { bug: Some(bug), ..Config::default() };
-    let violation = (1..=SEEDS).find_map(|seed| run(seed, config).violation);
-    let found = violation.map(|violation| violation.invariant);
-    let is_right = found.is_some_and(|found| broken_by(bug).contains(&found));
-    (!is_right).then(|| format!("{bug:?} is found by {found:?}"))
+    // In some seeds another symptom ends the run first. That does not count as finding the bug.
+    let mut others = Vec::new();
+    for violation in (1..=SEEDS).filter_map(|seed| run(seed, config).violation) {
+        if broken_by(bug).contains(&violation.invariant) {
+            return None;
+        }
+        others.push(violation.invariant);
+        if others.len() > 1 {
+            break;
+        }
+    }
+    Some(format!("{bug:?} is found only by {others:?}"))
 }
 
 #[test]
