@@ -137,25 +137,35 @@ fn staged_appends_do_not_pin_segments() {
     }
 }
 
+/// Lets time pass, and returns by how many segments an area of three has grown.
+fn extra_segments_after(seconds: u32, member: &mut Member<SimDevice>) -> u64 {
+    for _ in 0..seconds {
+        member.now = member.now.after(1_000_000);
+        member.written = true;
+        member.rest();
+    }
+    (member.store.usage().area_bytes - options(SEGMENT, 3).limit_bytes) / SEGMENT
+}
+
 #[test]
-fn an_area_exceeds_its_limit_only_for_a_refused_write_and_by_four_segments_at_most() {
+fn an_append_that_is_never_numbered_does_not_block_the_smallest_area_for_good() {
+    let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
+    let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
+    member.store.stage(&append(UNNUMBERED, 2, &[vec![7; SEGMENT as usize / 2]])).unwrap();
+    assert_eq!((extra_segments_after(60, &mut member), member.store.room()), (1, Room::Enough));
+}
+
+#[test]
+fn an_area_exceeds_its_limit_promptly_only_for_a_refused_write_and_by_four_segments_at_most() {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let options = options(SEGMENT, 3);
     let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
     let large = |nth| append(UNNUMBERED + nth, 2, &[vec![7; SEGMENT as usize / 2]]);
-    let extra_after_a_minute = |member: &mut Member<SimDevice>| {
-        for _ in 0..60 {
-            member.now = member.now.after(1_000_000);
-            member.written = true;
-            member.rest();
-        }
-        (member.store.usage().area_bytes - options.limit_bytes) / SEGMENT
-    };
     for nth in 0..=4 {
         member.store.stage(&large(nth)).unwrap();
-        assert_eq!((extra_after_a_minute(&mut member), member.store.room()), (nth, Room::Soon));
+        assert_eq!((extra_segments_after(10, &mut member), member.store.room()), (nth, Room::Soon));
         assert!(matches!(member.store.stage(&large(nth + 1)), Err(StoreError::Full { .. })));
-        assert_eq!(extra_after_a_minute(&mut member), (nth + 1).min(4));
+        assert_eq!(extra_segments_after(10, &mut member), (nth + 1).min(4));
     }
     drop(member);
     let (store, _) = open_tiered(&media, &folder, options).unwrap();
