@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the steps of .ci/run in two lanes. Source it with the names of the steps to run, or with none for all.
+# Runs the steps of .ci/run in lanes. Source it with the names of the steps to run, or with none for all.
 
 chosen=" $* "
 state=$(mktemp -d)
@@ -30,7 +30,7 @@ step() {
         if ((code)); then
             ((code != 124)) || echo "=== $name: timed out; the lines above show where it was"
             echo "=== $name: FAILED ($code), $((SECONDS - start)) s"
-            exit "$code"
+            exit 1
         fi
         echo "=== $name: ok, $((SECONDS - start)) s, $(processor_seconds "$state/$name.times") processor seconds"
     fi
@@ -42,23 +42,30 @@ processor_seconds() {
     awk -F '[ms ]+' 'NR == 2 { printf "%d", 60 * ($1 + $3) + $2 + $4 }' "$1"
 }
 
-# Waits for a step of the other lane. If that lane fails, this one is ended.
+# Waits for a step of another lane. If that lane fails, this one is ended.
 after() {
     until [[ -e $state/$1.done ]]; do sleep 1; done
 }
 
-# Runs two functions side by side, the second at the lowest priority, until both have passed or one has failed.
+# Runs functions side by side, all but the first at the lowest priority, until all have passed or one has failed.
 run_lanes() {
     # Each in a process group of its own, so that it can be ended as a whole.
     set -m
     "$1" &
     lanes+=($!)
-    (
-        renice -n 19 -p "$BASHPID" >/dev/null
-        "$2"
-    ) &
-    lanes+=($!)
+    for lane in "${@:2}"; do
+        (
+            renice -n 19 -p "$BASHPID" >/dev/null
+            "$lane"
+        ) &
+        lanes+=($!)
+    done
     set +m
-    wait -n
-    wait -n
+    # `wait -n` can miss a lane that has already ended, and returns 127 when none is left.
+    for _ in "$@"; do
+        wait -n || (($? == 127))
+    done
+    for lane in "${lanes[@]}"; do
+        wait "$lane"
+    done
 }
