@@ -29,10 +29,15 @@ step() {
         cat "$state/$name.log"
         if ((code)); then
             ((code != 124)) || echo "=== $name: timed out; the lines above show where it was"
-            echo "=== $name: FAILED ($code), $((SECONDS - start)) s"
-            exit 1
+            {
+                # The cause is often thousands of lines above the end.
+                grep -a -m 5 -A 2 'panicked at' "$state/$name.log" | cut -c 1-1000 || true
+                echo "=== $name: FAILED ($code), $((SECONDS - start)) s"
+            } | tee -a "$state/failures"
+            [[ -n ${FLEXLOG_KEEP_GOING:-} ]] || exit 1
+        else
+            echo "=== $name: ok, $((SECONDS - start)) s, $(processor_seconds "$state/$name.times") processor seconds"
         fi
-        echo "=== $name: ok, $((SECONDS - start)) s, $(processor_seconds "$state/$name.times") processor seconds"
     fi
     touch "$state/$name.done"
 }
@@ -68,4 +73,8 @@ run_lanes() {
     for lane in "${lanes[@]}"; do
         wait "$lane"
     done
+    if [[ -e $state/failures ]]; then
+        cat "$state/failures"
+        return 1
+    fi
 }
