@@ -46,6 +46,10 @@ struct Call<C> {
     hedge_at: Time,
     /// The nodes that were too slow for it, or could not reach the metadata.
     tried: Vec<NodeId>,
+    /// Those of them that may still answer.
+    slow: Vec<NodeId>,
+    /// The nodes that could not reach the metadata for it.
+    failed: Vec<NodeId>,
     waiter: C,
 }
 
@@ -60,6 +64,10 @@ impl<C> Call<C> {
             request if StatsQuery::of(request).is_some() => Some(HEDGE_READ_MICROS),
             request => Locate::of(request).map(|_| HEDGE_LOOKUP_MICROS),
         }
+    }
+
+    fn next_hedge(&self, now: Time) -> Time {
+        self.hedge_after().map_or(NEVER, |micros| now.after(micros))
     }
 
     /// Whether another node may succeed where one has failed like this.
@@ -144,6 +152,8 @@ impl<C> Calls<C> {
                 not_ready: None,
                 hedge_at: NEVER,
                 tried: Vec::new(),
+                slow: Vec::new(),
+                failed: Vec::new(),
                 waiter,
             },
         );
@@ -154,6 +164,7 @@ impl<C> Calls<C> {
     /// Marks the calls at a node as unsent, because its connection is lost.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         self.open.values_mut().filter(|call| call.node == node).for_each(|call| call.asked = false);
+        self.open.values_mut().for_each(|call| call.slow.retain(|slow| *slow != node));
         self.retain_later(|call| call.node != node);
         self.backoff.reset();
     }
@@ -206,6 +217,9 @@ impl<C> Calls<C> {
         routing: &mut Routing,
         in_doubt: &mut Option<InDoubt>,
     ) -> Option<CallOutcome<C>> {
+        if let Some(call) = self.open.get_mut(&id) {
+            call.slow.retain(|slow| *slow != from);
+        }
         let answer = match answer {
             Answer::Failed { id, why }
                 if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, &why)) =>
@@ -218,11 +232,18 @@ impl<C> Calls<C> {
             && let Some(call) = self.open.get_mut(&id).filter(|call| call.may_succeed_elsewhere(why))
         {
             call.not_ready = Some(why.to_string());
+            if !call.failed.contains(&from) {
+                call.failed.push(from);
+            }
             if call.node != from {
                 return None;
             }
             if call.leave_node(routing) {
                 self.route(id, routing);
+                return None;
+            }
+            if let Some(&slow) = call.slow.first() {
+                call.node = slow;
                 return None;
             }
         }
@@ -299,8 +320,18 @@ impl<C> Calls<C> {
     fn hedge(&mut self, now: Time, routing: &mut Routing) {
         let mut slow = Vec::new();
         for (id, call) in self.open.iter_mut().filter(|(_, call)| call.hedge_at <= now) {
-            call.hedge_at = NEVER;
-            if call.asked && call.leave_node(routing) {
+            call.hedge_at = call.next_hedge(now);
+            if !call.asked {
+                continue;
+            }
+            if !call.slow.contains(&call.node) {
+                call.slow.push(call.node);
+            }
+            if !call.leave_node(routing) {
+                // The nodes that were not ready, or lost their connection, may have recovered.
+                call.tried.retain(|node| call.slow.contains(node) || call.failed.contains(node));
+            }
+            if routing.alternative(call.to, &call.tried).is_some() {
                 slow.push(*id);
             }
         }
@@ -318,7 +349,7 @@ impl<C> Calls<C> {
         for id in to_send.drain(..) {
             if let Some(call) = self.open.get_mut(&id) {
                 call.asked = true;
-                call.hedge_at = call.hedge_after().map_or(NEVER, |micros| now.after(micros));
+                call.hedge_at = call.next_hedge(now);
                 self.earliest = self.earliest.min(call.hedge_at);
                 into.push(call.request.clone());
             }
@@ -364,7 +395,7 @@ mod tests {
                 now = calls.next_deadline().unwrap();
                 assert!(calls.tick(now, &mut routing, &mut Vec::new()).is_empty());
             }
-            assert_eq!(calls.next_deadline(), Some(NEVER), "no node is asked twice");
+            assert!((0..3).all(|node| !is_sent(&mut calls, now, node)), "no node is asked twice");
             assert!(calls.answer(now, NodeId(2), 1, Answer::Hole { id: 1 }, &mut routing, &mut None).is_some());
             assert_eq!(routing.pick(to), NodeId(2));
         }
@@ -379,6 +410,48 @@ mod tests {
             let outcome = calls.answer(Time(0), NodeId(node), 1, failed, &mut routing, &mut None);
             assert_eq!(outcome.is_some(), node == 2);
         }
+    }
+
+    /// Runs the next timer, and returns the node that the call is sent to.
+    fn next_node(calls: &mut Calls<()>, routing: &mut Routing) -> Option<u32> {
+        let now = calls.next_deadline().unwrap();
+        assert!(calls.tick(now, routing, &mut Vec::new()).is_empty());
+        (0..3).find(|node| is_sent(calls, now, *node))
+    }
+
+    /// A call that the first node leaves unanswered, and that both others fail.
+    fn failed_elsewhere(why: &Failure) -> (Calls<()>, Routing) {
+        let (mut calls, mut routing) = asking(To::Home, Request::Colors { id: 1, after: None });
+        assert!(is_sent(&mut calls, Time(0), 0));
+        for node in 1..3 {
+            assert_eq!(next_node(&mut calls, &mut routing), Some(node));
+            let failed = Answer::Failed { id: 1, why: why.clone() };
+            assert!(calls.answer(Time(0), NodeId(node), 1, failed, &mut routing, &mut None).is_none());
+        }
+        (calls, routing)
+    }
+
+    #[test]
+    fn nodes_that_were_not_ready_are_asked_again_while_another_is_cut_off() {
+        let (mut calls, mut routing) = failed_elsewhere(&Failure::NotReady("in a view change".to_owned()));
+        assert!((0..3).any(|_| next_node(&mut calls, &mut routing) == Some(1)));
+    }
+
+    #[test]
+    fn a_slow_node_may_still_answer_after_the_others_have_failed() {
+        let (mut calls, mut routing) = failed_elsewhere(&Failure::Metadata("unreachable".to_owned()));
+        let outcome = calls.answer(Time(0), NodeId(0), 1, Answer::Hole { id: 1 }, &mut routing, &mut None);
+        assert!(matches!(outcome, Some(((), Ok(_)))));
+    }
+
+    #[test]
+    fn a_slow_call_goes_to_a_node_that_returns_later() {
+        let (mut calls, mut routing) = asking(To::Home, Request::Colors { id: 1, after: None });
+        (1..3).for_each(|node| routing.away(NodeId(node)));
+        assert!(is_sent(&mut calls, Time(0), 0));
+        assert_eq!(next_node(&mut calls, &mut routing), None);
+        routing.connected(NodeId(2));
+        assert_eq!(next_node(&mut calls, &mut routing), Some(2));
     }
 
     #[test]
