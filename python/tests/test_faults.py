@@ -9,11 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from itertools import islice
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 import flexlog
 from flexlog import Client, Log
+from mocks import APPENDED, Script, serve
 from nodes import Node, up
 from proxy import Fault, Proxy, proxy_to
 
@@ -150,3 +153,64 @@ def test_a_follower_of_a_quiet_tag_survives_a_trim_of_other_records(proxy: Proxy
         proxy.faults += [Fault(b"second")]
         assert log.append("second", tags=["quiet"]) == next(records).number
     assert not proxy.faults
+
+
+def test_readers_notice_another_cluster_that_has_passed_their_position(tmp_path: Path) -> None:
+    with up(tmp_path) as node, Client(node.url) as client:
+        log = client.color("a")
+        log.append_batch(["old"] * 1001)
+        readers = [log.records(), log.follow(last=1)]
+        assert [next(reader).text for reader in readers] == ["old", "old"]
+        event_source = f"{node.url}/v1/colors/a/follow?cluster={client.status()['cluster']}"
+        browser = build_opener(ProxyHandler({}))
+        browser.open(event_source).close()
+        node.kill()
+        (tmp_path / "data").rename(tmp_path / "lost")
+        node.start()
+        log.append_batch(["new"] * 1002)
+        for reader in readers:
+            with pytest.raises(flexlog.InvalidRequest, match="belongs to cluster"):
+                next(record for record in reader if record.text == "new")
+        with pytest.raises(HTTPError, match="409") as refused:
+            browser.open(event_source)
+        refused.value.close()
+
+
+@pytest.mark.parametrize("tag", [None, "t"])
+def test_a_pager_tells_a_recreated_color_from_a_trim(log: Log, tag: str | None) -> None:
+    numbers = log.append_batch(["old"] * 1002, tags=["t"])
+    trimmed, deleted = (log.records(tag=tag, skip_trimmed=True) for _ in range(2))
+    assert next(trimmed) == next(deleted)
+    log.trim(numbers[1000], tag=tag)
+    assert list(trimmed)[-1].number == numbers[-1]
+    log.delete()
+    log.append("new", tags=["t"])
+    with pytest.raises(flexlog.NoSuchColor, match="created again"):
+        list(deleted)
+
+
+def test_a_callers_own_timeout_leaves_a_frozen_node() -> None:
+    async def main(addresses: list[str]) -> None:
+        async with flexlog.AsyncClient(addresses) as client:
+            call = asyncio.create_task(client.color("a").tail())
+            await asyncio.to_thread(silent.received.wait)
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(call, 0.6)
+            assert str(await client.color("a").append("tea")) == "1.7"
+
+    with serve(silent := Script(b"")) as frozen, serve(Script(APPENDED)) as healthy:
+        asyncio.run(main([frozen, healthy]))
+
+
+def test_a_truncated_answer_without_a_length_leaves_the_outcome_unknown() -> None:
+    script = Script(b'HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{"numb', keeps_alive=False)
+    with serve(script) as address, Client(address) as client, pytest.raises(flexlog.OutcomeUnknown):
+        client.color("a").append("tea")
+
+
+def test_tags_may_be_an_array(log: Log) -> None:
+    class Array(list[str]):
+        def __eq__(self, other: object) -> bool:
+            raise ValueError("the shapes differ")
+
+    assert log.append("tea", tags=Array("ab")) == next(log.records(tag="b")).number

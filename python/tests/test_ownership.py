@@ -5,6 +5,7 @@ import ctypes
 import logging
 import os
 import signal
+import ssl
 import sys
 import threading
 import time
@@ -55,6 +56,31 @@ def test_forked_children_leave_the_connections_to_the_parent(
         log.append("last")
         assert [next(records) for _ in range(82)] == list(log.records(second))
     assert not caplog.records
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_fork_while_another_thread_loads_certificates(monkeypatch: pytest.MonkeyPatch) -> None:
+    parent, loading, forked = os.getpid(), threading.Event(), threading.Event()
+
+    def load() -> None:
+        if os.getpid() != parent:
+            os._exit(0)
+        loading.set()
+        forked.wait()
+        raise ssl.SSLError
+
+    monkeypatch.setattr(ssl, "create_default_context", load)
+    with serve(Script(b"")) as address, Client(f"https://{address}") as client, ThreadPoolExecutor() as threads:
+        threads.submit(client.status)
+        loading.wait()
+        if not (child := os.fork()):
+            try:
+                signal.alarm(60)
+                client.status()
+            finally:
+                os._exit(1)
+        forked.set()
+        assert os.waitpid(child, 0)[1] == 0
 
 
 def test_threads_share_a_client(log: Log) -> None:

@@ -4,7 +4,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-const EXPOSED_HEADERS: &str = "Flexlog-Time, Idempotent-Replayed, Retry-After, traceparent";
+const EXPOSED_HEADERS: &str = "Flexlog-Cluster, Flexlog-Time, Idempotent-Replayed, Retry-After, traceparent";
 
 /// The request's origin, if it is listed.
 pub(crate) fn listed_origin(head: &Parts, origins: &[String]) -> Option<HeaderValue> {

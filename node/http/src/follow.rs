@@ -7,7 +7,7 @@ mod lease;
 use std::time::{Duration, SystemTime};
 
 use axum::response::Response;
-use flexlog_client::{Log, ReadError, SeqNum, Tag};
+use flexlog_client::{Log, ReadError, SeqNum, Tag, Uuid};
 use tokio::time::sleep;
 
 use self::events::{Events, Output};
@@ -34,8 +34,10 @@ enum Start {
 }
 
 pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
-    let query = call.query(&["from", "since", "last", "tag", "wait", "access_token"])?.without_default("last", 0);
+    let query =
+        call.query(&["from", "since", "last", "tag", "wait", "cluster", "access_token"])?.without_default("last", 0);
     query.either(&["from", "since", "last"])?;
+    check_cluster(&call, query.parsed("cluster", "a cluster's id", |text| text.parse().ok())?)?;
     let last_id = call.header("last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.map(|id| call::number("Last-Event-ID", id)).transpose()?;
     let chosen = query.number("from")?;
@@ -86,6 +88,13 @@ async fn open(call: &Call, start: Start, tag: Option<&Tag>) -> Result<Follower, 
         Follower::open(&call.caller, log, tag.cloned(), from).await
     };
     call.caller.open_in_turn(call.caller.reader.with(call.color(), Missing::Fail, open)).await
+}
+
+fn check_cluster(call: &Call, expected: Option<Uuid>) -> Result<(), Problem> {
+    let own = call.caller.reader.client.cluster();
+    let Some(expected) = expected.filter(|expected| *expected != own.0) else { return Ok(()) };
+    Err(Problem::new(Code::BEYOND_TAIL, format!("the position belongs to cluster {expected}, but this is {own}"))
+        .next_step("Follow this cluster with from=0.0, or from the same position if it was restored from a backup."))
 }
 
 async fn check_resume(log: &Log, from: SeqNum) -> Result<SeqNum, Problem> {

@@ -111,7 +111,11 @@ impl Front {
             Ok(Some(admitted)) => {
                 let caller = Arc::clone(&admitted.caller);
                 head.extensions.insert(admitted);
-                let response = self.route(head, connection).await;
+                let is_read = head.method == Method::GET;
+                let mut response = self.route(head, connection).await;
+                if is_read && let Ok(cluster) = caller.reader.client.cluster().to_string().try_into() {
+                    response.headers_mut().insert("flexlog-cluster", cluster);
+                }
                 if response.status() == StatusCode::UNAUTHORIZED {
                     self.callers.forget(&caller);
                 }

@@ -7,7 +7,7 @@ import ssl
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
-from ._connection import Connection, Request
+from ._connection import ClusterCheck, Connection, Request
 from ._io import AsyncIo, Io
 from ._log import AsyncLog, trace_headers
 from ._values import Color, Data, NewRecord, Record, SeqNum, batch_to_json, color_of, numbers_of
@@ -50,9 +50,10 @@ class AsyncClient:
     async def colors(self, *, stats: bool = False) -> AsyncGenerator[Color, None]:
         """All colors in the order of their names; with `stats`, also what each holds."""
         after = None
+        check_cluster = ClusterCheck()
         while True:
             query = [("after", after), ("limit", 100 if stats else 1000), ("stats", "true" if stats else None)]
-            page = await self._connection.call(Request("GET", "/v1/colors", query))
+            page = check_cluster(await self._connection.send(Request("GET", "/v1/colors", query))).json()
             for color in page["colors"]:
                 yield color_of(color)
             if (after := page["next"]) is None:

@@ -1,5 +1,6 @@
 """Sends requests, and retries them where that cannot duplicate their effect."""
 
+import asyncio
 import json
 import logging
 import os
@@ -23,6 +24,8 @@ _CONNECT_SECONDS = 5
 # A stream has a heartbeat every 15 s: one that misses three is dead.
 _SILENT_SECONDS = 45
 _MAX_REDIRECTS = 5
+# After a request is cancelled this late, the next node is used.
+_SLOW_SECONDS = 0.5
 
 logger = logging.getLogger("flexlog")
 
@@ -54,6 +57,23 @@ class Answer:
             return {} if self.response.status == 204 else dict(json.loads(self.response.body))
         except (ValueError, TypeError):
             raise failures.not_flexlog(self.route, self.response) from None
+
+
+class ClusterCheck:
+    """Checks that all answers to one reader come from one cluster, since its position means nothing in another."""
+
+    def __init__(self) -> None:
+        self._cluster: str | None = None
+
+    def __call__(self, answer: Answer) -> Answer:
+        # Older nodes do not send the header.
+        cluster = answer.response.headers.get("flexlog-cluster", self._cluster)
+        if self._cluster not in (None, cluster):
+            detail = f"the reader's position belongs to cluster {self._cluster}, but {answer.route} is of {cluster}"
+            step = "Read again from the start, or from the same position if that cluster was restored from a backup"
+            raise error("beyond_tail", detail, step)
+        self._cluster = cluster
+        return answer
 
 
 def backoff(retries: int) -> float:
@@ -95,8 +115,14 @@ class Connection:
         unusable: set[Route] = set()
         while True:
             route, token = self._route, self.token.current()
+            started = time.monotonic()
             try:
                 return await self.io.limited(self._attempt, route, request, token)
+            except asyncio.CancelledError:
+                # A caller with a shorter timeout than the client's would otherwise never leave a frozen node.
+                if time.monotonic() - started >= _SLOW_SECONDS:
+                    self._leave(route)
+                raise
             except Error as cause:
                 failure = cause
             except ClosedError as closed:
@@ -113,7 +139,7 @@ class Connection:
                 unusable.add(route)
                 may_repeat = len(unusable) < len(self._routes)
             if failure.code in ("unavailable", "timeout"):
-                self._route = self._routes[(self._routes.index(route) + 1) % len(self._routes)]
+                self._leave(route)
             delay = backoff(retries) + failure.problem.get("retry_after", 0)
             retries += 1
             if not may_repeat or time.monotonic() + delay > deadline:
@@ -123,6 +149,11 @@ class Connection:
                 raise failure
             logger.info("retrying %s %s in %.2f s: %s", request.method, request.path, delay, failure.detail)
             await self.io.sleep(delay)
+
+    def _leave(self, route: Route) -> None:
+        """Sends later requests to the next node, unless another request has moved on already."""
+        if self._route is route:
+            self._route = self._routes[(self._routes.index(route) + 1) % len(self._routes)]
 
     def has_newer_token(self, failure: Error, token: str) -> bool:
         """Whether `token` was refused and the token file now has another one."""

@@ -4,6 +4,7 @@ A general HTTP library takes several times the processor time of all the rest of
 """
 
 import functools
+import json
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -83,6 +84,12 @@ class Response:
         while part := await self.read():
             parts.append(part)
         self.body = b"".join(parts)
+        # Without a length, only the content shows whether the body is complete.
+        if self._remaining is None and "json" in self.headers.get("content-type", ""):
+            try:
+                json.loads(self.body)
+            except ValueError:
+                raise ConnectionError("the connection was closed before the end of the response") from None
 
     async def read(self) -> bytes:
         """The next bytes of the body, and none only at its end."""

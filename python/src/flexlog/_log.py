@@ -5,14 +5,14 @@ import math
 import re
 import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import datetime, timedelta
 from types import EllipsisType
 from urllib.parse import quote
 
 from . import _values as values
-from ._connection import Connection, Request, backoff, logger
-from ._errors import Error, error, error_of
+from ._connection import ClusterCheck, Connection, Request, backoff, logger
+from ._errors import Error, InvalidRequest, error, error_of
 from ._events import Event, Parser
 from ._pool import ClosedError
 from ._values import Color, Data, Json, NewRecord, Record, SeqNum, Stats, Tag
@@ -105,7 +105,9 @@ class AsyncLog:
         key: str | None,
         traceparent: str | None,
     ) -> Request:
-        query: list[tuple[str, object]] = [] if tags == () else [("tag", tag) for tag in values.to_tags(tags)]
+        # Arrays are iterable too, but cannot be compared with a tuple or tested for truth.
+        is_untagged = isinstance(tags, tuple) and not tags
+        query: list[tuple[str, object]] = [] if is_untagged else [("tag", tag) for tag in values.to_tags(tags)]
         if if_tail is not None:
             query.append(("if_tail", _number(if_tail)))
         for tag, last in (if_last or {}).items():
@@ -149,19 +151,37 @@ class AsyncLog:
             skip_trimmed: Skip records that were trimmed before they were read, instead of raising `Trimmed`.
         """
         begin, end = _begin(start), None
+        previous = color_id = None
+        check_cluster = ClusterCheck()
         while True:
-            page = await self._get("/records", **begin, to=_number(upto), tag=tag, limit=_PAGE)
+            query = [*begin.items(), ("to", _number(upto)), ("tag", tag), ("limit", _PAGE)]
+            page = check_cluster(await self._connection.send(Request("GET", f"{self._path}/records", query))).json()
             if page["trimmed"] and not skip_trimmed:
                 self._check_nothing_missed(begin.get("from"), page["trimmed"])
             if page["more"] and end is None:
                 end = await self.tail()
-            for record in map(values.record_of, page["records"]):
+                # Replicas of the first release have no stats.
+                with suppress(InvalidRequest):
+                    color_id = (await self._get(""))["id"]
+            records = [values.record_of(record) for record in page["records"]]
+            if previous and color_id and not (records and records[0].number == previous.next()):
+                await self._check_not_replaced(color_id, previous)
+            for record in records:
                 if end and record.number >= end:
                     return
+                previous = record.number
                 yield record
             if not page["more"]:
                 return
             begin = {"from": page["next"]}
+
+    async def _check_not_replaced(self, color_id: str, previous: SeqNum) -> None:
+        """Raises if the gap after the record `previous` hides deleted records."""
+        page = await self._get("/records", **_begin(previous), to=previous, limit=1)
+        # Neither sign is enough: a trim of its tag also removes the record, and a move also changes the id.
+        if not (page["records"] or page["trimmed"]) and (await self._get(""))["id"] != color_id:
+            detail = f"{self.name!r} was deleted and created again while it was read"
+            raise error("no_such_color", detail, "Read the new color from its start")
 
     async def follow(
         self,
@@ -207,12 +227,14 @@ class AsyncLog:
         connection.pool.check_open()
         retries = 0
         answer = None
+        check_cluster = ClusterCheck()
         while True:
             retry_after = 0
             try:
                 answer = await connection.send(request)
                 parser = Parser()
                 try:
+                    check_cluster(answer)
                     while chunk := await answer.response.read():
                         for event in parser.feed(chunk):
                             connection.pool.check_open()

@@ -1,7 +1,6 @@
 """The address of a node, and the way to it: directly, or through the proxy that the environment names."""
 
 import base64
-import functools
 import ipaddress
 import re
 import ssl
@@ -63,6 +62,7 @@ class Route:
         self.headers = f"Host: {url.authority}\r\nUser-Agent: flexlog-python\r\nAccept-Encoding: identity\r\n"
         self.basic = url.basic_header("Authorization")
         self._tls = tls
+        self._default_tls: ssl.SSLContext | None = None
         if self.proxy and self.proxy.scheme in ("http", "https") and url.scheme == "http":
             self.prefix = str(url)
             self.headers += self.proxy.basic_header("Proxy-Authorization")
@@ -70,9 +70,12 @@ class Route:
     def __str__(self) -> str:
         return f"{self.url} (through the proxy {self.proxy})" if self.proxy else str(self.url)
 
-    @functools.cached_property
+    @property
     def _system_tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context()
+        # Not `cached_property`: before Python 3.12 it has a lock, which a forked child may inherit while it is held.
+        if self._default_tls is None:
+            self._default_tls = ssl.create_default_context()
+        return self._default_tls
 
     async def establish(self, stream: Stream) -> None:
         """Prepares a new connection to the proxy, or else to the node, for requests."""
