@@ -176,7 +176,7 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
         if follow(&handle, &mut parts).await {
             before = None;
         }
-        let mut decision = match handle.decision(parts[0].shard(), deadline).await {
+        let mut decision = match handle.decision(parts[0].shard(), parts[0].location.color, deadline).await {
             Some(Ok(decision)) => decision,
             Some(Err(why)) => {
                 let why = TogetherFailure::Part(0, why);
@@ -294,7 +294,8 @@ async fn append(
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
         let guard = Some(Guard::One(Condition::Decided(decision)));
-        let append = Submission { color: part.location.color, records: part.records.clone(), guard, deadline };
+        let append =
+            Submission { color: part.location.color, name: &part.name, records: part.records.clone(), guard, deadline };
         waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());

@@ -19,6 +19,7 @@ pub(crate) mod moves;
 mod nodes;
 pub mod record_search;
 mod session;
+mod sessions;
 mod settling;
 mod silence;
 mod streams;
@@ -30,11 +31,9 @@ mod model;
 #[cfg(test)]
 mod tests;
 
-use std::collections::hash_map::Entry;
-
-use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
+use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{
     Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo, StagedReport,
 };
@@ -53,12 +52,13 @@ use calls::{CallOutcome, Calls};
 use moves::Moves;
 use nodes::{LOOKUP_AGAIN_MICROS, Routing};
 use session::ShardSession;
+use sessions::{SessionKey, Sessions};
 use settling::{InDoubt, Step};
 use silence::FailureDetector;
 use subscriptions::Subscriptions;
 use window::Queued;
 
-/// The maximum total size of a shard's pending appends, in bytes. A larger append is admitted only by itself.
+/// The maximum total size of a session's pending appends, in bytes. A larger append is admitted only by itself.
 pub const MAX_OPEN_BYTES: u64 = 32 << 20;
 
 /// Why an append failed. Unless the variant is marked *unknown*, the records were not appended and never will be.
@@ -109,7 +109,7 @@ impl AppendFailure {
 /// Identifies a submitted append, even if its token changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
-    shard: ShardId,
+    session: SessionKey,
     index: u64,
 }
 
@@ -191,7 +191,9 @@ pub struct Core<A, C, S> {
     seed: Uuid,
     ids: Ids,
     routing: Routing,
-    sessions: FxHashMap<ShardId, ShardSession<A>>,
+    sessions: Sessions<A>,
+    /// Whether a session was newly found to wait for a rate limit.
+    has_new_delay: bool,
     calls: Calls<Caller<C>>,
     subscriptions: Subscriptions<S>,
     /// Records that are being resolved.
@@ -215,7 +217,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             seed,
             ids: Ids { last_request: PING, last_nonce: seed.as_u128() },
             routing: Routing::new(seed, seed_nodes),
-            sessions: FxHashMap::default(),
+            sessions: Sessions::new(),
+            has_new_delay: false,
             calls: Calls::new(seed),
             subscriptions: Subscriptions::new(seed),
             in_doubt: Vec::new(),
@@ -247,10 +250,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         for info in shards {
             if self.routing.learn(node, info, name) {
                 news = true;
-                if let Some((session, location)) =
-                    self.sessions.get_mut(&info.shard).zip(self.routing.location(info.shard))
-                {
-                    session.moved(location);
+                if let Some(location) = self.routing.location(info.shard) {
+                    self.sessions.at_mut(info.shard).iter_mut().for_each(|session| session.moved(location));
                 }
             }
         }
@@ -262,7 +263,17 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Whether an append of `bytes` fits within this shard's window and byte limit now.
     #[must_use]
     pub fn has_room(&self, shard: ShardId, bytes: u64) -> bool {
-        self.sessions.get(&shard).is_none_or(|session| session.has_room(bytes))
+        self.sessions.at(shard).first().is_none_or(|session| session.has_room(bytes))
+    }
+
+    /// The session for [`Core::submit_in`], if one has space for an append to the color with this id and name.
+    pub(crate) fn session_with_room(&self, shard: ShardId, color: Color, name: &str, bytes: u64) -> Option<SessionKey> {
+        self.sessions.with_room(shard, color, name, bytes)
+    }
+
+    /// Whether a rate limit has made an extra session available since the last call.
+    pub(crate) fn take_new_delay(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_delay)
     }
 
     /// Appends records under one token. The caller must ensure that there is space ([`Core::has_room`]), that the
@@ -275,37 +286,38 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// As [`Core::submit`], with this guard in place of the job's condition.
     pub fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
-        let color = job.color;
-        self.submitted += 1;
-        self.enqueue(shard, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false });
-        self.follow_submission(shard, color);
-        if let Some(session) = self.sessions.get_mut(&shard) {
-            session.advance(&mut self.ids, &mut self.routing);
-        }
+        self.submit_in(self.sessions.of_color(shard, job.color), job, guard);
     }
 
-    fn enqueue(&mut self, shard: ShardId, queued: Queued<A>) {
-        let session = match self.sessions.entry(shard) {
-            Entry::Occupied(session) => session.into_mut(),
-            Entry::Vacant(free) => {
-                let Some(location) = self.routing.location(shard) else { return };
-                free.insert(ShardSession::new(shard, location, self.seed))
-            }
-        };
-        session.submit(queued);
+    pub(crate) fn submit_in(&mut self, key: SessionKey, job: Job<A>, guard: Option<Guard>) -> Option<Ticket> {
+        let color = job.color;
+        self.submitted += 1;
+        self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false });
+        self.follow_submission(key.shard, color);
+        let session = self.sessions.get_mut(key)?;
+        session.advance(&mut self.ids, &mut self.routing);
+        Some(Ticket { session: key, index: session.submitted })
+    }
+
+    fn enqueue(&mut self, key: SessionKey, queued: Queued<A>) {
+        let create = || Some(ShardSession::new(key.shard, self.routing.location(key.shard)?, self.seed));
+        if let Some(session) = self.sessions.get_or_create(key, create) {
+            session.submit(queued);
+        }
     }
 
     /// The ticket of the append most recently submitted to this shard.
     #[must_use]
     pub fn last_ticket(&self, shard: ShardId) -> Option<Ticket> {
-        self.sessions.get(&shard).map(|session| Ticket { shard, index: session.submitted })
+        let index = self.sessions.at(shard).first()?.submitted;
+        Some(Ticket { session: SessionKey::first(shard), index })
     }
 
     /// Asks the members to confirm that they have persisted an append, and returns its waiter. [`Core::take_durable`]
     /// reports it once all have, unless it completes first. Returns `None` if there can be no early confirmation: the
     /// append has a guard or has completed, or its session has expired.
-    pub fn want_durable(&mut self, Ticket { shard, index }: Ticket) -> Option<&mut A> {
-        self.sessions.get_mut(&shard)?.want_durable(index, &mut self.routing)
+    pub fn want_durable(&mut self, Ticket { session, index }: Ticket) -> Option<&mut A> {
+        self.sessions.get_mut(session)?.want_durable(index, &mut self.routing)
     }
 
     /// Visits the waiters of the pending appends that have become durable since the last call (I14).
@@ -316,7 +328,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Allocates a decision token in this shard's session. Returns `None` if no session is open: see
     /// [`Core::open_session`].
     pub fn decision(&mut self, shard: ShardId) -> Option<Token> {
-        self.sessions.get_mut(&shard)?.decision()
+        self.sessions.get_mut(SessionKey::first(shard))?.decision()
+    }
+
+    /// Like [`Core::decision`], for an atomic append whose first part goes to `color`.
+    pub(crate) fn decision_for(&mut self, shard: ShardId, color: Color) -> Option<Token> {
+        let key = self.sessions.for_decision(shard, color);
+        self.sessions.get_mut(key)?.decision().or_else(|| self.decision(shard))
     }
 
     /// Opens a session at this shard if there is none. It completes like an append, but its number is meaningless. As
@@ -427,6 +445,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.reroute();
     }
 
+    /// Fails all subscriptions, unless some node of the cluster may still be reachable.
+    pub(crate) fn fail_stranded_subscriptions(&mut self, why: &Failure) {
+        if self.routing.nodes.are_all_unreachable() {
+            self.subscriptions.fail_all(why, &mut self.routing, &mut self.outcomes.deliveries);
+        }
+    }
+
     /// Chooses new nodes for unsent requests after a node has connected, disconnected or moved.
     fn reroute(&mut self) {
         self.calls.reroute(&mut self.routing);
@@ -445,7 +470,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         match answer {
             Answer::Appended(appended) => {
                 for run in &appended.runs {
-                    if let Some(session) = self.sessions.get_mut(&run.token.shard) {
+                    if let Some(session) = self.sessions.of_token(run.token) {
                         session.appended(now, &appended, run);
                         session.wake(&mut self.routing);
                     }
@@ -459,15 +484,16 @@ impl<A, C, S: Clone> Core<A, C, S> {
                     self.routing.suspect(token.shard);
                 }
                 self.screen_refusal(now, token, why);
-                if let Some(session) = self.sessions.get_mut(&token.shard) {
+                if let Some(session) = self.sessions.of_token(token) {
                     session.refused(now, token, member, why);
                     session.advance(&mut self.ids, &mut self.routing);
                 }
             }
             answer => {
-                self.moves.take_in(now, &answer);
-                if let Some(report) = StagedReport::of(&answer) {
-                    if let Some(session) = self.sessions.get_mut(&report.shard) {
+                if let Some(notice) = AppendNotice::of(&answer) {
+                    self.on_notice(now, &notice);
+                } else if let Some(report) = StagedReport::of(&answer) {
+                    for session in self.sessions.at_mut(report.shard) {
                         session.staged(now, &report);
                     }
                 // A closing notice has no request id, and is handled by the caller.
@@ -478,16 +504,31 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
+    fn on_notice(&mut self, now: Time, notice: &AppendNotice) {
+        if notice.refusal() != Some(AccessRefusal::OverLimit) {
+            self.moves.on_denial(now, notice.color);
+        } else if let Some(prefix) = limited_prefix(notice) {
+            for session in self.sessions.values_mut().filter(|session| session.binds(notice.color)) {
+                self.has_new_delay |= session.on_delay(prefix);
+            }
+        }
+    }
+
     fn answer_to(&mut self, now: Time, node: NodeId, id: RequestId, answer: Answer) {
         match &answer {
             Answer::Color { info, .. } => self.learn(node, info),
             // A log can be opened from a listing without a separate lookup.
             Answer::Colors { colors, .. } => colors.iter().for_each(|info| self.learn(node, info)),
             Answer::Status { status, .. } => self.learn_from_status(node, status),
+            Answer::Failed { why: Failure::NotReady(_), .. } => {}
+            Answer::Failed { .. } if self.sessions.fall_back(|session| session.is_opening(id)) => {
+                return self.advance_sessions();
+            }
             _ => {}
         }
         let (routing, mut in_doubt) = (&mut self.routing, None);
-        if let Some(session) = self.sessions.values_mut().find(|session| session.is_opening(id)) {
+        let opening = self.sessions.values_mut().find(|session| session.is_opening(id));
+        if let Some(session) = opening {
             session.opening_answered(now, node, answer, routing);
             session.advance(&mut self.ids, routing);
         } else if let Some(subscription) = self.subscriptions.streams.subscription_of(id) {
@@ -618,7 +659,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// The members of a shard that refused their most recent append, with the reasons.
     #[must_use]
     pub fn refusing(&self, shard: ShardId) -> &[(ReplicaId, AppendRefusal)] {
-        self.sessions.get(&shard).map_or(&[], |session| &session.refusing)
+        let mut lists = self.sessions.at(shard).iter().map(|session| session.refusing.as_slice());
+        lists.find(|list| !list.is_empty()).unwrap_or_default()
     }
 
     /// Consumes the core, and returns the handles of all subscriptions.
@@ -634,6 +676,12 @@ fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> boo
         Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),
         other => matches!(other, Err(CallFailure::Failed(Failure::NoSuchColor(_)))),
     }
+}
+
+/// Decodes the prefix whose rate limit a notice reports. `None` for a principal's limit, which delays all colors.
+fn limited_prefix(notice: &AppendNotice) -> Option<&str> {
+    let (_, rest) = notice.why.split_once("colors '")?;
+    Some(rest.rsplit_once("*' is over")?.0)
 }
 
 /// The request id of a response, if it has one.

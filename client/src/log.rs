@@ -202,7 +202,7 @@ impl Log {
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        let append = Submission { color: inner.first.color, records, guard, deadline };
+        let append = Submission { color: inner.first.color, name: &inner.name, records, guard, deadline };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
             Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::NotRequested, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),

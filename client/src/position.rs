@@ -3,8 +3,9 @@
 //! A recreated or restored color continues above its name's earlier numbers, so saved positions stay valid. These
 //! checks catch the rest, such as a position from another cluster, which would make a reader skip records in silence.
 
-use flexlog_protocol::SeqNum;
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::net::ConnectError;
+use flexlog_protocol::{Color, SeqNum};
 
 use crate::error::{CallError, ReadError};
 use crate::log::Log;
@@ -34,7 +35,41 @@ impl Start {
     }
 }
 
+/// The failure for readers, if a node refused the connection because it belongs to another cluster.
+pub(crate) fn other_cluster(error: &ConnectError) -> Option<Failure> {
+    let ConnectError::Refused { address, reason } = error else { return None };
+    // A handshake's refusal has no code, and every release words this one alike.
+    reason.contains(" is of cluster ").then(|| {
+        Failure::Unreadable(format!(
+            "unknown position: another cluster now runs at {address}. Connect again, and read from 0.0 unless it was \
+             restored from a backup"
+        ))
+    })
+}
+
 impl Log {
+    /// Whether this is the color that had the id `saved` ([`Log::color`]) in this cluster. That stays true across its
+    /// last 16 moves, and is false for a recreated or restored color.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the metadata is unreachable.
+    pub async fn is_same_color(&self, saved: Color) -> Result<bool, ReadError> {
+        let mut ids = [saved, self.color()];
+        loop {
+            if ids[0] == ids[1] {
+                return Ok(true);
+            }
+            let before = ids;
+            for id in &mut ids {
+                let moved = self.handle().relocate(*id).await.map_err(|error| self.read_error(error, "the id"))?;
+                *id = moved.map_or(*id, |location| location.color);
+            }
+            if ids == before {
+                return Ok(false);
+            }
+        }
+    }
+
     /// Checks a saved position: one above the last record that a reader processed, or a tail that it was told.
     ///
     /// # Errors

@@ -109,8 +109,10 @@ pub struct Subscription {
     omitted: Vec<Tag>,
     /// After the color was refused: the failure, and the pending lookup of its new location.
     locating: Option<(Failure, Answered)>,
-    /// The start that is yet to be checked, and the request for the tail.
-    unchecked: Option<(Start, Answered)>,
+    /// The start that is yet to be checked.
+    unchecked: Option<Start>,
+    /// The request for the tail that checks it.
+    tail: Option<Answered>,
     /// The remaining records of the current delivery.
     records: VecDeque<(SeqNum, Record)>,
     /// Progress not yet reported to the consumer.
@@ -124,8 +126,8 @@ impl Log {
     /// Delivers all records from `from` on, in order, as they become stable. [`SeqNum::MIN`] starts at the first
     /// record. The subscription fails if `from` is in a future epoch.
     ///
-    /// Returns at once. A subscription outlives lost connections and moves of the color, and ends with the color or
-    /// when it is dropped.
+    /// Returns at once. A subscription outlives lost connections and moves of the color, and ends with the color,
+    /// when another cluster takes the nodes' addresses, or when it is dropped.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {
         self.follow(None, from, &[])
@@ -164,6 +166,7 @@ impl Log {
             omitted: omitted.to_vec(),
             locating: None,
             unchecked: None,
+            tail: None,
             records: VecDeque::new(),
             upto: None,
             taken: 0,
@@ -183,29 +186,30 @@ impl Subscription {
     /// Makes the subscription fail if `start` does not belong to the color. The check delays no record.
     pub(crate) fn checking(mut self, start: Start) -> Self {
         if !start.is_always_valid() {
-            self.request_tail(start);
+            self.unchecked = Some(start);
+            self.request_tail();
         }
         self
     }
 
-    fn request_tail(&mut self, start: Start) {
+    fn request_tail(&mut self) {
         let handle = self.log.handle();
         let location = self.log.location();
         let request = |id| Request::Tail { id, color: location.color };
-        self.unchecked = Some((start, handle.start_call(handle.deadline(), To::Shard(location.nth_shard(0)), request)));
+        self.tail = Some(handle.start_call(handle.deadline(), To::Shard(location.nth_shard(0)), request));
     }
 
     /// The failure to report, once the tail shows that the start is invalid.
     fn poll_start(&mut self, context: &mut Context<'_>) -> Option<Failure> {
         loop {
-            let (start, answer) = self.unchecked.as_mut()?;
-            let start = *start;
+            let answer = self.tail.as_mut()?;
             let Poll::Ready(answer) = Pin::new(answer).poll(context) else { return None };
-            self.unchecked = None;
+            self.tail = None;
             match self.log.handle().outcome_of(answer) {
-                Ok(Answer::Tail { tail, .. }) => return start.failure(tail),
-                Err(CallError::NoAnswer(_)) => self.request_tail(start),
-                // The subscription meets the same failure.
+                Ok(Answer::Tail { tail, .. }) => return self.unchecked.take()?.failure(tail),
+                Err(CallError::NoAnswer(_)) => self.request_tail(),
+                Err(CallError::Failed(why)) if why.access_refusal().is_some() => return Some(why),
+                // The subscription meets the same failure. After a move it repeats the check.
                 _ => return None,
             }
         }
@@ -229,7 +233,10 @@ impl Subscription {
             // After a timeout, the subscription fails again and repeats the lookup.
             Ok(Some(_)) | Err(CallError::NoAnswer(_)) => {
                 self.begin();
-                Ok(())
+                if self.unchecked.is_some() {
+                    self.request_tail();
+                }
+                self.poll_start(context).map_or(Ok(()), |why| Err(self.failed(why)))
             }
             Ok(None) | Err(CallError::Unexpected) => Err(self.failed(why)),
             Err(CallError::Failed(why)) => Err(self.failed(why)),

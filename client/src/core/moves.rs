@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use flexlog_protocol::access::{AccessRefusal, AppendNotice};
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request, Status};
 use flexlog_protocol::transfer::{Locate, Placement};
 use flexlog_protocol::{Color, Condition, Guard, ShardId, Time, Token};
@@ -96,15 +96,12 @@ impl Moves {
         self.leaving.contains(&color) || self.chain(color).any(|next| self.leaving.contains(&next.to.color))
     }
 
-    /// Keeps an answer if it is a notice of a denial.
-    pub(super) fn take_in(&mut self, now: Time, answer: &Answer) {
-        let Some(notice) = AppendNotice::of(answer) else { return };
-        if notice.refusal() != Some(AccessRefusal::OverLimit) {
-            if self.denied.len() >= MAX_NOTICES {
-                self.denied.clear();
-            }
-            self.denied.insert(notice.color, now.after(NOTICE_MICROS));
+    /// Records a notice that appends to a color are denied.
+    pub(super) fn on_denial(&mut self, now: Time, color: Color) {
+        if self.denied.len() >= MAX_NOTICES {
+            self.denied.clear();
         }
+        self.denied.insert(color, now.after(NOTICE_MICROS));
     }
 }
 
@@ -154,7 +151,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// Inspects a refusal before its session handles it.
     pub(super) fn screen_refusal(&mut self, now: Time, token: Token, why: AppendRefusal) {
-        let Some(session) = self.sessions.get_mut(&token.shard).filter(|_| self.moves.are_followed) else { return };
+        let Some(session) = self.sessions.of_token(token).filter(|_| self.moves.are_followed) else { return };
         let Some(color) = session.color_of(token) else { return };
         match why {
             AppendRefusal::NoSuchColor if self.moves.denied.get(&color).is_none_or(|until| *until <= now) => {
@@ -203,8 +200,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             Err(CallFailure::Failed(why)) if is_inconclusive(&why) => AppendFailure::NoSession(why),
             _ => AppendFailure::Refused(AppendRefusal::NoSuchColor),
         };
-        for (shard, session) in &mut self.sessions {
-            session.fail_held(color, &why, self.routing.is_removed(*shard));
+        for session in self.sessions.values_mut() {
+            session.fail_held(color, &why, self.routing.is_removed(session.shard));
         }
     }
 
@@ -242,7 +239,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             let shard = to.nth_shard(turn);
             queued.job.color = to.color;
             self.moves.is_due |= self.routing.is_removed(shard);
-            self.enqueue(shard, queued);
+            self.enqueue(self.sessions.of_color(shard, to.color), queued);
         }
         if self.moves.known.contains_key(&to.color) {
             self.moves.leaving.insert(to.color);
@@ -262,7 +259,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 let (failed, out) = (Delivery::Failed(why.clone()), &mut self.outcomes.deliveries);
                 self.subscriptions.deliver(subscription, stream, failed, &mut self.routing, out);
             }
-            for color in self.sessions.get_mut(&shard).map(|session| session.abandon()).unwrap_or_default() {
+            let colors: Vec<_> = self.sessions.at_mut(shard).iter_mut().flat_map(|session| session.abandon()).collect();
+            for color in colors {
                 self.suspect_move(now, color);
             }
         }

@@ -126,6 +126,11 @@ impl Nodes {
         self.link(node) == Link::Unreachable
     }
 
+    /// Whether the last attempt has failed for every node that is needed.
+    pub(super) fn are_all_unreachable(&self) -> bool {
+        self.wanted().all(|(node, _)| self.is_unreachable(node))
+    }
+
     /// Requests a connection to a node, and marks it as having something to send.
     pub(super) fn wake(&mut self, node: NodeId) {
         if let Some(node) = self.list.get_mut(node.0 as usize) {

@@ -39,6 +39,8 @@ const RETRY_MICROS: (u64, u64) = (1_000, 200_000);
 const PROBE_MICROS: u64 = 5_000_000;
 /// How long a node may take to open a session before another is asked, in microseconds.
 const OPENING_MICROS: u64 = 2_000_000;
+/// The most limited prefixes that a session remembers.
+const MAX_PREFIXES: usize = 64;
 
 #[derive(Debug)]
 enum State<A> {
@@ -67,7 +69,7 @@ impl<A> State<A> {
 /// A client's appends to one shard.
 #[derive(Debug)]
 pub(super) struct ShardSession<A> {
-    shard: ShardId,
+    pub shard: ShardId,
     /// The members of all lanes.
     members: Vec<ReplicaId>,
     lanes: Vec<Lane>,
@@ -96,6 +98,10 @@ pub(super) struct ShardSession<A> {
     probe_at: Time,
     /// The probe, and the lanes that it still has to go to.
     probe: Option<(Arc<Append>, Vec<bool>)>,
+    /// The prefixes whose rate limits have delayed its appends since it was last idle.
+    limited_prefixes: Vec<String>,
+    /// An extra session was refused since this one was last idle.
+    pub replaces_extras: bool,
 }
 
 impl<A> ShardSession<A> {
@@ -118,6 +124,8 @@ impl<A> ShardSession<A> {
             retry_due: vec![false; location.lanes.len()],
             probe_at: NEVER,
             probe: None,
+            limited_prefixes: Vec::new(),
+            replaces_extras: false,
         }
     }
 
@@ -160,8 +168,52 @@ impl<A> ShardSession<A> {
         slots < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
     }
 
+    pub(super) fn has_issued(&self, token: Token) -> bool {
+        self.windows().any(|window| window.session == token.session)
+    }
+
+    /// Whether an append to this color may still commit here, so that later ones must use this session too.
+    pub(super) fn binds(&self, color: Color) -> bool {
+        self.has_color(color) || self.windows().any(|window| window.is_in_doubt(color))
+    }
+
+    /// Records that the rate limit of `prefix` delays its appends. Returns whether that is new.
+    pub(super) fn on_delay(&mut self, prefix: &str) -> bool {
+        let known = &mut self.limited_prefixes;
+        let is_new = known.len() < MAX_PREFIXES && known.iter().all(|other| other != prefix);
+        if is_new {
+            known.push(prefix.to_owned());
+        }
+        is_new
+    }
+
+    pub(super) fn is_delayed(&self) -> bool {
+        !self.limited_prefixes.is_empty() && self.open() > 0
+    }
+
+    /// Whether it waits for a limit that also applies to the color `name`.
+    pub(super) fn is_delayed_for(&self, name: &str) -> bool {
+        self.is_delayed() && self.limited_prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Takes the appends of a session that could not be opened. Returns false if they must follow open ones there.
+    pub(super) fn absorb(&mut self, extra: &mut Self) -> bool {
+        if extra.old.is_some() {
+            return false;
+        }
+        extra.state = State::Closed;
+        extra.ledger.bytes = 0;
+        extra.queued.drain(..).for_each(|queued| self.submit(queued));
+        self.replaces_extras = true;
+        true
+    }
+
     /// Queues an append, and assigns its index.
     pub(super) fn submit(&mut self, queued: Queued<A>) {
+        if self.open() == 0 {
+            self.limited_prefixes.clear();
+            self.replaces_extras = false;
+        }
         self.ledger.bytes += open_cost(&queued.job.records);
         self.submitted += 1;
         self.queued.push_back(Queued { index: self.submitted, ..queued });

@@ -10,7 +10,7 @@ use std::ops::Range;
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::RequestId;
+use flexlog_protocol::api::{Failure, RequestId};
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{ShardId, Tag};
 
@@ -92,6 +92,13 @@ impl<S: Clone> Subscriptions<S> {
     pub(super) fn end(&mut self, id: RequestId, routing: &mut Routing) {
         for stream in self.open.remove(&id).into_iter().flat_map(|subscription| subscription.streams) {
             self.streams.end(stream, routing);
+        }
+    }
+
+    pub(super) fn fail_all(&mut self, why: &Failure, routing: &mut Routing, out: &mut Vec<(S, Delivery)>) {
+        let ids: Vec<_> = self.open.keys().copied().collect();
+        for id in ids {
+            self.deliver(id, id, Delivery::Failed(why.clone()), routing, out);
         }
     }
 

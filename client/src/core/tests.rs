@@ -11,6 +11,7 @@ use super::*;
 use AppendRefusal::{Busy, Conflict, Full, NotReady, SessionExpired, StorageFailed, TooOld, Unsupported};
 
 mod durable;
+mod limits;
 mod lookups;
 mod moves;
 mod order;

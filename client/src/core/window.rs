@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
@@ -115,6 +115,10 @@ pub(super) struct Window<A> {
     slots: VecDeque<Option<Box<Open<A>>>>,
     /// The number of unfinished slots.
     open: usize,
+    /// Their number for each color.
+    open_by_color: FxHashMap<Color, usize>,
+    /// For each color, the last seq that ended with an unknown outcome, until a later one commits.
+    in_doubt: FxHashMap<Color, u64>,
     /// For each lane the first seq that was not sent over its current connection.
     unsent: Vec<u64>,
     /// No open slot has a deadline before this.
@@ -153,6 +157,8 @@ impl<A> Window<A> {
             base: 1,
             slots: VecDeque::new(),
             open: 0,
+            open_by_color: FxHashMap::default(),
+            in_doubt: FxHashMap::default(),
             unsent: vec![1; lanes],
             earliest: NEVER,
             orphans: 0,
@@ -210,7 +216,16 @@ impl<A> Window<A> {
 
     /// The colors of the open appends.
     pub(super) fn colors(&self) -> FxHashSet<Color> {
-        self.slots.iter().flatten().map(|open| open.append.color()).collect()
+        self.open_by_color.keys().copied().collect()
+    }
+
+    pub(super) fn has_color(&self, color: Color) -> bool {
+        self.open_by_color.contains_key(&color)
+    }
+
+    /// Whether an append to this color has left the window, but may still commit.
+    pub(super) fn is_in_doubt(&self, color: Color) -> bool {
+        self.in_doubt.contains_key(&color)
     }
 
     /// Gives an append the next token.
@@ -225,6 +240,7 @@ impl<A> Window<A> {
         };
         self.earliest = self.earliest.min(job.deadline);
         self.open += 1;
+        *self.open_by_color.entry(job.color).or_default() += 1;
         self.slots.push_back(Some(Box::new(Open {
             append: Arc::new(append),
             index,
@@ -489,6 +505,15 @@ impl<A> Window<A> {
     fn finish(&mut self, slot: usize, outcome: Result<SeqNum, AppendFailure>, ledger: &mut Ledger<A>) {
         let Some(Some(open)) = self.slots.get_mut(slot) else { return };
         let waiter = open.waiter.take();
+        let color = open.append.color();
+        let seq = open.append.token().seq;
+        if self.in_doubt.get(&color).is_none_or(|last| *last <= seq) {
+            match &outcome {
+                Ok(_) => _ = self.in_doubt.remove(&color),
+                Err(why) if why.is_outcome_unknown() => _ = self.in_doubt.insert(color, seq),
+                Err(_) => {}
+            }
+        }
         if let (Err(why), None, Some(_)) = (&outcome, &open.stopped, &waiter) {
             // The rest of a chain must stop: with another session's tokens it could commit despite the missing link.
             let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
@@ -513,6 +538,10 @@ impl<A> Window<A> {
     fn take(&mut self, slot: usize) -> Option<Box<Open<A>>> {
         let open = self.slots.get_mut(slot).and_then(Option::take)?;
         self.open -= 1;
+        match self.open_by_color.get_mut(&open.append.color()) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.open_by_color.remove(&open.append.color()),
+        }
         // A former member may wrongly report a session as expired, and retries are still sent in it.
         if self.is_expired && open.is_durable() {
             self.pinned = self.pinned.min(open.append.token().seq);

@@ -20,8 +20,9 @@ use crate::subscription::Inbox;
 const MAX_BACKGROUND_TASKS: usize = 1024;
 
 /// An append that has been checked against the limits.
-pub(crate) struct Submission {
+pub(crate) struct Submission<'a> {
     pub color: Color,
+    pub name: &'a str,
     pub records: Vec<Record>,
     pub guard: Option<Guard>,
     pub deadline: Time,
@@ -209,7 +210,7 @@ impl Handle {
         &self,
         shards: &[ShardId],
         turn: usize,
-        Submission { color, mut records, guard, deadline }: Submission,
+        Submission { color, name, mut records, guard, deadline }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
         // Set the timestamp once, so that it is the same on every replica and in every retry.
         let now = UnixNanos::from(SystemTime::now());
@@ -230,11 +231,11 @@ impl Handle {
             let moved = state.core.moves().forward(color).filter(|_| follows);
             let (color, shards) = moved.map_or((color, shards), |location| (location.color, &location.shards));
             let (before, from) = shards.split_at(turn % shards.len().max(1));
-            let shard = *from.iter().chain(before).find(|shard| state.core.has_room(**shard, bytes))?;
+            let with_room = |shard: &ShardId| state.core.session_with_room(*shard, color, name, bytes);
+            let session = from.iter().chain(before).find_map(with_room)?;
             let (records, guard, user) = append.take()?;
-            let waiter = AppendWaiter { user, shard, color, durable: None };
-            state.core.submit_guarded(shard, Job { color, records, condition: None, deadline, waiter }, guard);
-            ticket = state.core.last_ticket(shard);
+            let waiter = AppendWaiter { user, shard: session.shard, color, durable: None };
+            ticket = state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard);
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
             Some(true)
@@ -252,11 +253,16 @@ impl Handle {
 
     /// Allocates a decision token at this shard, opening a session if necessary. Returns `None` if the client is
     /// closed.
-    pub(crate) async fn decision(&self, shard: ShardId, deadline: Time) -> Option<Result<Token, AppendFailure>> {
+    pub(crate) async fn decision(
+        &self,
+        shard: ShardId,
+        color: Color,
+        deadline: Time,
+    ) -> Option<Result<Token, AppendFailure>> {
         loop {
             let (user, opened) = oneshot::channel();
             let decision = self.begin(|state| {
-                let decision = state.core.decision(shard);
+                let decision = state.core.decision_for(shard, color);
                 if decision.is_none() {
                     let waiter = AppendWaiter { user, shard, color: Color::default(), durable: None };
                     state.core.open_session(shard, deadline, waiter);

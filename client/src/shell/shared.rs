@@ -248,6 +248,7 @@ impl Shared {
         state.core.take_outcomes(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));
+        let has_new_delay = state.core.take_new_delay();
         let appends = state.explain(outcomes.appends);
         self.notify(&mut state, busy);
         let deadline = state.core.next_deadline().unwrap_or(NEVER);
@@ -255,7 +256,7 @@ impl Shared {
         self.end_if_over(&state);
         drop(state);
 
-        let has_room = is_handing_over || !appends.is_empty();
+        let has_room = is_handing_over || has_new_delay || !appends.is_empty();
         // Sending fails only if the caller no longer waits.
         appends.into_iter().for_each(|(user, outcome)| drop(user.send(outcome)));
         outcomes.calls.into_iter().for_each(|(waiter, outcome)| drop(waiter.send(outcome)));

@@ -14,6 +14,7 @@ use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver
 use super::shared::{Link, Shared};
 use crate::access::Secret;
 use crate::core::NodeId;
+use crate::position::other_cluster;
 
 /// The first and the longest wait between two attempts to connect.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
@@ -200,6 +201,9 @@ async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConn
                 shared.update(Some(link.node), |state| {
                     state.connect_errors.insert(link.node, error.to_string());
                     state.core.unreachable(link.node);
+                    if let Some(why) = other_cluster(&error) {
+                        state.core.fail_stranded_subscriptions(&why);
+                    }
                 });
             }
         }

@@ -25,8 +25,8 @@ impl<A> ShardSession<A> {
     }
 
     pub(in crate::core) fn has_color(&self, color: Color) -> bool {
-        self.queued.iter().any(|queued| queued.job.color == color)
-            || self.windows().any(|window| window.colors().contains(&color))
+        self.windows().any(|window| window.has_color(color))
+            || self.queued.iter().rev().any(|queued| queued.job.color == color)
     }
 
     pub(in crate::core) fn is_backing_off(&self) -> bool {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::buckets::{Buckets, Delay, Demand, HORIZON, Kind, RateDecision};
 
-/// The bytes of waiting requests above which a connection is no longer read.
+/// The bytes of waiting requests that every connection may have.
 const MAX_BYTES: u64 = 8 << 20;
 /// Bytes counted for each waiting request in addition to its records.
 const OVERHEAD: u64 = 256;
@@ -130,9 +130,25 @@ impl<T> Lanes<T> {
         self.0.is_empty()
     }
 
-    /// Whether the connection must not be read until some requests have left.
+    /// Whether the connection has used up its own allowance of memory.
     pub fn is_full(&self) -> bool {
-        self.0.iter().map(|lane| lane.bytes).sum::<u64>() > MAX_BYTES
+        self.bytes() > MAX_BYTES
+    }
+
+    /// The approximate memory of the waiting requests.
+    pub fn bytes(&self) -> u64 {
+        self.0.iter().map(|lane| lane.bytes).sum()
+    }
+
+    /// Drops the requests that fail `keep`, which visits each lane from its end.
+    pub fn retain_newest_first(&mut self, mut keep: impl FnMut(&T) -> bool) {
+        for lane in &mut self.0 {
+            let kept: Vec<_> = lane.queue.drain(..).rev().filter(|waiting| keep(&waiting.request)).collect();
+            lane.colors.clear();
+            lane.bytes = 0;
+            kept.into_iter().rev().for_each(|waiting| lane.push(waiting));
+        }
+        self.0.retain(|lane| !lane.queue.is_empty());
     }
 
     /// The index of a request's lane, or the id that a new lane needs.

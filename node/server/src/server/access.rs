@@ -5,6 +5,7 @@
 //! reconnects, and is then refused whatever it may no longer do. While rights are off, a request costs one check of
 //! [`Access::is_on`].
 
+mod backlog;
 mod commands;
 mod delayed;
 mod listings;
@@ -53,6 +54,7 @@ const MAX_NAMES: usize = 1 << 16;
 pub(super) struct AccessState {
     /// A cache of color names, in composed Unicode form.
     names: RefCell<Cache<Color, Arc<str>>>,
+    backlogs: backlog::Backlogs,
     opening: RefCell<Opening>,
     adopted: RefCell<Adopted>,
     tag_shares: RefCell<TagShares>,
@@ -65,6 +67,7 @@ impl Default for AccessState {
         let names = RefCell::new(Cache::new(MAX_NAMES));
         Self {
             names,
+            backlogs: backlog::Backlogs::default(),
             opening: RefCell::default(),
             adopted: RefCell::default(),
             tag_shares: RefCell::default(),

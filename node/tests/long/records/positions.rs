@@ -5,8 +5,9 @@ use flexlog_admin::import::Import;
 use flexlog_admin::operation::{Operation, Target, Transfer};
 use flexlog_client::{NextOutcome, ReadError, SubscribeError};
 use flexlog_protocol::transfer::ColorImage;
+use flexlog_testkit::process::Process;
 use flexlog_testkit::wait::soon;
-use flexlog_testkit::{On, folder, text};
+use flexlog_testkit::{On, folder, free_addresses, text};
 
 use super::*;
 
@@ -133,4 +134,45 @@ async fn the_reader_of_a_tag_is_told_of_a_trim_only_if_it_missed_a_record() {
     assert_eq!(quiet.read_next(last.above()).await, Ok(NextOutcome::NotYet { tail: point.above() }));
     assert_eq!(quiet.read_all(last).await.unwrap().trimmed, Some(point));
     assert_eq!(quiet.read_next(last).await, Ok(NextOutcome::Trimmed { point }));
+}
+
+#[tokio::test]
+async fn followers_fail_when_another_cluster_takes_the_address() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let address = &free_addresses(1)[0];
+    let start = |name| Server::start_at(&folder.path().join(name), address, &["--http", "none"]);
+    let server = start("one");
+    let log = connect(address).await.color("c").await.unwrap();
+    let mut feed = log.feed(log.append("old").await.unwrap().above()).await.unwrap();
+    let mut tail = Process::launch(server.command(&["tail", "c", "--follow"]));
+    assert!(tail.prints(|line| line.contains("old")));
+    server.kill();
+    let server = start("two");
+    server.run_with(&["append", "c"], b"new\nnew\n");
+    let error = loop {
+        match soon("the error", feed.next()).await {
+            Ok(event) => assert!(matches!(event, Event::Progress { .. }), "{event:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(&error, ReadError::Failed { why, .. } if why.is_unknown_position()), "{error}");
+    let (status, errors) = tail.wait();
+    assert!(status.code() == Some(1) && errors.contains("another cluster now runs"), "{status}: {errors}");
+}
+
+#[tokio::test]
+async fn ids_and_positions_are_checked_across_a_move() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = start(folder.path(), "2");
+    let stale = create(&connect(&server.address).await, ColorSpec::new("c").owner("root")).await;
+    let saved = stale.color();
+    server.run(&["color", "move", "c", "--owner", "shard-2"]);
+    let mut events = stale.subscribe("999.0".parse().unwrap());
+    let error = soon("the error", events.next()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("unknown position"), "{error}");
+    let client = connect(&server.address).await;
+    let is_same = async |name| client.color(name).await.unwrap().is_same_color(saved).await.unwrap();
+    assert!(is_same("c").await && !is_same("other").await);
+    client.delete_color("c").await.unwrap();
+    assert!(!is_same("c").await);
 }

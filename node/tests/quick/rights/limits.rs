@@ -98,6 +98,24 @@ async fn an_append_that_waits_for_its_prefix_does_not_block_its_connection() {
 }
 
 #[tokio::test]
+async fn other_colors_continue_while_limited_appends_fill_the_clients_window() {
+    let Some(up) = Up::start(&["--shards", "1"]) else { return };
+    let admin = up.admin();
+    admin.run("limit set --prefix logs/ --bytes 1KiB");
+    let client = admin.principal("app", &["read,append *"]).client().await;
+    let large = Record::new(vec![0; 1 << 20]).unwrap();
+    let logs = [client.color("logs/a").await.unwrap(), client.color("logs/b").await.unwrap()];
+    // The first passes, and the others wait for 17 minutes each.
+    for log in logs.iter().cycle().take(32) {
+        drop(log.submit(large.clone()).await.unwrap());
+    }
+    let pay = client.color("pay").await.unwrap();
+    let paid = pay.append_record(large).await.unwrap();
+    assert_eq!(pay.tail().await.unwrap(), paid.above());
+    client.append_atomic([(&pay, vec![Record::new("atomic").unwrap()])]).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_atomic_append_under_a_limit_commits_while_another_client_reads() {
     let Some(up) = Up::start(&["--shards", "2"]) else { return };
     let admin = up.admin();

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
+use super::backlog::Backlog;
 use crate::access::audit::{AuditKey, Outcome};
 use crate::access::buckets::Cost;
 use crate::access::lanes::Lanes;
@@ -37,6 +38,7 @@ pub(super) struct Queue {
     /// The color names of waiting subscriptions, which their credits and cancellations must not overtake.
     pub(super) subscriptions: FxHashMap<RequestId, Option<Arc<str>>>,
     next_notice: Duration,
+    backlog: Backlog,
 }
 
 impl Queue {
@@ -77,9 +79,14 @@ impl Server {
         let delayed = &client.auth.delayed;
         delayed.pushed.notify_one();
         delayed.task.borrow_mut().get_or_insert_with(|| spawn_local(Rc::clone(self).run_delayed(Rc::clone(client))));
-        while delayed.queue.lock().await.lanes.is_full() {
+        while !self.update_backlog(client, &mut *delayed.queue.lock().await) {
             delayed.released.notified().await;
         }
+    }
+
+    /// Returns whether the client's connection may be read.
+    fn update_backlog(&self, client: &Client, queue: &mut Queue) -> bool {
+        queue.backlog.update(&mut queue.lanes, &self.access_state.backlogs, &self.caller(client).principal)
     }
 
     async fn run_delayed(self: Rc<Self>, client: Rc<Client>) {
@@ -92,6 +99,7 @@ impl Server {
                 return;
             }
             let next = self.release(&client, &mut queue).await;
+            self.update_backlog(&client, &mut queue);
             delayed.released.notify_one();
             let Some(next) = next else {
                 delayed.task.take();
