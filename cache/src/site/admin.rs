@@ -22,6 +22,11 @@ fn cluster(log: &Client) -> u128 {
     log.cluster().0.as_u128()
 }
 
+/// Whether a history is still in the cluster and the color that its newest mark was written to.
+async fn is_original(log: &Client, colors: &Colors, newest: &Mark) -> Result<bool, SiteError> {
+    Ok(newest.cluster == cluster(log) && !colors.is_restored().await?)
+}
+
 /// The site in these colors, if there is one.
 async fn occupant(colors: &Colors) -> Result<Option<Mark>, SiteError> {
     match colors.first(Position::default()).await {
@@ -81,7 +86,7 @@ pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Re
     let (known, tail) = (theirs.newest().await?.0.group, colors.history.tail().await.map_err(failed)?);
     let occupant = occupant(&colors).await?;
     let site = match &occupant {
-        Some(mark) if known.members.contains_key(&mark.site) && mark.cluster == cluster(log) => mark.site,
+        Some(mark) if known.members.contains_key(&mark.site) && is_original(log, &colors, mark).await? => mark.site,
         Some(mark) => return Err(occupied(log, name, mark.site)),
         None if known.members.len() >= MAX_SITES => {
             return Err(SiteError::Refused(format!(
@@ -158,7 +163,7 @@ async fn remove_if(log: &Client, name: &str, site: SiteId, must_be_known: bool) 
 pub async fn recover(log: &Client, name: &str, address: &str) -> Result<SiteId, SiteError> {
     let colors = Colors::open(log, name).await?;
     let (newest, time) = colors.newest().await?;
-    if newest.cluster == cluster(log) && is_running(&newest, time) {
+    if is_original(log, &colors, &newest).await? && is_running(&newest, time) {
         return Err(SiteError::Refused(format!(
             "site {} is running, and needs no recovery: to recover it anyway, stop it",
             newest.site
@@ -220,7 +225,9 @@ pub struct MemberStatus {
 /// # Errors
 /// [`SiteError`].
 pub async fn status(log: &Client, name: &str) -> Result<SiteStatus, SiteError> {
-    let (mark, time) = Colors::open(log, name).await?.newest().await?;
+    let colors = Colors::open(log, name).await?;
+    let (mark, time) = colors.newest().await?;
+    let is_original = is_original(log, &colors, &mark).await?;
     let mut members: Vec<_> = mark.group.members.iter().collect();
     members.sort_by_key(|(site, member)| (member.number, **site));
     let sites = members.into_iter().map(|(site, member)| MemberStatus {
@@ -229,10 +236,10 @@ pub async fn status(log: &Client, name: &str) -> Result<SiteStatus, SiteError> {
         begun: member.has_begun,
         born: mark.vector.get(*site),
     });
-    let running = mark.cluster == cluster(log) && is_running(&mark, time);
+    let running = is_original && is_running(&mark, time);
     let problems = match running {
         true => mark.problems.clone(),
-        false if mark.cluster != cluster(log) => vec![super::End::Restored.to_string()],
+        false if !is_original => vec![super::End::Restored.to_string()],
         false if mark.group.removed.contains(&mark.site) => vec![super::End::Removed.to_string()],
         false => vec!["no process of this site is running: start one with `flexlog-cache-site up`".to_owned()],
     };

@@ -1,7 +1,9 @@
 //! A site's two colors: its history, and its snapshots.
 //!
-//! In the history marks have the tag `mark`. A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian), and has the tags
-//! `chunk` and its snapshot's: `site-ID` for a site's first mark, else `mark-POSITION`.
+//! In the history marks have the tags `mark` and `color-ID`. The id reveals a restore, which creates another color.
+//!
+//! A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian),
+//! and has the tags `chunk` and its snapshot's: `site-ID` for a site's first mark, else `mark-POSITION`.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use super::SiteError;
 const CHUNK_BYTES: usize = 1_000_000;
 const CHUNK_TAG: &str = "chunk";
 const MARK_TAG: &str = "mark";
+const COLOR_TAG: &str = "color-";
 
 pub(super) fn failed(error: impl Display) -> SiteError {
     SiteError::Log(error.to_string())
@@ -33,8 +36,12 @@ fn tag(text: String) -> Result<Tag, SiteError> {
 }
 
 /// A record of a history, as the log takes it.
-pub(super) fn for_log(bytes: Arc<[u8]>) -> Result<log::Record, SiteError> {
-    let tags = if Record::is_mark(&bytes) { vec![tag(MARK_TAG.to_owned())?] } else { Vec::new() };
+pub(super) fn for_log(history: &Log, bytes: Arc<[u8]>) -> Result<log::Record, SiteError> {
+    let tags = if Record::is_mark(&bytes) {
+        vec![tag(MARK_TAG.to_owned())?, tag(format!("{COLOR_TAG}{}", history.color().0))?]
+    } else {
+        Vec::new()
+    };
     log::Record::with_tags(log::Bytes::from_owner(bytes), tags).map_err(failed)
 }
 
@@ -108,6 +115,14 @@ impl Colors {
         }
     }
 
+    /// Whether the newest mark was written to another color. False if the mark does not name its color.
+    pub(super) async fn is_restored(&self) -> Result<bool, SiteError> {
+        let newest = self.history.tag(tag(MARK_TAG.to_owned())?).last().await.map_err(failed)?;
+        let id_in = |tag: &Tag| str::from_utf8(tag.as_bytes()).ok()?.strip_prefix(COLOR_TAG)?.parse().ok();
+        let Some(id) = newest.and_then(|(_, record)| record.tags().iter().find_map(id_in)) else { return Ok(false) };
+        Ok(!self.history.is_same_color(log::Color(id)).await.map_err(failed)?)
+    }
+
     /// The first mark with its snapshot.
     pub(super) async fn load(&self) -> Result<((Position, Mark), Ledger), SiteError> {
         self.load_from(Position::default()).await
@@ -166,7 +181,7 @@ impl Colors {
         tail: SeqNum,
     ) -> Result<Position, SiteError> {
         self.write_snapshot(snapshot_name(Position(0), Some(&mark)), Box::new(ledger)).await?;
-        let record = for_log(Record::Mark(Box::new(mark)).encode().into())?;
+        let record = for_log(&self.history, Record::Mark(Box::new(mark)).encode().into())?;
         match self.history.append_if(record.clone(), Condition::Tail(tail)).await {
             // The tail was of an epoch that has ended since.
             Err(log::AppendError::ConditionFailed { .. }) => {

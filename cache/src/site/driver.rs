@@ -40,6 +40,10 @@ fn today() -> Day {
 pub(super) async fn load(config: &SiteConfig, colors: &Colors) -> Result<SiteCore, SiteError> {
     let core = config.core()?;
     let (first, ledger) = colors.load().await?;
+    // The core itself notices another cluster.
+    if first.1.cluster == core.cluster && colors.is_restored().await? {
+        return Err(SiteError::Ended(End::Restored));
+    }
     Ok(SiteCore::new(core, now(), first, ledger))
 }
 
@@ -250,7 +254,7 @@ async fn read(
 }
 
 async fn append(history: &Log, at: Position, records: Vec<Arc<[u8]>>) -> Result<(), String> {
-    let records: Result<_, _> = records.into_iter().map(for_log).collect();
+    let records: Result<_, _> = records.into_iter().map(|bytes| for_log(history, bytes)).collect();
     let appended =
         history.append_batch_if(records.map_err(|error| error.to_string())?, &[Condition::Tail(number(at))]).await;
     appended.map(drop).map_err(|error| error.to_string())

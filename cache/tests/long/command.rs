@@ -148,6 +148,28 @@ async fn a_restored_history_serves_only_as_a_new_site() {
 }
 
 #[tokio::test]
+async fn a_site_survives_a_move_of_its_history_but_not_a_restore_into_the_same_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    fs::write(here.join("key"), SECRET).unwrap();
+    let log = Server::start(FLEXLOG, here, "up --dir log --listen 127.0.0.1:0 --shards 2 --segment 8MiB").await;
+    let at_log = |words: &str| format!("{words} --cluster {}", log.address);
+    let up = at_log("up --listen 127.0.0.1:0 --key key");
+    succeeds(FLEXLOG, here, &at_log("color create cache --owner root")).await;
+    succeeds(SITE, here, &at_log("init")).await;
+    succeeds(FLEXLOG, here, &at_log("color move cache --owner shard-2")).await;
+    Server::start(SITE, here, &up).await.end(Signal::TERM).await;
+    for words in ["backup backups", "color delete cache --yes", "color delete cache.snap --yes", "restore backups"] {
+        succeeds(FLEXLOG, here, &at_log(words)).await;
+    }
+    for words in [&up, &at_log("status")] {
+        fails(here, words, "the history is a restored or older copy").await;
+    }
+    succeeds(SITE, here, &at_log("recover --give-up-other-sites")).await;
+    assert_eq!(Server::start(SITE, here, &up).await.end(Signal::TERM).await, Some(0));
+}
+
+#[tokio::test]
 async fn sites_work_on_logs_with_rights_and_speak_tls() {
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
