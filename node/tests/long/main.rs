@@ -36,5 +36,6 @@ mod sessions;
 mod shards;
 mod shared_memory;
 mod space;
+mod tenancy;
 mod views;
 mod writer;
