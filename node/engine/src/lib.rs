@@ -39,6 +39,7 @@ mod counts;
 mod deleted;
 mod growth;
 mod health;
+mod large_records;
 mod members;
 mod missing;
 mod position;
@@ -115,6 +116,7 @@ pub struct Engine<S> {
     work: Vec<(StoreAt, Background)>,
     /// Searches by tag deferred to the next run, with their members' indexes; and the number done in this run.
     searches: VecDeque<(usize, Fetch)>,
+    large_records: large_records::LargeRecords,
     searched: usize,
     /// Appends held until there is space, oldest first, and their total bytes.
     held: VecDeque<(ConnId, Arc<AppendRequest>)>,
@@ -160,6 +162,7 @@ impl<S: LogStore> Engine<S> {
             reads: Vec::new(),
             work: Vec::new(),
             searches: VecDeque::new(),
+            large_records: large_records::LargeRecords::default(),
             searched: 0,
             held: VecDeque::new(),
             held_bytes: 0,

@@ -369,7 +369,8 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    fn fetched(&mut self, index: usize, fetch: FetchId, records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
+    fn fetched(&mut self, index: usize, fetch: FetchId, mut records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
+        self.large_records.share(&mut records);
         // Deliver the records that were read. The next fetch starts at the unreadable one, and reports the error.
         let input = match error.filter(|_| records.is_empty()) {
             Some(error @ ReadError::Unavailable { .. }) => Input::Unavailable { fetch, why: error.to_string() },

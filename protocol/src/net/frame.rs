@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits::MAX_FRAME_BYTES;
 use crate::wire::{self, HEADER_BYTES, Message, WireError};
@@ -12,6 +13,32 @@ use crate::wire::{self, HEADER_BYTES, Message, WireError};
 const READ_BYTES: usize = 64 << 10;
 /// A buffer that a large batch made larger than this is given back.
 const KEEP_BYTES: usize = 1 << 20;
+/// A buffer that has held more than this is large.
+const LARGE_BYTES: usize = 128 << 10;
+/// The large buffers that a process keeps for reuse. Otherwise every idle connection would keep its largest batch.
+static LARGE_BUFFERS: Semaphore = Semaphore::const_new(32);
+
+/// Decides whether an empty buffer is kept. Its capacity does not tell, since that excludes the consumed bytes.
+#[derive(Debug, Default)]
+struct Reuse {
+    is_large: bool,
+    permit: Option<SemaphorePermit<'static>>,
+}
+
+impl Reuse {
+    fn on_filled(&mut self, buffer: &BytesMut) {
+        self.is_large |= buffer.len() > LARGE_BYTES;
+    }
+
+    fn on_emptied(&mut self, buffer: &mut BytesMut) {
+        if std::mem::take(&mut self.is_large) && self.permit.is_none() {
+            self.permit = LARGE_BUFFERS.try_acquire().ok();
+            if self.permit.is_none() {
+                *buffer = BytesMut::new();
+            }
+        }
+    }
+}
 
 /// What can go wrong with frames, before anyone says whose they are.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +56,7 @@ pub enum FrameError {
 pub struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
+    reuse: Reuse,
     limit: usize,
     received: u64,
 }
@@ -36,7 +64,7 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads from `stream`, whose frames have up to `limit` bytes.
     pub fn new(stream: R, limit: usize) -> Self {
-        Self { stream, buffer: BytesMut::new(), limit, received: 0 }
+        Self { stream, buffer: BytesMut::new(), reuse: Reuse::default(), limit, received: 0 }
     }
 
     /// The handshake is done: frames may be as long as any.
@@ -84,12 +112,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// The stream, and what goes on reading from another handle of it.
     pub(super) fn detach(self) -> (R, impl FnOnce(R) -> Self) {
-        let Self { stream, buffer, limit, received } = self;
-        (stream, move |stream| Self { stream, buffer, limit, received })
+        let Self { stream, buffer, reuse, limit, received } = self;
+        (stream, move |stream| Self { stream, buffer, reuse, limit, received })
     }
 
     /// Reads once. Returns whether the stream goes on.
     async fn fill(&mut self) -> Result<bool, FrameError> {
+        if self.buffer.is_empty() {
+            self.reuse.on_emptied(&mut self.buffer);
+        }
         let want = HEADER_BYTES + wire::announced(&self.buffer).unwrap_or(0);
         let missing = want.saturating_sub(self.buffer.len());
         // Memory follows what has come, not what a header promises: at most as much again.
@@ -98,6 +129,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.buffer.reserve(space.max(READ_BYTES));
         }
         let came = self.stream.read_buf(&mut self.buffer).await?;
+        self.reuse.on_filled(&self.buffer);
         self.received += came as u64;
         if came > 0 {
             return Ok(true);
@@ -137,12 +169,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 pub struct FrameWriter<W> {
     stream: W,
     buffer: BytesMut,
+    reuse: Reuse,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes to `stream`.
     pub fn new(stream: W) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(4096) }
+        Self { stream, buffer: BytesMut::with_capacity(4096), reuse: Reuse::default() }
     }
 
     /// The stream, once all is written.
@@ -171,11 +204,13 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// # Errors
     /// Those of the stream.
     pub async fn flush(&mut self) -> Result<(), FrameError> {
+        self.reuse.on_filled(&self.buffer);
         while self.buffer.has_remaining() {
             if self.stream.write_buf(&mut self.buffer).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::WriteZero).into());
             }
         }
+        self.reuse.on_emptied(&mut self.buffer);
         if self.buffer.capacity() > KEEP_BYTES {
             self.buffer = BytesMut::with_capacity(4096);
         } else {
@@ -192,5 +227,22 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub async fn finish(&mut self) -> Result<(), FrameError> {
         self.flush().await?;
         Ok(self.stream.shutdown().await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn few_idle_connections_keep_a_large_buffer() {
+        let mut writers: Vec<_> = (0..40).map(|_| FrameWriter::new(tokio::io::sink())).collect();
+        let mut kept = 0;
+        for writer in &mut writers {
+            writer.buffer().resize(2 * LARGE_BYTES, 0);
+            writer.flush().await.unwrap();
+            kept += usize::from(writer.buffer().try_reclaim(LARGE_BYTES));
+        }
+        assert!(kept <= 32, "{kept}");
     }
 }
