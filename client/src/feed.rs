@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flexlog_protocol::limits::MAX_CREDIT_BYTES;
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::error::{CallError, ReadError, SubscribeError};
@@ -66,6 +67,11 @@ pub struct Records {
 }
 
 impl Feed {
+    /// Changes how many unconsumed bytes the feed may buffer, from 64 KiB to 4 MiB. Buffered records are read again.
+    pub fn set_window(&mut self, bytes: u64) {
+        self.subscription.restart(self.options.from, bytes.clamp(64 << 10, MAX_CREDIT_BYTES));
+    }
+
     /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors

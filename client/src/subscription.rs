@@ -119,6 +119,7 @@ pub struct Subscription {
     upto: Option<SeqNum>,
     /// Consumed bytes not yet reported to the core.
     taken: u64,
+    window: u64,
     over: bool,
 }
 
@@ -170,6 +171,7 @@ impl Log {
             records: VecDeque::new(),
             upto: None,
             taken: 0,
+            window: self.handle().settings().subscription_window,
             over: false,
         };
         subscription.begin();
@@ -220,7 +222,19 @@ impl Subscription {
         let location = self.log.location();
         self.wanted.color = location.color;
         self.taken = 0;
-        self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &location.shards, &self.inbox);
+        self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &location.shards, self.window, &self.inbox);
+    }
+
+    /// Drops the unconsumed events, and subscribes again with another window.
+    pub(crate) fn restart(&mut self, from: SeqNum, window: u64) {
+        self.log.handle().unsubscribe(self.id);
+        self.inbox = Arc::default();
+        self.records.clear();
+        self.upto = None;
+        self.locating = None;
+        self.wanted.from = from;
+        self.window = window;
+        self.begin();
     }
 
     /// Resumes at the color's new location once that is known. Fails if there is none.
@@ -303,7 +317,7 @@ impl Subscription {
     fn take(&mut self, bytes: u64) {
         self.taken += bytes;
         // Return credit in steps of an eighth of the smallest window.
-        if self.taken >= self.log.handle().settings().subscription_window.min(MIN_PART_WINDOW) / 8 {
+        if self.taken >= self.window.min(MIN_PART_WINDOW) / 8 {
             self.log.handle().consumed(self.id, std::mem::take(&mut self.taken));
         }
     }

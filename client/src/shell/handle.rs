@@ -336,10 +336,11 @@ impl Handle {
         wanted: &Wanted,
         omitted: &[Tag],
         shards: &[ShardId],
+        window: u64,
         inbox: &Arc<Inbox>,
     ) -> RequestId {
         let id = self.begin(|state| {
-            let id = state.core.subscribe(wanted, shards, self.settings().subscription_window, Arc::clone(inbox));
+            let id = state.core.subscribe(wanted, shards, window, Arc::clone(inbox));
             state.core.omit_payloads(id, omitted);
             id
         });

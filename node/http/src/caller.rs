@@ -47,6 +47,7 @@ pub(crate) struct Shares {
     pub(crate) requests: Share,
     pub(crate) followers: Share,
     pub(crate) follower_bytes: Share,
+    pub(crate) large_windows: Share,
     pub(crate) bodies: Share,
     pub(crate) answers: Share,
 }
@@ -61,6 +62,7 @@ pub(crate) struct Callers {
     requests: Pool,
     followers: Pool,
     follower_bytes: Pool,
+    large_windows: Pool,
     bodies: Pool,
     answers: Pool,
 }
@@ -74,7 +76,8 @@ impl Callers {
             openings: Arc::new(Semaphore::new(MAX_OPENINGS)),
             requests: Pool::new("requests", limits.connections),
             followers: Pool::new("followers", limits.followers),
-            follower_bytes: Pool::new("bytes of followers' backlogs", limits.buffered_bytes),
+            follower_bytes: Pool::new("bytes of followers' backlogs", limits.buffered_bytes / 2),
+            large_windows: Pool::new("bytes of followers' windows", limits.buffered_bytes / 8),
             bodies: Pool::new("bytes of large bodies", limits.buffered_bytes),
             answers: Pool::new("bytes of large answers", limits.buffered_bytes),
         }
@@ -109,6 +112,7 @@ impl Callers {
                 requests: self.requests.share(),
                 followers: self.followers.share(),
                 follower_bytes: self.follower_bytes.share(),
+                large_windows: self.large_windows.share(),
                 bodies: self.bodies.share(),
                 answers: self.answers.share(),
             })

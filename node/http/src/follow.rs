@@ -3,6 +3,7 @@
 mod events;
 mod follower;
 mod lease;
+mod window;
 
 use std::time::{Duration, SystemTime};
 

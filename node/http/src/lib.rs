@@ -126,7 +126,7 @@ pub struct Limits {
     pub connections: usize,
     /// The maximum number of followers. Must be below `connections`.
     pub followers: usize,
-    /// The memory for large request bodies. Large responses and followers' backlogs each get the same amount.
+    /// The memory for large request bodies. Large responses get the same amount, and followers' backlogs 5/8 of it.
     pub buffered_bytes: usize,
     /// How long a client may take to send a request's head, or to read a response or the next events.
     pub idle: Duration,

@@ -1,7 +1,6 @@
 //! The format of server-sent events, and the response that carries them.
 
-use std::convert::Infallible;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +10,14 @@ use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use flexlog_client::SeqNum;
+use flexlog_client::{Record, SeqNum};
 use flexlog_service::http::server::Connection;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::call::{Admitted, Call};
+use crate::json::StoredRecord;
 use crate::problem::Problem;
 use crate::share::Reservation;
 
@@ -49,6 +49,12 @@ impl Events {
         }
     }
 
+    pub(super) fn record(&mut self, number: SeqNum, record: &Record) {
+        // A large record would otherwise fill the buffer exactly, and its last fields would double it.
+        self.0.reserve(record.payload().len() + 256);
+        self.push(None, Some(number), &StoredRecord::new(number, record));
+    }
+
     pub(super) fn problem(&mut self, problem: &Problem) {
         self.push(Some("problem"), None, &problem.to_json());
     }
@@ -65,7 +71,7 @@ impl Events {
 
 /// The sending end of a response body. It buffers one chunk.
 pub(super) struct Output {
-    chunks: mpsc::Sender<Bytes>,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
     connection: Arc<Connection>,
     pub(super) heartbeat: Duration,
 }
@@ -80,7 +86,7 @@ impl Output {
             let _held = &held;
             // The body is polled only while the client keeps reading.
             connection.mark_streaming();
-            receiver.poll_recv(context).map(|chunk| chunk.map(Ok::<Bytes, Infallible>))
+            receiver.poll_recv(context)
         });
         let output = Self { chunks, connection: Arc::clone(&call.connection), heartbeat: call.heartbeat };
         (output, response(Body::from_stream(body)))
@@ -98,8 +104,13 @@ impl Output {
     /// Sends nothing if it is cancelled.
     pub(super) async fn send(&self, chunk: &[u8]) {
         if let Ok(slot) = self.chunks.reserve().await {
-            slot.send(Bytes::copy_from_slice(chunk));
+            slot.send(Ok(Bytes::copy_from_slice(chunk)));
         }
+    }
+
+    /// Breaks the connection within an event. Clients discard an incomplete event, and reconnect.
+    pub(super) async fn abort(&self) {
+        let _ = self.chunks.send(Err(io::Error::other("the rest of a record cannot be read"))).await;
     }
 
     pub(super) async fn closed(&self) {
@@ -115,7 +126,7 @@ impl Output {
                 biased;
                 () = self.connection.stopped() => return None,
                 done = &mut work => return Some(done),
-                () = sleep(self.heartbeat) => drop(self.chunks.try_send(Bytes::from_static(COMMENT))),
+                () = sleep(self.heartbeat) => drop(self.chunks.try_send(Ok(Bytes::from_static(COMMENT)))),
             }
         }
     }

@@ -2,20 +2,23 @@
 //!
 //! A follower whose client reads holds only small buffers, and needs no reservation. It needs a [`Lease`] to send a
 //! large record, or while its connection is blocked and one may be waiting in its feed. Without a lease it *pauses*: it
-//! drops the feed, and subscribes again at the same position when its client reads and memory is free. The client sees
-//! only a delay.
+//! drops the feed and any large record, and continues at the same byte when its client reads and memory is free. The
+//! client sees only a delay.
 
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Event, Feed, FeedOptions, Log, NextOutcome, ReadError, SeqNum, Tag};
+use flexlog_client::{
+    AccessRefusal, Event, Feed, FeedOptions, Log, NextOutcome, ReadError, ReadOutcome, Record, SeqNum, Tag,
+};
 use futures::FutureExt as _;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::events::{Events, Output};
 use super::lease::{Lease, TERM};
+use super::window::Window;
 use crate::caller::Caller;
-use crate::json::{Number, StoredRecord};
+use crate::json::Number;
 use crate::metrics::{self, Counted};
 use crate::problem::Problem;
 
@@ -55,12 +58,55 @@ enum State {
     Ended,
 }
 
+/// The event of a record that needs a lease.
+struct LargeEvent {
+    number: SeqNum,
+    length: usize,
+    /// Empty while the follower has given up its memory.
+    bytes: Vec<u8>,
+}
+
+impl LargeEvent {
+    fn new(number: SeqNum, record: &Record) -> Self {
+        let mut events = Events::default();
+        events.record(number, record);
+        let mut bytes = events.take();
+        bytes.shrink_to_fit();
+        Self { number, length: bytes.len(), bytes }
+    }
+}
+
+/// Whether a request may succeed if it is repeated.
+fn is_transient(error: &ReadError) -> bool {
+    matches!(error, ReadError::NoAnswer { .. }) || error.access_refusal() == Some(AccessRefusal::OverLimit)
+}
+
+/// Makes a request once the client reads and the lease is held. Repeats it after a transient error.
+async fn with_lease<T, F>(lease: &mut Lease, output: &Output, request: impl Fn() -> F) -> Result<T, ReadError>
+where
+    F: Future<Output = Result<T, ReadError>>,
+{
+    lease.release();
+    loop {
+        output.ready().await;
+        lease.acquire().await;
+        match request().await {
+            Err(error) if is_transient(&error) => lease.release(),
+            result => return result,
+        }
+        sleep(TERM).await;
+    }
+}
+
 pub(super) struct Follower {
     source: Source,
     state: State,
     lease: Lease,
+    window: Window,
     unsent: Events,
-    /// Every record below this number has been sent, or is in `unsent`.
+    /// Follows `unsent`.
+    large: Option<LargeEvent>,
+    /// Every record below this number has been sent, or is in `unsent` or `large`.
     next: SeqNum,
     has_caught_up: bool,
 }
@@ -70,11 +116,12 @@ impl Follower {
         let client = &caller.reader.client;
         let width = if log.color().is_wide() { client.color_info(log.name()).await?.shards.len() } else { 1 };
         let lease = Lease::new(&caller.shares.follower_bytes, width);
+        let window = Window::new(&caller.shares.large_windows, width, Instant::now());
         let source = Source { log, tag };
         let state = source.feed(from).await?;
         let mut unsent = Events::default();
         unsent.position(from);
-        Ok(Self { source, state, lease, unsent, next: from, has_caught_up: false })
+        Ok(Self { source, state, lease, window, unsent, large: None, next: from, has_caught_up: false })
     }
 
     /// Runs until the feed fails or the server shuts down.
@@ -98,39 +145,33 @@ impl Follower {
     async fn wait(&mut self, output: &Output) {
         let State::Subscribed(feed) = &mut self.state else { return self.resume(output).await };
         let probe = async {
-            loop {
-                sleep(output.heartbeat).await;
-                // The feed is idle, so its window is empty.
-                self.lease.release();
-                if let Some(tail) = self.source.quiet_until(self.next).await.filter(|tail| *tail > self.next) {
-                    return tail;
-                }
-            }
+            sleep(output.heartbeat).await;
+            // The feed is idle, so its window is empty.
+            self.lease.release();
+            self.source.quiet_until(self.next).await.unwrap_or(self.next)
         };
         tokio::select! {
             biased;
             event = feed.next() => self.on_event(event),
-            tail = probe => self.advance(tail),
+            tail = probe => {
+                // Returning restarts the timer of heartbeats.
+                self.unsent.comment();
+                self.advance(tail);
+            }
         }
     }
 
     async fn resume(&mut self, output: &Output) {
-        loop {
-            self.lease.release();
-            output.ready().await;
-            self.lease.acquire().await;
-            match self.source.feed(self.next).await {
-                Ok(state) => self.state = state,
-                Err(ReadError::NoAnswer { .. }) => continue,
-                Err(error) => self.on_event(Err(error)),
-            }
-            return;
+        match with_lease(&mut self.lease, output, || self.source.feed(self.next)).await {
+            Ok(state) => self.state = state,
+            Err(error) => self.on_event(Err(error)),
         }
     }
 
     /// Encodes the events that are ready, up to about one chunk.
     fn drain(&mut self) {
         while self.unsent.bytes() < CHUNK_BYTES
+            && self.large.is_none()
             && let State::Subscribed(feed) = &mut self.state
             && let Some(event) = feed.next().now_or_never()
         {
@@ -139,37 +180,91 @@ impl Follower {
     }
 
     async fn flush(&mut self, output: &Output) {
-        let mut unsent = self.unsent.take();
-        unsent.shrink_to_fit();
-        // Equal parts, so that a little more than one chunk does not cost a second write.
-        let parts = (unsent.len() / CHUNK_BYTES).max(1);
-        for chunk in unsent.chunks(unsent.len().div_ceil(parts).max(1)) {
-            loop {
-                if output.is_full() || self.lease.is_held() {
-                    self.renew_or_pause(unsent.len());
-                }
-                if timeout(TERM, output.send(chunk)).await.is_ok() {
-                    break;
-                }
-            }
+        let unsent = self.unsent.take();
+        let bytes = unsent.len() + self.large_bytes();
+        if !unsent.is_empty() {
+            while !self.await_space(output).await {}
+            output.send(&unsent).await;
+        }
+        drop(unsent);
+        if self.send_large(output).await.is_none() {
+            self.state = State::Ended;
+            self.lease.release();
+            output.abort().await;
+        }
+        self.large = None;
+        if let State::Subscribed(feed) = &mut self.state
+            && let Some(window) = self.window.on_sent(bytes, Instant::now())
+        {
+            feed.set_window(window as u64);
         }
         // Lets the connection take the chunk, and other followers run.
         tokio::task::yield_now().await;
     }
 
+    /// Returns `None` if the record had to be read again, and is gone or differs.
+    async fn send_large(&mut self, output: &Output) -> Option<()> {
+        let Some(LargeEvent { number, length, .. }) = self.large else { return Some(()) };
+        let mut sent = 0;
+        while sent < length {
+            if self.large_bytes() == 0 {
+                let read = with_lease(&mut self.lease, output, || self.source.log.read(number)).await;
+                let Ok(ReadOutcome::Record(record)) = read else { return None };
+                // A replica of an older release has the record without its time.
+                self.large = Some(Some(LargeEvent::new(number, &record)).filter(|again| again.length == length)?);
+            }
+            if self.await_space(output).await {
+                let end = length.min(sent + 2 * CHUNK_BYTES);
+                output.send(self.large.as_ref()?.bytes.get(sent..end)?).await;
+                sent = end;
+            }
+        }
+        Some(())
+    }
+
+    /// Waits for at most one term until a chunk can be sent. A paused follower then gives up all its memory.
+    async fn await_space(&mut self, output: &Output) -> bool {
+        if self.large.is_none() && !output.is_full() {
+            self.lease.release();
+            return true;
+        }
+        let is_subscribed = self.renew_or_pause();
+        let has_space = timeout(TERM, output.ready()).await.is_ok();
+        if !has_space && !is_subscribed {
+            if let Some(large) = &mut self.large {
+                large.bytes = Vec::new();
+            }
+            self.lease.release();
+        }
+        has_space
+    }
+
+    fn large_bytes(&self) -> usize {
+        self.large.as_ref().map_or(0, |large| large.bytes.len())
+    }
+
     /// Returns whether the follower is still subscribed.
-    fn renew_or_pause(&mut self, unsent: usize) -> bool {
-        if matches!(self.state, State::Subscribed(_)) && !self.lease.renew(unsent) {
-            self.state = State::Paused { _counted: metrics::PAUSED_FOLLOWERS.count() };
+    fn renew_or_pause(&mut self) -> bool {
+        if matches!(self.state, State::Subscribed(_)) && !self.lease.renew(self.large_bytes()) {
+            self.pause();
         }
         matches!(self.state, State::Subscribed(_))
     }
 
+    fn pause(&mut self) {
+        self.state = State::Paused { _counted: metrics::PAUSED_FOLLOWERS.count() };
+        self.window.reset();
+    }
+
     fn on_event(&mut self, event: Result<Event, ReadError>) {
         match event {
+            Ok(Event::Record { number, record }) if record.payload().len() < CHUNK_BYTES => {
+                self.unsent.record(number, &record);
+                self.next = number.above();
+            }
             Ok(Event::Record { number, record }) => {
-                if record.payload().len() < CHUNK_BYTES || self.renew_or_pause(self.unsent.bytes()) {
-                    self.unsent.push(None, Some(number), &StoredRecord::new(number, &record));
+                if self.renew_or_pause() {
+                    self.large = Some(LargeEvent::new(number, &record));
                     self.next = number.above();
                 }
             }
@@ -187,6 +282,7 @@ impl Follower {
             }
             // The follower is past that trim point; and a feed continues after a timeout.
             Ok(Event::Trimmed { .. }) | Err(ReadError::NoAnswer { .. }) => {}
+            Err(error) if is_transient(&error) => self.pause(),
             Err(error) => {
                 self.state = State::Ended;
                 self.unsent.problem(&error.into());

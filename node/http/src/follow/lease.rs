@@ -9,7 +9,7 @@ use crate::share::{Reservation, Share};
 /// How long a follower keeps its reservation while others wait.
 pub(super) const TERM: Duration = Duration::from_millis(250);
 /// A subscription's small window at one shard, and the record by which a replica may exceed it.
-const SHARD_BYTES: usize = (64 << 10) + MAX_RECORD_BYTES;
+const SHARD_BYTES: usize = super::window::SMALL_BYTES + MAX_RECORD_BYTES;
 /// The largest record in JSON.
 const ENCODED_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
@@ -27,10 +27,6 @@ impl Lease {
     pub(super) fn new(share: &Share, width: usize) -> Self {
         let bytes = (width * SHARD_BYTES + ENCODED_BYTES).min(share.limit());
         Self { share: share.clone(), bytes, taken: None, since: None }
-    }
-
-    pub(super) fn is_held(&self) -> bool {
-        self.taken.is_some()
     }
 
     /// Takes or extends the reservation without waiting. On failure only `unsent` bytes of it remain.

@@ -30,7 +30,8 @@ fn records_larger_than_the_window_arrive_from_several_shards() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &["--shards", "2"]);
     node.send("PUT", "/v1/colors/a", r#"{"width":2}"#).ok();
-    let sizes = [1, 1 << 20, 7000, 7000, 70_000, 15_000, 1 << 20, 1];
+    // Enough for the window to grow on the way.
+    let sizes = [1, 1 << 20, 7000, 7000, 70_000, 15_000, 1 << 20, 1].repeat(3);
     sizes.iter().for_each(|size| _ = node.post("/v1/colors/a/records", "x".repeat(*size)).ok());
     assert!(node.follow("/v1/colors/a/follow?from=0.0").next_ones(sizes.len()).iter().map(String::len).eq(sizes));
 }

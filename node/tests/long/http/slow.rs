@@ -184,7 +184,7 @@ fn a_follower_that_does_not_read_loses_its_place_in_time() {
 fn followers_take_turns_when_memory_is_scarce_and_miss_nothing() {
     let Some(folder) = place() else { return };
     // A principal's half holds the reservation of one follower.
-    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 10 << 20);
+    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 20 << 20);
     server.fill();
     server.curl.post("/v1/colors/a/lines", "small\n".repeat(2000)).ok();
     let _deaf = [(); 4].map(|()| server.deaf_follower());
@@ -195,6 +195,20 @@ fn followers_take_turns_when_memory_is_scarce_and_miss_nothing() {
         assert!(numbers.eq((150..2200).map(|counter| format!("1.{counter}"))));
     };
     thread::scope(|scope| (0..3).for_each(|_| _ = scope.spawn(read_all)));
+}
+
+#[test]
+fn a_follower_that_stalls_within_a_record_frees_its_memory_and_continues_at_the_same_byte() {
+    let Some(folder) = place() else { return };
+    // One follower's reservation is all of a principal's half.
+    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 12 << 20);
+    let record: String = (0..125_000).map(|n| format!("{n:08x}")).collect();
+    (0..8).for_each(|_| _ = server.curl.post(RECORDS, &record).ok());
+    // Each is read only when the one before it has all records.
+    for mut follower in [(); 2].map(|()| server.curl.follow("/v1/colors/a/follow?from=0.0")) {
+        assert!(follower.next_ones(8) == [record.as_str(); 8]);
+        assert_eq!(follower.next_ones(1), ["caught-up"]);
+    }
 }
 
 #[test]
