@@ -57,6 +57,8 @@ pub enum TenantBug {
     SecondAttemptUnmarked,
     /// All tags count for one principal.
     OneTagShare,
+    /// The tags from before a restart count for nobody.
+    RestartRenewsShares,
     /// Lanes are polled only while requests arrive.
     NoTimer,
 }
@@ -126,15 +128,22 @@ struct Attempt {
 }
 
 #[derive(Default)]
-struct Slots(BTreeMap<Color, usize>);
+struct Slots {
+    by_color: BTreeMap<Color, usize>,
+    hides_total: bool,
+}
 
 impl TagSlots for Slots {
     fn free(&self) -> usize {
-        TAG_SLOTS - self.0.values().sum::<usize>()
+        TAG_SLOTS - self.by_color.values().sum::<usize>()
+    }
+
+    fn occupied(&self) -> usize {
+        if self.hides_total { 0 } else { self.by_color.values().sum() }
     }
 
     fn occupied_by(&self, color: Color) -> usize {
-        self.0.get(&color).copied().unwrap_or_default()
+        self.by_color.get(&color).copied().unwrap_or_default()
     }
 }
 
@@ -238,9 +247,15 @@ impl World {
             let prefix = self.chooser.pick(&PREFIXES);
             self.toggle(principal, role, prefix);
         }
+        if self.chooser.one_in(40) {
+            // A restart loses the counts of tags.
+            let shard = &mut self.shards[self.chooser.index(SHARDS)];
+            shard.shares = TagShares::default();
+            shard.slots.hides_total = self.bug == Some(TenantBug::RestartRenewsShares);
+        }
         if self.chooser.one_in(150) {
             let color = self.chooser.index(COLORS.len());
-            self.shards[color % SHARDS].slots.0.remove(&Color(color as u64));
+            self.shards[color % SHARDS].slots.by_color.remove(&Color(color as u64));
         }
     }
 
@@ -362,7 +377,7 @@ impl World {
             Observer::tags_refused(sent)?;
             new /= 2;
         }
-        *slots.0.entry(sent.color()).or_default() += new;
+        *slots.by_color.entry(sent.color()).or_default() += new;
         Ok(())
     }
 

@@ -58,6 +58,8 @@ pub(super) struct AccessState {
     opening: RefCell<Opening>,
     adopted: RefCell<Adopted>,
     tag_shares: RefCell<TagShares>,
+    /// When the shares next learn the writers of colors. Locked while they do.
+    tag_writers_due: tokio::sync::Mutex<Duration>,
     /// A link was accepted from a process that did not authenticate as a node.
     pub(super) has_unproven_links: Cell<bool>,
 }
@@ -71,6 +73,7 @@ impl Default for AccessState {
             opening: RefCell::default(),
             adopted: RefCell::default(),
             tag_shares: RefCell::default(),
+            tag_writers_due: tokio::sync::Mutex::default(),
             has_unproven_links: Cell::new(false),
         }
     }

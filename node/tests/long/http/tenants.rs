@@ -1,12 +1,18 @@
 //! Idempotency keys, tag slots and rate limits with several tenants.
 
+use std::mem::discriminant;
 use std::thread;
 
+use flexlog_client::{Client, ColorSpec};
+use flexlog_protocol::access::AccessRequest;
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Hello, Request};
+use flexlog_protocol::net::{ClientConnection, tcp};
+use flexlog_protocol::{Append, ClusterId, Condition, Record, SeqNum, Tag, Token};
 use flexlog_testkit::json_lines;
 use serde_json::{Value, json};
 
 use super::curl::Curl;
-use super::{Node, place, ports, until};
+use super::{Node, PATIENCE, place, ports, until};
 
 /// The admin of a cluster with rights.
 struct Admin<'a> {
@@ -33,7 +39,11 @@ impl<'a> Admin<'a> {
 
     /// The authorization header of a new principal that may only append.
     fn producer(&self, name: &str) -> String {
-        self.run(&format!("role grant {name} append *"));
+        self.producer_of(name, &["*"])
+    }
+
+    fn producer_of(&self, name: &str, prefixes: &[&str]) -> String {
+        prefixes.iter().for_each(|prefix| _ = self.run(&format!("role grant {name} append {prefix}")));
         format!("Authorization: Bearer {}", self.run(&format!("token create {name}")).trim())
     }
 }
@@ -44,7 +54,8 @@ fn a_producer_that_cannot_read_gets_only_its_own_body_acknowledged_at_any_node_a
     let nodes = ports::processes(&ports::plan(false).write(folder.path()));
     let admin = Admin::enable(&nodes[0]);
     let producer = admin.producer("shop");
-    for (color, tags, body) in [("one", 7, "c"), ("inline", 0, "a\nb\nc"), ("indexed", 7, "a\nb\nc")] {
+    for (color, tags, body) in [("plain", 0, "c"), ("one", 7, "c"), ("inline", 0, "a\nb\nc"), ("indexed", 7, "a\nb\nc")]
+    {
         let query: String = (0..tags).map(|tag| format!("&tag={tag}")).collect();
         let path = format!("/v1/colors/{color}/lines?if_none=0{query}");
         let send = |node: &Node, body: &str| node.header(&producer).header("Idempotency-Key: k").post(&path, body);
@@ -116,23 +127,66 @@ fn every_port_refuses_at_once_what_a_limit_would_delay_and_says_for_how_long() {
     }
 }
 
-#[test]
-fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
+/// Sends a request, and returns its first answer that is not a keep-alive or a report.
+async fn ask(connection: &mut ClientConnection, request: Request) -> Answer {
+    connection.sender.send(&mut vec![request]).await.unwrap();
+    loop {
+        let mut answers = Vec::new();
+        assert!(connection.receiver.recv(&mut answers).await.unwrap());
+        if let Some(answer) = answers.into_iter().find(|it| !matches!(it, Answer::Pong { .. } | Answer::Aux { .. })) {
+            return answer;
+        }
+    }
+}
+
+/// A connection with a session, and an append for it. Its condition is false, so its tag stays new, like that of an
+/// append that is not numbered yet.
+async fn void_append(node: &Node, secret: &str) -> (ClientConnection, Request) {
+    let client = Client::builder().token(secret).connect(&node.address).await.unwrap();
+    let info = client.ensure_color(ColorSpec::new("another")).await.unwrap();
+    let shard = info.shards[0].shard;
+    let mut connection: ClientConnection =
+        tcp::connect(&node.address, &Hello::client(ClusterId::default()), PATIENCE).await.unwrap();
+    let authenticate = AccessRequest::Authenticate(secret.to_owned().into()).into_request(1);
+    connection.sender.send(&mut vec![authenticate]).await.unwrap();
+    let opened = ask(&mut connection, Request::OpenSession { id: 2, shard, nonce: uuid::Uuid::from_u128(1) }).await;
+    let Answer::SessionOpened { session, .. } = opened else { panic!("{opened:?}") };
+    let records = vec![Record::with_tags("x", vec![Tag::new("resent").unwrap()]).unwrap()];
+    let append = Append::new(Token { shard, session, seq: 1 }, info.color, Some(Condition::Tail(SeqNum::MIN)), records);
+    let members = info.shards[0].view.members.to_vec();
+    let request = AppendRequest { shard, session, low: 1, members, appends: vec![append.unwrap().into()] };
+    (connection, Request::Append(request.into()))
+}
+
+#[tokio::test]
+async fn a_tenant_that_uses_up_its_tags_leaves_slots_for_others_and_is_named() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &[]);
     let admin = Admin::enable(&node);
-    let [greedy, modest] = ["greedy", "modest"].map(|name| node.header(&admin.producer(name)));
+    let headers = [admin.producer_of("greedy", &["hoard", "another"]), admin.producer_of("modest", &["pay"])];
+    let [greedy, modest] = headers.each_ref().map(|header| node.header(header));
+    let (mut connection, append) = void_append(&node, admin.run("token create greedy").trim()).await;
+    let first_answer = ask(&mut connection, append.clone()).await;
     let batch = |nth: u32| {
         let record = |n| json!({ "data": "", "tags": (0..8).map(|it| format!("{nth}.{n}.{it}")).collect::<Vec<_>>() });
         json!({ "records": (0..4096).map(record).collect::<Vec<_>>() }).to_string()
     };
-    let taken = (0..32).take_while(|nth| greedy.post("/v1/colors/hoard/batch", batch(*nth)).status == 200).count();
-    assert_eq!(taken, 24);
+    // The last batch fits once the void append's tag has stopped counting.
+    (0..24).for_each(|nth| until(|| greedy.post("/v1/colors/hoard/batch", batch(nth)).status == 200));
+    let resent = ask(&mut connection, append).await;
+    assert_eq!(discriminant(&resent), discriminant(&first_answer), "{resent:?}");
+    assert!(!matches!(resent, Answer::AppendRefused { why: AppendRefusal::TagsFull, .. }));
     greedy.post("/v1/colors/another/records?tag=new", "x").problem("full");
     greedy.post("/v1/colors/hoard/records?tag=0.0.0", "x").ok();
     modest.header("Idempotency-Key: k").post("/v1/colors/pay/records?tag=new", "x").ok();
     assert_eq!(admin.json("info hoard")["tags"], 786_432);
     assert!(admin.run("status --check").contains("color 'hoard' has 786432"));
+
+    drop((connection, node));
+    let node = Node::up(folder.path(), &[]);
+    let [greedy, modest] = headers.map(|header| node.header(&header));
+    greedy.post("/v1/colors/another/records?tag=new", "x").problem("full");
+    modest.post("/v1/colors/pay/batch", batch(0)).ok();
 }
 
 #[test]

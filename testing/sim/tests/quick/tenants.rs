@@ -21,6 +21,7 @@ fn planted_bugs_in_rights_and_limits_are_caught() {
         (TenantBug::DecisionWaitsLikeAppends, "atomic"),
         (TenantBug::SecondAttemptUnmarked, "atomic"),
         (TenantBug::OneTagShare, "tags"),
+        (TenantBug::RestartRenewsShares, "tags"),
         (TenantBug::NoTimer, "liveness"),
     ] {
         let violation = (1..=SEEDS).find_map(|seed| run(seed, Some(bug)).err());

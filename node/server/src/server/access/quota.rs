@@ -8,19 +8,67 @@ use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_protocol::limits::MAX_TAG_TAILS;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Append, Color, Record};
+use flexlog_replica::Replica;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::audit::Outcome;
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
+use crate::engine::Engine;
 use crate::server::Server;
 use crate::server::requests::Client;
 
 /// The most colors that the warning about tag slots names, and how long it waits for their names.
 const MAX_NAMED: usize = 3;
 const NAMES_TIMEOUT: Duration = Duration::from_millis(300);
+/// The most colors whose writers the shares know, and the interval between updates.
+const MAX_ATTRIBUTED: usize = 1024;
+const ATTRIBUTE_EVERY: Duration = Duration::from_secs(5);
+
+/// The member whose tag slots count.
+fn member_of(engine: &Engine) -> Option<&Replica> {
+    engine.current_member().or_else(|| engine.replicas().next())
+}
+
+/// Whether half of the slots are occupied. No share is exhausted before that.
+fn is_crowded(member: &Replica) -> bool {
+    member.tag_slots() >= MAX_TAG_TAILS / 2
+}
+
+/// Up to `count` colors with their slots, the largest first.
+fn largest_colors(member: &Replica, count: usize) -> Vec<(usize, Color)> {
+    let colors = member.colors().map(|color| (member.tag_slots_of(color), color));
+    let mut colors: Vec<_> = colors.filter(|(slots, _)| *slots > 0).collect();
+    colors.sort_unstable_by_key(|entry| Reverse(*entry));
+    colors.truncate(count);
+    colors
+}
 
 impl Server {
+    /// Tells the shares who may have added the tags that they have not counted, if that matters for these appends.
+    pub(super) async fn attribute_tags(&self, appends: &[Arc<Append>]) {
+        let mut records = appends.iter().flat_map(|append| append.records());
+        if !member_of(&self.engine.borrow()).is_some_and(is_crowded) || records.all(|it| it.tags().is_empty()) {
+            return;
+        }
+        let mut due = self.access_state.tag_writers_due.lock().await;
+        if self.access.now() < *due {
+            return;
+        }
+        let colors = member_of(&self.engine.borrow()).map(|member| largest_colors(member, MAX_ATTRIBUTED));
+        let deadline = Instant::now() + NAMES_TIMEOUT;
+        let mut named = Vec::new();
+        for (_, color) in colors.unwrap_or_default() {
+            // Names are cached, so the next update gets further.
+            let Ok(Ok(name)) = timeout_at(deadline, self.name_of(color)).await else { break };
+            named.extend(name.map(|name| (color, name)));
+        }
+        if let Some(member) = member_of(&self.engine.borrow()) {
+            self.access_state.tag_shares.borrow_mut().set_writers(member, &self.access.policy(), &named);
+        }
+        *due = self.access.now() + ATTRIBUTE_EVERY;
+    }
+
     /// Counts an append's new tags towards its principal's share, or returns false if they exceed it.
     pub(super) fn admit_tags(&self, caller: &Caller, append: &Append) -> bool {
         let mut tags = append.records().iter().flat_map(Record::tags).peekable();
@@ -29,7 +77,7 @@ impl Server {
             return true;
         }
         let engine = self.engine.borrow();
-        let Some(member) = engine.current_member().or_else(|| engine.replicas().next()) else { return true };
+        let Some(member) = member_of(&engine) else { return true };
         if member.has_append(append.token()) {
             return true;
         }
@@ -43,16 +91,14 @@ impl Server {
 
     /// Names the colors with the most tags, once half of the shard's slots are occupied.
     pub(in crate::server) async fn tag_warning(&self) -> Option<String> {
-        let (shard, occupied, mut colors) = {
+        let (shard, occupied, colors) = {
             let engine = self.engine.borrow();
-            let member = self.first_member(&engine).filter(|member| member.tag_slots() >= MAX_TAG_TAILS / 2)?;
-            let colors = member.colors().map(|color| (member.tag_slots_of(color), color));
-            (member.shard(), member.tag_slots(), colors.filter(|(slots, _)| *slots > 0).collect::<Vec<_>>())
+            let member = self.first_member(&engine).filter(|member| is_crowded(member))?;
+            (member.shard(), member.tag_slots(), largest_colors(member, MAX_NAMED))
         };
-        colors.sort_unstable_by_key(|entry| Reverse(*entry));
         let deadline = Instant::now() + NAMES_TIMEOUT;
         let mut largest = Vec::new();
-        for (slots, color) in colors.into_iter().take(MAX_NAMED) {
+        for (slots, color) in colors {
             largest.push(match timeout_at(deadline, self.name_of(color)).await {
                 Ok(Ok(Some(name))) => format!("color '{name}' has {slots}"),
                 _ => format!("the color with id {color} has {slots}"),

@@ -2,6 +2,7 @@
 //!
 //! A request that must wait for a rate limit goes to `delayed.rs`, and the connection is read on.
 
+use std::borrow::Cow;
 use std::mem;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,6 +54,13 @@ fn cost_of(appends: &[Arc<Append>]) -> Cost {
 fn with_appends(request: &AppendRequest, appends: Vec<Arc<Append>>) -> DecodedRequest {
     let AppendRequest { shard, session, low, ref members, .. } = *request;
     DecodedRequest::Append(Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends }))
+}
+
+/// The appends that `keep` accepts, which sees each once and in order. Allocates only if it rejects one.
+fn filtered(appends: &[Arc<Append>], mut keep: impl FnMut(&Arc<Append>) -> bool) -> Cow<'_, [Arc<Append>]> {
+    let Some(rejected) = appends.iter().position(|append| !keep(append)) else { return Cow::Borrowed(appends) };
+    let later = appends[rejected + 1..].iter().filter(|append| keep(append));
+    appends[..rejected].iter().chain(later).cloned().collect()
 }
 
 /// Copies an append, so that it does not keep its whole frame in memory while it waits.
@@ -255,7 +263,7 @@ impl Admission<'_> {
         };
         let caller = self.server.caller(self.client);
         if let DecodedRequest::Append(request) = &request {
-            self.admit_appends(request, request.appends.clone(), &caller, &audit_key);
+            self.admit_appends(request, &request.appends, &caller, &audit_key);
             return Ok(());
         }
         let name = audit_key.color.clone();
@@ -287,6 +295,7 @@ impl Admission<'_> {
             let audit_key =
                 AuditKey { requester, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(refusal) = refusal else {
+                self.server.attribute_tags(run).await;
                 self.admit_at_rate(&request, run, &caller, &audit_key);
                 continue;
             };
@@ -298,30 +307,42 @@ impl Admission<'_> {
     }
 
     /// Admits the appends to one color that rate limits allow now, and queues the others.
-    fn admit_at_rate(&mut self, request: &AppendRequest, run: &[Arc<Append>], caller: &Caller, audit_key: &AuditKey) {
-        let mut passed = Vec::with_capacity(run.len());
-        for append in run {
+    fn admit_at_rate(
+        &mut self,
+        request: &Arc<AppendRequest>,
+        run: &[Arc<Append>],
+        caller: &Caller,
+        audit_key: &AuditKey,
+    ) {
+        let passed = filtered(run, |append| {
             let demand = Demand::of_append(Arc::clone(&caller.principal), audit_key.color.clone(), append);
-            if self.try_pass(caller, &demand) {
-                passed.push(Arc::clone(append));
-            } else if !self.queue.is_probe(request, append) {
+            let has_passed = self.try_pass(caller, &demand);
+            if !has_passed && !self.queue.is_probe(request, append) {
                 let request = with_appends(request, vec![detached(append)]);
                 self.delay(&demand, Authorized { request, audit_key: Some(audit_key.clone()) });
             }
-        }
-        self.admit_appends(request, passed, caller, audit_key);
+            has_passed
+        });
+        self.admit_appends(request, &passed, caller, audit_key);
     }
 
     /// Admits appends that have passed the rate limits, except those that exceed the caller's share of tag slots.
     fn admit_appends(
         &mut self,
-        request: &AppendRequest,
-        mut appends: Vec<Arc<Append>>,
+        request: &Arc<AppendRequest>,
+        appends: &[Arc<Append>],
         caller: &Caller,
         audit_key: &AuditKey,
     ) {
         let audit = &self.server.access.audit;
-        let refused: Vec<_> = appends.extract_if(.., |append| !self.server.admit_tags(caller, append)).collect();
+        let mut refused = Vec::new();
+        let appends = filtered(appends, |append| {
+            let fits = self.server.admit_tags(caller, append);
+            if !fits {
+                refused.push(Arc::clone(append));
+            }
+            fits
+        });
         if !refused.is_empty() {
             let audit_key = AuditKey { outcome: Outcome::OverLimit, ..audit_key.clone() };
             let detail = Some("its share of the shard's tags is used up".to_owned());
@@ -330,7 +351,11 @@ impl Admission<'_> {
         }
         if !appends.is_empty() {
             audit.count(audit_key.clone(), appends.len() as u64, cost_of(&appends), None);
-            self.admitted.push(with_appends(request, appends));
+            self.admitted.push(if appends.len() == request.appends.len() {
+                DecodedRequest::Append(Arc::clone(request))
+            } else {
+                with_appends(request, appends.into_owned())
+            });
         }
     }
 }
