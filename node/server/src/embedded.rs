@@ -126,6 +126,7 @@ async fn serve(
     let mut supervised = Ok(());
     let open = async {
         let start = security::Start::new(&security, &options);
+        start.check()?;
         let folder = folder::open(&options, &mut rollback).await?;
         let access = start.open(&*folder.metadata, &mut rollback).await?;
         let mut shards = shards(folder, &access).await?.into_iter();

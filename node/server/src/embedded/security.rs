@@ -1,5 +1,7 @@
 //! Access control and transport settings of a single-process cluster.
 
+use std::fs;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use flexlog_tree_config::Metadata;
@@ -14,13 +16,18 @@ use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::transport::Transport;
 
+/// Marks a folder that was never served on a non-loopback address without rights. A folder without it may have been,
+/// and must still start that way.
+const NEVER_OPEN_FILE: &str = "never-open";
+
 /// The security settings of `flexlog up`, in addition to its [`Options`].
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct Security {
     pub mode: Option<AccessMode>,
     pub transport: Transport,
-    /// Has no effect: a non-loopback address without rights always gets a warning.
+    /// Refuse a non-loopback address that has neither rights nor an access mode. Without this it only gets a
+    /// warning.
     pub is_strict: bool,
     pub http: Option<HttpEndpoint>,
     /// Set during the start if the cluster admits only clients with a certificate while rights are off.
@@ -51,6 +58,18 @@ impl<'a> Start<'a> {
         address.filter(|_| !self.security.transport.has_certificates())
     }
 
+    fn never_open_file(&self) -> PathBuf {
+        self.options.directory.join(NEVER_OPEN_FILE)
+    }
+
+    /// Runs the checks that are possible before the folder is created.
+    pub(super) fn check(&self) -> Result<(), StartError> {
+        match self.exposed().filter(|_| self.is_new && self.security.is_strict && self.security.mode.is_none()) {
+            Some(address) => Err(ModeOption::Flag.refusal(address)),
+            None => Ok(()),
+        }
+    }
+
     pub(super) async fn open(
         &self,
         metadata: &dyn Metadata,
@@ -58,7 +77,7 @@ impl<'a> Start<'a> {
     ) -> Result<Arc<Access>, StartError> {
         let Self { security, is_new, .. } = self;
         let folder = &self.options.directory;
-        let created = ["node.key", "audit"].map(|name| folder.join(name));
+        let created = ["node.key", "audit", NEVER_OPEN_FILE].map(|name| folder.join(name));
         rollback.add(created.into_iter().filter(|path| *is_new && is_missing(path)));
         let setup = Setup {
             name: "root".to_owned(),
@@ -71,10 +90,19 @@ impl<'a> Start<'a> {
         if security.transport.has_certificates() && security.mode != Some(AccessMode::Open) {
             security.needs_rights.get_or_init(|| Arc::clone(&access));
         }
+        let is_grandfathered = !security.is_strict || !is_new && is_missing(&self.never_open_file());
         if let Some(address) = self.exposed() {
-            access.check_address(address, Exposure { is_encrypted: false, is_grandfathered: true })?;
+            access.check_address(address, Exposure { is_encrypted: false, is_grandfathered })?;
         }
         security.http.iter().try_for_each(|http| access.check_http(http))?;
+        let marked = match self.exposed().is_some() && !access.is_on() {
+            true if !is_missing(&self.never_open_file()) => fs::remove_file(self.never_open_file()),
+            false if *is_new && security.is_strict => {
+                fs::write(self.never_open_file(), "This cluster was never served beyond loopback without rights.\n")
+            }
+            _ => Ok(()),
+        };
+        marked.map_err(|source| StartError::Folder { path: folder.clone(), source })?;
         Ok(access)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use flexlog_server::embedded::{Options, Security, run_secured};
 use flexlog_testkit::cluster::{Cluster, Plan};
 use flexlog_testkit::{On, folder};
 
@@ -49,4 +50,17 @@ fn a_cluster_warns_beyond_loopback_unless_it_has_rights() {
     User::at(file.address("replica-1"), &[]).fails("colors", "not authenticated");
     let key = folder.path().join("data/node.key");
     User::at(file.address("replica-1"), &["--token-file", key.to_str().unwrap()]).run_with("append a", "x\n");
+}
+
+#[tokio::test]
+async fn a_strict_program_refuses_an_address_that_it_never_served_without_rights() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let start = |listen: &str| {
+        let options =
+            Options { listen: Some(listen.into()), replicas: Some(1), ..Options::new(folder.path().join("data")) };
+        run_secured(options, Security { is_strict: true, ..Security::default() }, drop, async {})
+    };
+    assert!(start(BEYOND).await.unwrap_err().to_string().contains(DANGER));
+    start("127.0.0.1:0").await.unwrap();
+    assert!(start(BEYOND).await.unwrap_err().to_string().contains(DANGER));
 }
