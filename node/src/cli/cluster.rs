@@ -232,10 +232,9 @@ fn relay(line: &str) {
 
 fn announce_ready(topology: &Topology, file: &Path) {
     let Some(replica) = topology.shards().iter().flat_map(|shard| &shard.replicas).next() else { return };
-    let mut flags = format!(" --cluster {}", replica.address);
-    if let Transport::Quic { certificates } = &topology.transport {
-        flags += &format!(" --certs {}", certificates.display());
-    }
-    announce(&format!("ready: {} of {}\n{}", census(topology), file.display(), things_to_try(&flags)));
+    let certificates =
+        if let Transport::Quic { certificates } = &topology.transport { Some(certificates.as_path()) } else { None };
+    let next = things_to_try(Some(&replica.address), &topology.data, certificates);
+    announce(&format!("ready: {} of {}\n{next}", census(topology), file.display()));
     lifecycle::notify_ready();
 }

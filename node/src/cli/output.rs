@@ -1,6 +1,7 @@
 //! What the command prints on standard output.
 
 use std::io::{self, BufWriter, Write};
+use std::path::Path;
 
 use clap::Args;
 use clap::builder::styling::Style;
@@ -28,10 +29,31 @@ pub(super) fn announce(text: &str) {
     let _ = out.write_all(format!("{text}\n").as_bytes()).and_then(|()| out.flush());
 }
 
-/// Commands for a newcomer to try; `flags` lead them to the cluster.
-pub(super) fn things_to_try(flags: &str) -> String {
+/// Commands for a newcomer to try. `address` is `None` for the default one.
+pub(super) fn things_to_try(address: Option<&str>, data: &Path, certificates: Option<&Path>) -> String {
+    // The key is created when rights are turned on, and no other token may exist yet.
+    let key = Some(data.join("node.key")).filter(|key| key.exists());
+    let flags = [
+        address.map(|address| format!(" --cluster {address}")),
+        certificates.map(|folder| {
+            if key.is_some() && !folder.join("client.pem").exists() {
+                format!(" --ca {}", shell_word(&folder.join("ca.pem")))
+            } else {
+                format!(" --certs {}", shell_word(folder))
+            }
+        }),
+        key.map(|key| format!(" --token-file {}", shell_word(&key))),
+    ];
+    let flags: String = flags.into_iter().flatten().collect();
     let commands = ["echo hello | flexlog append orders", "flexlog tail orders --follow", "flexlog status"];
     format!("try:{}", commands.map(|command| format!("\n  {command}{flags}")).concat())
+}
+
+/// A path, quoted if a shell would not take it as it is.
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// What is printed of a record.

@@ -41,6 +41,13 @@ enum Mode {
 }
 
 impl SecurityArgs {
+    pub(super) fn certificates(&self) -> Option<&std::path::Path> {
+        #[cfg(feature = "quic")]
+        return self.certs.as_deref();
+        #[cfg(not(feature = "quic"))]
+        None
+    }
+
     pub(super) fn security(&self, http: Option<HttpEndpoint>) -> Result<Security, Stop> {
         let mode =
             self.access.map(|mode| if matches!(mode, Mode::Rights) { AccessMode::Rights } else { AccessMode::Open });

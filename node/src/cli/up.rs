@@ -149,19 +149,20 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let serves = |ready: Ready| {
         let (connector, needs_rights) = (ready.connector.clone(), needs_rights.get().cloned());
         let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
-        announce_ready(ready, &directory, entrance.and_then(|entrance| opener.open(entrance)));
+        let http = entrance.and_then(|entrance| opener.open(entrance));
+        announce_ready(ready, &directory, args.security.certificates(), http);
     };
     Ok(embedded::run_secured(options, security, serves, http.until(lifecycle::shutdown_signal_after_recovery()?))
         .await?)
 }
 
-fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {
+fn announce_ready(ready: Ready, directory: &str, certificates: Option<&Path>, http: Option<String>) {
     let Ready { address: Some(address), mut devices, shards, .. } = ready else { return };
     let replicas =
         count(devices.len(), "replica") + &if shards > 1 { format!(" in {shards} shards") } else { String::new() };
     devices.dedup();
-    let is_default = address.to_string() == format!("127.0.0.1:{DEFAULT_PORT}");
-    let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });
+    let unusual = Some(address.to_string()).filter(|address| *address != format!("127.0.0.1:{DEFAULT_PORT}"));
+    let next = things_to_try(unusual.as_deref(), Path::new(directory), certificates);
     let http = http.map(|line| line + "\n").unwrap_or_default();
     announce(&format!("ready {address}\n{http}data in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
     lifecycle::notify_ready();

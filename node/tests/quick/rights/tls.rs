@@ -1,5 +1,7 @@
 //! Rights over QUIC: certificates name principals, and clients need none.
 
+use std::process::Command;
+
 use super::cluster::PLAN;
 use super::{PATIENCE, UNAUTHENTICATED, User, up};
 use flexlog_client::Credentials;
@@ -7,7 +9,8 @@ use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::quic;
 use flexlog_testkit::cluster::{Cluster, Plan, make_certificates};
-use flexlog_testkit::{On, folder, turn};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{On, binary, folder, run, turn};
 
 #[test]
 fn a_certificate_names_a_principal_and_a_clients_is_no_nodes() {
@@ -61,4 +64,20 @@ fn up_serves_clients_that_have_only_the_ca() {
     make_certificates(&foreign, &[], &[]);
     User::at(&server.address, &["--ca", foreign.join("ca.pem").to_str().unwrap()])
         .fails("colors", "is not of the expected CA");
+}
+
+#[test]
+fn the_command_that_up_suggests_works_with_rights_and_certificates() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let certs = folder.path().join("certs");
+    make_certificates(&certs, &["root".to_owned()], &[]);
+    let mut command = Command::new(binary());
+    command.args(["up", "--replicas=1", "--listen=127.0.0.1:0", "--http=none", "--access=rights", "--certs"]);
+    command.arg(certs).arg("--dir").arg(folder.path().join("Ann's data"));
+    let server = Process::spawn(command, 4).unwrap();
+    let suggested = server.announcement.lines().last().unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &suggested.replacen("flexlog", "\"$0\"", 1)]).arg(binary());
+    let output = run(shell, b"");
+    assert_eq!(output.stdout, b"1.0\n", "{suggested}: {output:?}");
 }
