@@ -20,6 +20,7 @@ const MAX_SPLIT_BYTES: usize = 32 << 20;
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
 /// The compressed bytes that are decoded before other requests get a turn.
 const INFLATE_STEP_BYTES: usize = 4 << 10;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// How to read one request's body.
 pub(crate) struct Reader {
@@ -61,8 +62,11 @@ impl Reader {
     }
 
     async fn inflate(&self, mut input: &[u8], share: &Share) -> Result<Buffer, Problem> {
+        // A body that does not even begin like gzip has another encoding than it claims.
+        let is_gzip = input.iter().zip(GZIP_MAGIC).all(|(byte, magic)| *byte == magic);
+        let code = if is_gzip { Code::BAD_REQUEST } else { Code::UNSUPPORTED_ENCODING };
         let invalid = |error: io::Error| {
-            Problem::new(Code::UNSUPPORTED_ENCODING, format!("the body is not valid gzip: {error}"))
+            Problem::new(code, format!("the body is not valid gzip: {error}"))
                 .next_step("Send all of the gzip data unchanged; with curl, use --data-binary.")
         };
         let mut decoder = MultiGzDecoder::new(Vec::new());

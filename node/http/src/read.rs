@@ -34,6 +34,10 @@ pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
         ReadOutcome::Record(record) => record,
         ReadOutcome::Hole => return Err(problem(Code::HOLE, "names no record, and never will")),
         ReadOutcome::Trimmed { point } => return Err(problem(Code::TRIMMED, "was trimmed").with("trimmed", point)),
+        ReadOutcome::NotYet { tail } if number.epoch() > tail.epoch() => {
+            let step = "Check that the number is from this color and cluster. GET …/follow waits for new records.";
+            return Err(problem(Code::NOT_YET, "is in an epoch that has not begun").with("tail", tail).next_step(step));
+        }
         ReadOutcome::NotYet { tail } => return Err(problem(Code::NOT_YET, "has no record yet").with("tail", tail)),
     };
     if is_json {

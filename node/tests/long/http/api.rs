@@ -107,6 +107,7 @@ fn conditions_say_what_they_met_and_numbers_what_they_name() {
     let read = |number: &str| node.get(&format!("/v1/colors/a/records/{number}"));
     read("1.1").problem("hole");
     read("one").problem("bad_request");
+    assert!(!read("9.0").problem("not_yet")["next_step"].to_string().contains("from="), "that follow is refused");
     assert_eq!(read("1.4").problem("not_yet")["tail"], "1.4");
     assert_eq!(node.post("/v1/colors/a/trim?upto=1.4", "").problem("beyond_tail")["tail"], "1.4");
     assert_eq!(node.post("/v1/colors/a/trim?upto=1.0", "").ok()["trimmed"], "1.0");

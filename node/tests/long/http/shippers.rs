@@ -25,7 +25,7 @@ fn gzip_is_decoded_within_the_size_limit() {
 
     let valid = gzip("refused\n");
     for invalid in [&valid[..valid.len() - 1], &valid[..12], &[&valid[..], b"rest"].concat()] {
-        compressed.post(LINES, invalid).problem("unsupported_encoding");
+        compressed.post(LINES, invalid).problem("bad_request");
     }
     for header in ["Content-Encoding: br", "Content-Encoding: gzip, gzip", "Transfer-Encoding: deflate, chunked"] {
         node.header(header).post(LINES, &valid).problem("unsupported_encoding");
@@ -33,7 +33,7 @@ fn gzip_is_decoded_within_the_size_limit() {
     let gigabyte = gzip(vec![0; 1 << 20]).repeat(1024);
     compressed.post(LINES, gigabyte).problem("too_large");
     assert_eq!(column(&compressed.get("/v1/colors/a/records").ok(), "data"), ["one", "two", "three"]);
-    assert!(text(&node.get("/metrics").body).contains("flexlog_http_responses_total{status=\"415\"} 6\n"));
+    assert!(text(&node.get("/metrics").body).contains("flexlog_http_responses_total{status=\"415\"} 3\n"));
 }
 
 #[test]
