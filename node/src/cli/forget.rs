@@ -10,7 +10,7 @@ use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
-use super::source::{Form, LineFormat, Source};
+use super::source::Source;
 use super::{Common, Stop, count, tags};
 
 /// How long to wait for a replica to hear of what was forgotten, and how often.
@@ -39,14 +39,9 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let log = args.common.connect().await?.existing_color(&args.color).await?;
     let mut named = args.tags;
     if let Some(file) = &args.file {
-        let mut lines = Source::open(Some(file))?.read(Form::Lines(LineFormat::Text), Vec::new());
-        while let Some(batch) = lines.next().await? {
-            for line in batch {
-                let text = String::from_utf8_lossy(line.record.payload());
-                if !text.trim().is_empty() {
-                    named.push(tags::known(&text).map_err(|why| Stop::Failed(format!("{}: {why}", file.display())))?);
-                }
-            }
+        let text = Source::open(Some(file))?.text().await?;
+        for line in text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()) {
+            named.push(tags::known(line).map_err(|why| Stop::Failed(format!("{}: {why}", file.display())))?);
         }
     }
     let forgotten = match named.is_empty() && args.file.is_none() {
@@ -79,6 +74,7 @@ pub(super) async fn spent(log: &Log) -> Result<usize, Stop> {
 
 async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<usize, Stop> {
     let Some(upto) = log.tail().await?.below() else { return Ok(0) };
+    let count = named.len();
     let mut found = Vec::new();
     for tag in named {
         let tag = tags::of(Some(log), tag).await?;
@@ -90,9 +86,9 @@ async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<us
                  forgotten"
             )));
         }
+        found.extend(tags::also_meant(log, &tag).await?);
         found.push(tag);
     }
-    let count = found.len();
     log.forget_tags(found, upto).await?;
     Ok(count)
 }

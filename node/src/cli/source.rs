@@ -95,6 +95,14 @@ impl Source {
         Self { name, size: size.filter(|size| *size > 0), is_terminal: input.is_terminal(), input: Box::new(input) }
     }
 
+    /// Reads all of it as text.
+    pub(crate) async fn text(self) -> Result<String, Stop> {
+        let Self { name, input, .. } = self;
+        let text =
+            tokio::task::spawn_blocking(|| io::read_to_string(Text::new(input))).await.map_err(io::Error::other)?;
+        text.map_err(|error| Stop::Failed(format!("{}. Give a text file in UTF-8", Fault::Read(error).about(&name))))
+    }
+
     /// Reads on a thread of its own, since files and terminals block. Each record has these tags.
     pub(crate) fn read(self, form: Form, tags: Vec<Tag>) -> Input {
         let (to, batches) = mpsc::channel(BATCHES_AHEAD);

@@ -40,6 +40,21 @@ pub(crate) async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
     Ok(other)
 }
 
+/// The usual spelling of an unusual tag, if neither has records that would show which one is meant.
+pub(crate) async fn also_meant(log: &Log, tag: &Tag) -> Result<Option<Tag>, Stop> {
+    let usual: String = String::from_utf8_lossy(tag.as_bytes()).trim().nfc().collect();
+    let Some(usual) = Tag::new(usual).ok().filter(|usual| usual != tag) else { return Ok(None) };
+    for spelling in [tag, &usual] {
+        match log.tag(spelling.clone()).read_prev(SeqNum::MAX).await {
+            Ok(PrevOutcome::Record { .. }) => return Ok(None),
+            Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => return Ok(None),
+            outcome => drop(outcome?),
+        }
+    }
+    note(&format!("no record has the tag '{}', so its spelling '{}' is used too", escaped(tag), escaped(&usual)));
+    Ok(Some(usual))
+}
+
 /// The conditions to send for `typed`, with records that have the tags `written`.
 ///
 /// If the records get another spelling than the one that is checked, they would leave the condition true for a second

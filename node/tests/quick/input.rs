@@ -272,3 +272,17 @@ fn tags_without_records_are_forgotten_all_at_once() {
     assert_eq!(taken(), 0);
     server.run_with(&["append", "orders", "--tag", "order-1", "--if-none", "order-1"], b"new\n");
 }
+
+#[test]
+fn a_list_of_tags_is_read_as_editors_save_it() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let forget = ["forget", "a", "--file", "-"];
+    for list in ["\u{fc} \nbob\t\n", "\u{fc}\rbob", "\u{feff}u\u{308}\n\nbob\r\n"] {
+        let number = text(&server.run_with(&["append", "a", "--tag", "\u{fc}", "--tag", "bob"], b"x\n").stdout);
+        server.run(&["trim", "a", number.trim()]);
+        assert_eq!(server.run_with(&forget, list.as_bytes()).stdout, b"forgot 2 tags of a\n");
+        assert_eq!(json_lines(&server.run(&["info", "a", "--json"]))[0]["tags"], 0, "{list:?}");
+    }
+    assert!(server.fails(&forget, b"\xfc\n", 1).contains("UTF-8"));
+}
