@@ -67,7 +67,7 @@ const ALL: &[&str] = &[
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
-    Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
+    Rule { member: "protocol", may_use: &["text"], runtime: Runtime::Features(&["net", "quic"]) },
     Rule { member: "text", may_use: &[], runtime: Runtime::Never },
     Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },

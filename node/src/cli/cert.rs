@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use flexlog_protocol::net::quic::Credentials;
 use flexlog_protocol::net::quic::certificate::{Certificate, Moment};
 use flexlog_protocol::net::quic::credentials::{CA_FILE, check_name, read_certificate};
+use flexlog_tree_config::text::read_pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
@@ -141,12 +142,12 @@ fn ca(dir: &Path) -> Result<(Certificate, Issuer<'static, KeyPair>), Stop> {
             key.display()
         ))
     };
-    let pem = fs::read_to_string(&key).map_err(|error| unusable(&error.to_string()))?;
+    let pem = read_pem(&key).map_err(|error| unusable(&error.to_string()))?;
     let pair = KeyPair::from_pem(&pem).map_err(|_| unusable("it holds no private key in PEM form"))?;
     if pair.subject_public_key_info() != certificate.public_key {
         return Err(unusable(&format!("it is not the key of {}", path.display())));
     }
-    let pem = fs::read_to_string(&path).map_err(|error| cannot("read", &path, &error))?;
+    let pem = read_pem(&path).map_err(|error| cannot("read", &path, &error))?;
     let issuer = Issuer::from_ca_cert_pem(&pem, pair)?;
     if !certificate.is_ca || certificate.until <= Moment::now() {
         let until = certificate.until;
@@ -185,7 +186,7 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
     }
     check_clock(&dir)?;
     let mut staging = Staging::new(&dir)?;
-    let read = |path: &Path| fs::read(path).map_err(|error| cannot("read", path, &error));
+    let read = |path: &Path| read_pem(path).map(String::into_bytes).map_err(|error| cannot("read", path, &error));
     staging.write(CA_FILE, &read(&dir.join(CA_FILE))?, 0o644)?;
     let mut lines = Vec::new();
     for (name, certificate, _, hosts) in &wanted {

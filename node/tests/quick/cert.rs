@@ -146,3 +146,26 @@ fn a_clock_that_is_behind_changes_nothing() {
     assert!(errors.contains("'later' was made after") && errors.contains("set the clock"), "{errors}");
     assert!(files() == before, "files were changed");
 }
+
+#[test]
+fn certificates_and_keys_are_read_as_editors_save_them() {
+    let editors: [fn(&str) -> Vec<u8>; 4] = [
+        |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into(),
+        |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |pem| format!("  {}", pem.replace('\n', " \t\n\n  ")).into(),
+        |pem| [b"# M\xfcller\r", pem.trim().replace('\n', "\r").as_bytes()].concat(),
+    ];
+    for save in editors {
+        let folder = tempfile::tempdir().unwrap();
+        let certs = folder.path();
+        works(certs, &["init"]);
+        works(certs, &["issue", "a"]);
+        for file in ["ca.pem", "ca.key", "a.pem", "a.key"].map(|name| certs.join(name)) {
+            fs::write(&file, save(&fs::read_to_string(&file).unwrap())).unwrap();
+        }
+        assert_eq!(Credentials::load(certs, "a").unwrap().certificate().name, "a");
+        flexlog_service::http::tls::server_config(&certs.join("a.pem"), &certs.join("a.key")).unwrap();
+        works(certs, &["issue", "a", "--renew"]);
+        Credentials::load(certs, "a").unwrap();
+    }
+}

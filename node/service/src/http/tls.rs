@@ -6,11 +6,12 @@
 //! also verifies them against that CA.
 
 use std::fmt::Display;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
+use flexlog_text::encoding::read_pem;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::ring::default_provider;
@@ -83,12 +84,12 @@ fn load(certificate: &Path, key: &Path) -> io::Result<Arc<CertifiedKey>> {
         io::Error::other(format!("cannot use {files}: {why}; give a certificate and its private key in PEM"))
     };
     let read =
-        |path: &Path| fs::read(path).map_err(|error| invalid(&format!("cannot read {}: {error}", path.display())));
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
+        |path: &Path| read_pem(path).map_err(|error| invalid(&format!("cannot read {}: {error}", path.display())));
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(certificate)?.as_bytes()).collect();
     let chain = chain.map_err(|error| invalid(&error))?;
     let mut failure = invalid(&"no private key found");
     // During `flexlog cert issue --renew` the file holds both the old key and the new one.
-    for private in PrivateKeyDer::pem_slice_iter(&read(key)?) {
+    for private in PrivateKeyDer::pem_slice_iter(read(key)?.as_bytes()) {
         let private = private.map_err(|error| invalid(&error))?;
         match CertifiedKey::from_der(chain.clone(), private, &default_provider()) {
             Ok(certified) => return Ok(Arc::new(certified)),
@@ -100,6 +101,8 @@ fn load(certificate: &Path, key: &Path) -> io::Result<Arc<CertifiedKey>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

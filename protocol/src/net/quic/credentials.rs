@@ -2,9 +2,9 @@
 //! are read again when they change, see `super::renewal`.
 
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use ring::hmac;
@@ -235,7 +235,8 @@ pub(super) fn read_cas(path: &Path, next: &str) -> Result<Certificates, Credenti
 }
 
 fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
-    fs::read(path).map_err(|source| CredentialsError::Unreadable { path: path.to_owned(), source, next })
+    let pem = flexlog_text::encoding::read_pem(path);
+    pem.map(String::into_bytes).map_err(|source| CredentialsError::Unreadable { path: path.to_owned(), source, next })
 }
 
 /// What the certificate of `name` in `directory` says, good or not; that of the CA is called `ca`.
