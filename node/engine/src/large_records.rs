@@ -30,14 +30,15 @@ impl LargeRecords {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
+    use flexlog_protocol::record::{Attributes, UnixNanos};
 
     use super::*;
 
     #[test]
     fn only_identical_records_are_shared() {
         let record = |byte| Record::new(vec![byte; MIN_BYTES]).unwrap();
-        let records = [record(0), record(1), record(0).with_time(SystemTime::UNIX_EPOCH), record(0)];
+        let timed = Attributes { time: UnixNanos::from_raw(1), trace: None };
+        let records = [record(0), record(1), record(0).with_attributes(timed), record(0)];
         let mut records = records.map(|record| (SeqNum::MIN, record));
         LargeRecords::default().share(&mut records);
         let [first, others @ ..] = records.each_ref().map(|(_, record)| record.payload().as_ptr());
