@@ -67,7 +67,7 @@ const ALL: &[&str] = &[
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
-    Rule { member: "protocol", may_use: &["text"], runtime: Runtime::Features(&["net", "quic"]) },
+    Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
     Rule { member: "text", may_use: &[], runtime: Runtime::Never },
     Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
@@ -77,7 +77,7 @@ const RULES: &[Rule] = &[
     Rule { member: "engine", may_use: &["protocol", "tree-config", "sequencer", "replica"], runtime: Runtime::Never },
     Rule { member: "client", may_use: &["protocol", "tree-config"], runtime: Runtime::Yes },
     Rule { member: "admin", may_use: &["protocol", "tree-config", "objects", "client"], runtime: Runtime::Yes },
-    Rule { member: "service", may_use: &["text", "client"], runtime: Runtime::Yes },
+    Rule { member: "service", may_use: &["protocol", "text", "client"], runtime: Runtime::Yes },
     Rule { member: "http", may_use: &["protocol", "tree-config", "client", "service"], runtime: Runtime::Yes },
     Rule { member: "server", may_use: &["protocol", "tree-config", "storage-pm", "objects", "sequencer", "replica", "engine", "client", "admin", "http", "service"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },

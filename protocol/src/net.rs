@@ -13,6 +13,7 @@
 mod accepted;
 mod frame;
 pub mod in_process;
+pub mod pem;
 mod presence;
 #[cfg(feature = "quic")]
 pub mod quic;

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use flexlog_protocol::net::pem::read_pem;
 use flexlog_protocol::net::quic::Credentials;
 use flexlog_protocol::net::quic::certificate::{Certificate, Moment};
 use flexlog_protocol::net::quic::credentials::{CA_FILE, check_name, read_certificate};
-use flexlog_tree_config::text::read_pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,

@@ -34,19 +34,6 @@ pub fn read_secret(path: &Path) -> io::Result<String> {
     Ok(secret.to_owned())
 }
 
-/// Reads a file of certificates or keys in PEM, and removes what strict parsers refuse: whitespace around lines, blank
-/// lines, and the byte order marks of files that were concatenated. Comments may be in any encoding.
-///
-/// # Errors
-/// The file is unreadable, or is invalid UTF-16.
-pub fn read_pem(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    Text::new(File::open(path)?).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|line| !line.is_empty());
-    Ok(lines.flat_map(|line| [line, "\n"]).collect())
-}
-
 /// Reads text from `inner` as UTF-8.
 ///
 /// Reading fails with `InvalidData` for UTF-16 that is broken, and for what looks like it but has no mark.

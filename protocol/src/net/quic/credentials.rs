@@ -235,7 +235,7 @@ pub(super) fn read_cas(path: &Path, next: &str) -> Result<Certificates, Credenti
 }
 
 fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
-    let pem = flexlog_text::encoding::read_pem(path);
+    let pem = crate::net::pem::read_pem(path);
     pem.map(String::into_bytes).map_err(|source| CredentialsError::Unreadable { path: path.to_owned(), source, next })
 }
 
