@@ -285,7 +285,7 @@ impl Host {
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
         lock(&self.tasks).spawn(async move {
-            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.gate_elections())
+            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.pause_while_unwritable())
         });
         Ok(member)
     }
@@ -459,10 +459,10 @@ impl Host {
             }
             Call::Join { group, name, cluster } => json(self.join(group, &name, cluster).await?),
             Call::ClusterName => json(self.cluster_name.get()),
-            Call::PreVote(request) => {
-                let member = self.member().filter(|member| member.id == request.to);
-                json(member.map(|member| member.on_pre_vote(request)).unwrap_or_default())
-            }
+            Call::PreVote(request) => json(match self.member().filter(|member| member.id == request.to) {
+                Some(member) => member.on_pre_vote(request).await,
+                None => None,
+            }),
             Call::Member(id, rpc) => {
                 let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
                 member.answer(rpc, snapshot).await

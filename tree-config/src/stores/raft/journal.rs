@@ -14,11 +14,12 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::ClusterId;
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::marks::{Mark, Marks};
-use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
+use super::wire::with_snapshot_id;
+use super::{Entry, Id, LeaderId, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
@@ -34,6 +35,7 @@ struct Header {
     group: Id,
     id: Id,
     vote: Option<Vote>,
+    #[serde(serialize_with = "with_snapshot_id")]
     snapshot: SnapshotMeta,
     bytes: usize,
 }
@@ -89,16 +91,24 @@ impl Contents {
     /// The contents for the only member of a new group, as if a snapshot of `state` had been installed.
     pub(super) fn founding(voter: Voter, state: &State) -> io::Result<Self> {
         let empty = Self::empty(random_id())?;
-        let first = LogId::new(CommittedLeaderId::new(1, empty.id), 1);
+        let first = LogId::new(LeaderId { term: 1, node_id: empty.id }, 1);
         let members = openraft::Membership::new(vec![[empty.id].into()], BTreeMap::from([(empty.id, voter)]));
-        let meta = meta_of(Some(first), Membership::new(Some(first), members));
+        let last_membership = Membership::new(Some(first), members.map_err(io::Error::other)?);
+        let meta = SnapshotMeta { last_log_id: Some(first), last_membership };
         Ok(Self { vote: Some(Vote::new(1, empty.id)), meta, snapshot: text_of(state)?, ..empty })
     }
 
     pub(super) fn change(&mut self, change: Change) {
         match change {
             Change::Vote(vote) => self.vote = Some(vote),
-            Change::Append(entries) => self.log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
+            Change::Append(entries) => {
+                for entry in entries {
+                    if let EntryPayload::Membership(members) = &entry.payload {
+                        self.marks.retain(|id, _| members.get_node(id).is_some());
+                    }
+                    self.log.insert(entry.log_id.index, entry);
+                }
+            }
             Change::Truncate(index) => drop(self.log.split_off(&index)),
         }
     }
@@ -108,7 +118,7 @@ impl Contents {
     }
 
     pub(super) fn own_mark(&self) -> Mark {
-        Mark::new(self.vote.unwrap_or_default(), self.last_log_id())
+        self.vote.map(|vote| Mark::new(vote, self.last_log_id())).unwrap_or_default()
     }
 
     /// Whether the newest membership, committed or not, makes this member a voter.
@@ -179,11 +189,6 @@ impl Contents {
         }
         Ok((contents, good as u64))
     }
-}
-
-pub(super) fn meta_of(last_log_id: Option<LogId>, last_membership: Membership) -> SnapshotMeta {
-    let snapshot_id = last_log_id.map(|last| last.to_string()).unwrap_or_default();
-    SnapshotMeta { last_log_id, last_membership, snapshot_id }
 }
 
 /// The cluster that a state belongs to; `None` if it has no cluster record yet.

@@ -1,15 +1,16 @@
 //! The [`Metadata`] that a member serves during one term as leader.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::{Instant, ReadPolicy, ServerState};
 
+use super::storage::Storage;
 use super::{Metrics, Outcome, Proposal, Raft, Vote};
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
-use crate::stores::journal::Shared;
 use crate::transaction::Transaction;
 
 /// The delay before a failed leadership confirmation is retried.
@@ -20,14 +21,24 @@ pub(super) struct Leader {
     pub(super) raft: Raft,
     /// The vote that elected it.
     pub(super) vote: Vote,
-    pub(super) state: Arc<Shared>,
+    pub(super) storage: Storage,
     /// After this long without a majority's response, another leader may exist.
     pub(super) lease: Duration,
 }
 
 /// The vote by which a member leads, if it does.
 pub(super) fn leadership(metrics: &Metrics) -> Option<Vote> {
-    (metrics.running_state.is_ok() && metrics.state == ServerState::Leader).then_some(metrics.vote)
+    // The metrics show a vote only once it is durable.
+    let leads = metrics.running_state.is_ok() && metrics.state == ServerState::Leader && metrics.vote.committed;
+    leads.then_some(metrics.vote)
+}
+
+/// How long ago a majority last confirmed this leader, if it has.
+pub(super) fn since_quorum(metrics: &Metrics) -> Option<Duration> {
+    if metrics.membership_config.voter_ids().eq([metrics.id]) {
+        return Some(Duration::ZERO);
+    }
+    metrics.last_quorum_acked.map(|time| Instant::elapsed(&*time))
 }
 
 impl Leader {
@@ -37,8 +48,7 @@ impl Leader {
         loop {
             let is_over = {
                 let now = metrics.borrow_and_update();
-                let unheard = Duration::from_millis(now.millis_since_quorum_ack.unwrap_or(0));
-                leadership(&now) != Some(self.vote) || unheard > self.lease
+                leadership(&now) != Some(self.vote) || since_quorum(&now) > Some(self.lease)
             };
             // Metrics come with each tick, unless the member is stuck on its disk.
             if is_over || !matches!(tokio::time::timeout(self.lease, metrics.changed()).await, Ok(Ok(()))) {
@@ -49,8 +59,30 @@ impl Leader {
 
     /// Waits until everything committed before this call is applied. Never completes once another member leads.
     pub(super) async fn confirm(&self) {
-        while self.raft.ensure_linearizable().await.is_err() {
+        loop {
+            // openraft compares only indexes, so another leader's entry can end its wait.
+            if let Ok(read) = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await
+                && self.storage.applied() >= Some(*read.log_id())
+            {
+                return;
+            }
             tokio::time::sleep(CONFIRM_AGAIN).await;
+        }
+    }
+
+    /// Replicates and applies a transaction. `None` if the outcome is unknown.
+    async fn propose(&self, transaction: Transaction) -> Option<Outcome> {
+        let proposal = Proposal { leader: self.vote.leader_id, transaction };
+        loop {
+            match self.raft.client_write(proposal.clone()).await {
+                Ok(response) => return Some(response.data),
+                // Nothing was appended. This also happens while heartbeats are merely late.
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
+                Err(_) => return None,
+            }
+            if tokio::time::timeout(CONFIRM_AGAIN, self.deposed()).await.is_ok() {
+                return Some(Outcome::Ignored);
+            }
         }
     }
 }
@@ -59,34 +91,33 @@ impl Leader {
 #[async_trait]
 impl Metadata for Leader {
     fn describe(&self) -> String {
-        self.state.what()
+        self.storage.state().what()
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
         self.confirm().await;
-        Ok(self.state.readable()?.state.get(key))
+        Ok(self.storage.state().readable()?.state.get(key))
     }
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
         self.confirm().await;
-        Ok(self.state.readable()?.state.list(kind, after, limit.min(MAX_PAGE)))
+        Ok(self.storage.state().readable()?.state.list(kind, after, limit.min(MAX_PAGE)))
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
         transaction.check()?;
-        let written = self.raft.client_write(Proposal { leader: self.vote.leader_id, transaction }).await;
         let (what, why) = (self.describe(), "its leader has changed: try again".to_owned());
-        match written.map(|response| response.data) {
-            Ok(Outcome::Committed(revision)) => Ok(revision),
-            Ok(Outcome::Conflict(key)) => Err(CommitError::Conflict { key }),
-            Ok(Outcome::Ignored) => Err(CommitError::Unavailable { what, why }),
+        match self.propose(transaction).await {
+            Some(Outcome::Committed(revision)) => Ok(revision),
+            Some(Outcome::Conflict(key)) => Err(CommitError::Conflict { key }),
+            Some(Outcome::Ignored) => Err(CommitError::Unavailable { what, why }),
             // Another member may have the entry, and commit it.
-            Err(_) => Err(CommitError::Unknown { what, why }),
+            None => Err(CommitError::Unknown { what, why }),
         }
     }
 
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
         self.confirm().await;
-        self.state.watch(after)
+        self.storage.state().watch(after)
     }
 }

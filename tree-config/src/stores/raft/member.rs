@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use flexlog_protocol::ClusterId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
-use openraft::{Config, Snapshot, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::{Config, SnapshotPolicy};
 use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::journal::cluster_of;
-use super::leader::{Leader, leadership};
+use super::leader::{Leader, leadership, since_quorum};
 use super::membership::MIN_VOTERS;
-use super::network::{Peers, Role, Rpc, VoterStatus};
+use super::network::{Peers, Role, VoterStatus};
 use super::storage::Storage;
-use super::{Id, Locator, Raft, lock};
+use super::wire::{AppendReply, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
+use super::{Id, Locator, Raft, Snapshot, lock};
 use crate::key::{Key, Value};
 use crate::record::Voter;
 use crate::stores::served;
@@ -34,7 +36,9 @@ pub(super) struct Member {
     /// While it leads: a warning for each unavailable voter, by name.
     pub(super) absent: Mutex<BTreeMap<String, String>>,
     /// When it last accepted a request of a leader.
-    pub(super) last_heartbeat: Mutex<Option<Instant>>,
+    last_heartbeat: Mutex<Option<Instant>>,
+    /// Held while it handles entries or a snapshot. openraft can apply out of order if a snapshot overlaps with either.
+    receiving: tokio::sync::Mutex<()>,
 }
 
 pub(super) fn json(answer: impl serde::Serialize) -> Result<Json, String> {
@@ -49,8 +53,11 @@ impl Member {
             heartbeat_interval: detect / 3,
             election_timeout_min: detect / 3 * 2,
             election_timeout_max: detect,
-            // Enabled by `gate_elections`.
-            enable_elect: false,
+            enable_pre_vote: Some(true),
+            // A restarted leader must be elected again: it does not know its commit index, and would serve stale reads.
+            enable_leader_restore: Some(false),
+            // Marks stop a member with an earlier copy. One of release `776c075` ignores them, and must catch up.
+            allow_log_reversion: Some(true),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 100,
             ..Config::default()
@@ -70,6 +77,7 @@ impl Member {
             server: Mutex::default(),
             absent: Mutex::default(),
             last_heartbeat: Mutex::default(),
+            receiving: tokio::sync::Mutex::default(),
         };
         member.locator.learn(member.wanted());
         Ok(member)
@@ -98,13 +106,13 @@ impl Member {
     /// Waits until this member leads, and a majority has confirmed that.
     pub(super) async fn lead(&self) -> (Leader, Arc<served::Server>) {
         loop {
-            let vote = self.raft.metrics().wait_for(|it| leadership(it).is_some()).await.map(|it| it.vote);
+            let vote = self.raft.metrics().wait_until(|it| leadership(it).is_some()).await.map(|it| it.vote);
             let Ok(vote) = vote else { return std::future::pending().await };
-            let (raft, state) = (self.raft.clone(), Arc::clone(self.storage.state()));
-            let leader = Leader { raft, vote, state, lease: self.locator.patience() };
+            let lease = self.locator.patience();
+            let leader = Leader { raft: self.raft.clone(), vote, storage: self.storage.clone(), lease };
             leader.confirm().await;
             // Check that the confirmation was for this term, so that no server is created for an earlier one.
-            if leadership(&self.raft.metrics().borrow()) == Some(vote) {
+            if leadership(&self.raft.metrics().borrow_watched()) == Some(vote) {
                 let mut last = lock(&self.server);
                 last.take_if(|(last, _)| last.vote != vote);
                 let server = || (leader.clone(), Arc::new(served::Server::new(Arc::new(leader))));
@@ -120,15 +128,18 @@ impl Member {
             Rpc::Append { vote, prev_log_id, entries, leader_commit, marks } => {
                 self.storage.merge_marks(marks)?;
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-                let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                let _receiving = self.receiving.lock().await;
+                let reply =
+                    AppendReply::from(self.raft.append_entries(request).await.map_err(|error| stopped(&error))?);
+                if !matches!(reply, AppendReply::HigherVote(_)) {
                     *lock(&self.last_heartbeat) = Some(Instant::now());
                 }
-                json(response)
+                json(reply)
             }
             Rpc::Vote { vote, last_log_id, marks } => {
                 self.storage.merge_marks(marks)?;
-                json(self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(|error| stopped(&error))?)
+                let response = self.raft.vote(VoteRequest::new(vote, last_log_id)).await;
+                json(VoteReply::from(response.map_err(|error| stopped(&error))?))
             }
             Rpc::Chunk { offset, text } => {
                 received.truncate(if offset == 0 { 0 } else { received.len() });
@@ -144,16 +155,41 @@ impl Member {
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));
                 }
-                let installed =
-                    self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Box::new(text.into()) });
-                json(installed.await.map_err(|error| stopped(&error))?)
+                let _receiving = self.receiving.lock().await;
+                // openraft loses its place if a snapshot ends inside the log. It skips one that is committed already.
+                let last = meta.last_log_id;
+                if last.is_some_and(|last| self.storage.has_entry(last)) {
+                    let commit =
+                        AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+                    _ = self.raft.append_entries(commit).await.map_err(|error| stopped(&error))?;
+                }
+                let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: text.into() }).await;
+                json(InstallReply { vote: response.map_err(|error| stopped(&error))?.vote })
             }
         }
     }
 
+    /// `None` if it has stopped, or its journal is an earlier copy.
+    pub(super) async fn on_pre_vote(&self, request: PreVote) -> Option<PreVoteReply> {
+        self.storage.merge_marks(request.marks).ok()?;
+        let response = self.raft.pre_vote(VoteRequest::new(request.vote, request.last_log_id)).await.ok()?;
+        Some(PreVoteReply { reply: response.into(), marks: self.storage.marks() })
+    }
+
+    /// Whether it has recently heard from a leader or, as the leader, from a majority.
+    pub(super) fn has_live_leader(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let silence = match leadership(&metrics) {
+            Some(_) => since_quorum(&metrics),
+            None => lock(&self.last_heartbeat).map(|received| received.elapsed()),
+        };
+        silence.is_some_and(|silence| silence < self.locator.detect())
+    }
+
     /// The error that keeps it from participating, if any.
     pub(super) fn trouble(&self) -> Option<String> {
-        let stopped = self.raft.metrics().borrow().running_state.clone().err();
+        let stopped = self.raft.metrics().borrow_watched().running_state.clone().err();
         let stopped = stopped.map(|why| format!("this voter of the metadata has stopped: {why}. Restart the process"));
         let unwritable = self.storage.progress().borrow().trouble.clone();
         self.storage.refusal().or(unwritable).or(stopped)
@@ -178,7 +214,7 @@ impl Member {
             Some(journal) => (journal.is_voter, journal.revision),
             None => (membership.voter_ids().any(|id| id == self.id), self.storage.state().read().state.revision()),
         };
-        let role = match leadership(&self.raft.metrics().borrow()) {
+        let role = match leadership(&self.raft.metrics().borrow_watched()) {
             Some(_) => Role::Leader,
             None if is_voter => Role::Follower,
             None => Role::Learner,
@@ -200,6 +236,16 @@ impl Member {
         let membership = self.storage.progress().borrow().membership.membership().clone();
         let has_to_wait = membership.get_node(&self.id).is_some() && membership.nodes().count() < MIN_VOTERS;
         membership.get_joint_config().len() == 1 && (has_to_wait || membership.voter_ids().any(|id| id == self.id))
+    }
+
+    /// Stops openraft's timer while a write waits for disk space. Its ticks would fill a queue, and deadlock it.
+    pub(super) async fn pause_while_unwritable(&self) {
+        let mut progress = self.storage.progress();
+        let mut is_writable = true;
+        while progress.wait_for(|progress| progress.is_log_blocked == is_writable).await.is_ok() {
+            is_writable = !is_writable;
+            self.raft.runtime_config().tick(is_writable);
+        }
     }
 
     /// Triggers a snapshot whenever the log has outgrown the last one.

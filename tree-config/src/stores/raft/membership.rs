@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::member::Member;
@@ -103,6 +104,9 @@ impl Member {
         }
         let call = Call::Join { group: self.group, name: voter.name.clone(), cluster: self.cluster() };
         let id = self.peers.get(&voter).call(&call, within).await;
+        if let Ok(id) = id {
+            self.peers.locate(id, &voter);
+        }
         (voter, id)
     }
 
@@ -126,7 +130,7 @@ impl Member {
 
     /// Returns whether more steps are to follow.
     async fn step(&self, wanted: &[Answered]) -> bool {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let members = &metrics.membership_config;
         let matched = |id| *metrics.replication.as_ref()?.get(&id)?;
         match next_step(members.membership(), wanted, |id| matched(id) >= *members.log_id()) {
@@ -155,7 +159,7 @@ mod tests {
         let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
         let present = present.iter().map(|id| (voter(*id), Some(*id)));
         let wanted: Vec<_> = present.chain(away.iter().map(|id| (voter(*id), None))).collect();
-        next_step(&openraft::Membership::new(configs, nodes), &wanted, |id| copies.contains(&id))
+        next_step(&openraft::Membership::new(configs, nodes).unwrap(), &wanted, |id| copies.contains(&id))
     }
 
     fn voters(ids: &[Id]) -> Step {

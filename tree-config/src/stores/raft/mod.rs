@@ -14,7 +14,6 @@
 //! - A member gets a random id when its journal is created. A process that lost its disk is a new member, and does not
 //!   vote until it has a copy. One with an earlier copy of its journal is refused.
 
-mod election;
 mod host;
 mod host_handle;
 mod journal;
@@ -27,9 +26,12 @@ mod network;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod wire;
 
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
 pub use self::host::{FoundError, Host};
@@ -43,25 +45,33 @@ use crate::transaction::Transaction;
 
 /// The random id of a member or a group.
 type Id = u64;
-type Raft = openraft::Raft<Types>;
-type Entry = openraft::Entry<Types>;
-type LogId = openraft::LogId<Id>;
-type Vote = openraft::Vote<Id>;
-type SnapshotMeta = openraft::SnapshotMeta<Id, Voter>;
-type Membership = openraft::StoredMembership<Id, Voter>;
-type Metrics = openraft::RaftMetrics<Id, Voter>;
+type Raft = openraft::Raft<Types, storage::Storage>;
+type Entry = alias::EntryOf<Types>;
+type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, Id>;
+type LogId = alias::LogIdOf<Types>;
+type Vote = alias::VoteOf<Types>;
+type Snapshot = alias::SnapshotOf<Types, SnapshotText>;
+type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+type Membership = alias::StoredMembershipOf<Types>;
+type Metrics = openraft::RaftMetrics<Types>;
 /// A snapshot is the text of an embedded store's journal.
 type SnapshotText = Arc<str>;
 
 openraft::declare_raft_types!(
-    Types: D = Proposal, R = Outcome, NodeId = Id, Node = Voter, SnapshotData = SnapshotText
+    Types: D = Proposal, R = Outcome, NodeId = Id, Node = Voter, LeaderId = LeaderId
 );
 
 /// A transaction, and the leader that accepted it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Proposal {
-    leader: openraft::CommittedLeaderId<Id>,
+    leader: LeaderId,
     transaction: Transaction,
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a transaction of {}", self.leader)
+    }
 }
 
 /// The result of applying an entry.

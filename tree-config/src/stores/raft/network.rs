@@ -7,19 +7,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
-use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{RaftNetwork, RaftNetworkFactory, Snapshot};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
-use super::election::PreVote;
-use super::marks::{Mark, Marks};
+use super::marks::Mark;
 use super::storage::Storage;
-use super::{Entry, Id, Locator, LogId, SnapshotMeta, Types, Vote, lock};
+use super::wire::{AppendReply, AppendResponse, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
+use super::{Id, Locator, Snapshot, SnapshotText, Types, Vote, lock};
 use crate::metadata::Revision;
 use crate::record::Voter;
 use crate::stores::served::PATIENCE;
@@ -45,40 +45,10 @@ pub(super) enum Call {
     Join { group: Id, name: String, cluster: Option<ClusterId> },
     /// Returns the cluster name in the process's topology file, if that has one.
     ClusterName,
-    /// Returns a [`PreVoteResponse`](super::election::PreVoteResponse), and never fails.
+    /// Returns a [`PreVoteReply`], or `None` if that member cannot vote. Only a release without pre-vote fails it.
     PreVote(PreVote),
     /// A Raft request for the member with this id. A successor at the same address rejects it.
     Member(Id, Rpc),
-}
-
-/// openraft's requests, with the sender's [`Marks`]. Release `776c075` neither sends nor reads those.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Rpc {
-    Append {
-        vote: Vote,
-        prev_log_id: Option<LogId>,
-        entries: Vec<Entry>,
-        leader_commit: Option<LogId>,
-        #[serde(default)]
-        marks: Marks,
-    },
-    Vote {
-        vote: Vote,
-        last_log_id: Option<LogId>,
-        #[serde(default)]
-        marks: Marks,
-    },
-    /// The next chunk of a snapshot.
-    Chunk { offset: usize, text: String },
-    /// Installs the chunks received on this connection as a snapshot.
-    Install {
-        vote: Vote,
-        meta: SnapshotMeta,
-        bytes: usize,
-        #[serde(default)]
-        marks: Marks,
-    },
 }
 
 /// A process's role in storing the metadata.
@@ -131,6 +101,10 @@ pub(super) struct Peers {
     locator: Arc<Locator>,
     storage: Storage,
     known: Arc<Mutex<BTreeMap<Voter, Arc<Peer>>>>,
+    /// Where each member last answered. openraft keeps its clients when an address changes.
+    located: Arc<Mutex<BTreeMap<Id, Voter>>>,
+    /// Each pre-vote request in flight holds a read lock.
+    pre_votes: Arc<tokio::sync::RwLock<()>>,
 }
 
 pub(super) struct Peer {
@@ -149,7 +123,14 @@ struct Dialed {
 
 impl Peers {
     pub(super) fn new(locator: Arc<Locator>, storage: Storage) -> Self {
-        Self { locator, storage, known: Arc::default() }
+        Self { locator, storage, known: Arc::default(), located: Arc::default(), pre_votes: Arc::default() }
+    }
+
+    /// Directs the existing clients of the member `id` to this address.
+    pub(super) fn locate(&self, id: Id, voter: &Voter) {
+        let mut located = lock(&self.located);
+        located.retain(|_, known| known.name != voter.name);
+        located.insert(id, voter.clone());
     }
 
     pub(super) fn get(&self, voter: &Voter) -> Arc<Peer> {
@@ -181,9 +162,9 @@ impl Peer {
     }
 
     /// Like [`Peer::call`], but fails only if no reply arrives.
-    pub(super) async fn exchange(&self, call: &Call, within: Duration) -> Result<Reply, String> {
+    async fn exchange(&self, call: &Call, within: Duration) -> Result<Reply, String> {
         let deadline = Instant::now() + within;
-        let link = tokio::time::timeout_at(deadline, self.link()).await.map_err(|_| "it did not answer in time")??;
+        let link = timeout_at(deadline, self.link()).await.map_err(|_| "it did not answer in time")??;
         let reply = link.call(link.fresh_id(), question(call)?, deadline).await;
         reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)
     }
@@ -191,18 +172,44 @@ impl Peer {
 
 /// openraft's client for one member.
 pub(super) struct Client {
-    peer: Arc<Peer>,
+    peers: Peers,
     id: Id,
-    storage: Storage,
+    voter: Voter,
+}
+
+fn unreachable(why: impl Into<String>) -> Unreachable<Types> {
+    Unreachable::new(&io::Error::other(why.into()))
 }
 
 impl Client {
-    async fn call<T: DeserializeOwned>(&self, rpc: Rpc, within: Duration) -> Result<T, Unreachable> {
-        if let Some(refusal) = self.storage.refusal() {
-            return Err(Unreachable::new(&io::Error::other(refusal)));
+    /// Fails if this member's journal is an earlier copy.
+    fn check_intact(&self) -> Result<(), Unreachable<Types>> {
+        self.peers.storage.refusal().map_or(Ok(()), |refusal| Err(unreachable(refusal)))
+    }
+
+    async fn exchange(&self, call: &Call, within: Duration) -> Result<Reply, Unreachable<Types>> {
+        self.check_intact()?;
+        let peer = self.peers.get(lock(&self.peers.located).get(&self.id).unwrap_or(&self.voter));
+        peer.exchange(call, within).await.map_err(unreachable)
+    }
+
+    async fn call<T: DeserializeOwned>(&self, rpc: Rpc, within: Duration) -> Result<T, Unreachable<Types>> {
+        answer(self.exchange(&Call::Member(self.id, rpc), within).await?).map_err(unreachable)
+    }
+
+    async fn request_pre_vote(&self, request: VoteRequest<Types>) -> Result<VoteReply, Unreachable<Types>> {
+        let _in_flight = self.peers.pre_votes.read().await;
+        let VoteRequest { vote, last_log_id, .. } = request;
+        let call = Call::PreVote(PreVote { to: self.id, vote, last_log_id, marks: self.peers.storage.marks() });
+        let reply = self.exchange(&call, self.peers.locator.detect()).await?;
+        if matches!(reply, Reply::Raft(Err(_))) {
+            // A release without pre-vote. It is reachable, so the real vote decides.
+            return Ok(VoteReply { vote, vote_granted: true, last_log_id: None });
         }
-        let answered = self.peer.call(&Call::Member(self.id, rpc), within).await;
-        answered.map_err(|why| Unreachable::new(&io::Error::other(why)))
+        let reply: Option<PreVoteReply> = answer(reply).map_err(unreachable)?;
+        let PreVoteReply { reply, marks } = reply.ok_or_else(|| unreachable("it cannot vote"))?;
+        self.peers.storage.merge_marks(marks).map_err(unreachable)?;
+        Ok(reply)
     }
 }
 
@@ -210,45 +217,58 @@ impl RaftNetworkFactory<Types> for Peers {
     type Network = Client;
 
     async fn new_client(&mut self, id: Id, voter: &Voter) -> Client {
-        Client { peer: self.get(voter), id, storage: self.storage.clone() }
+        // The membership may have changed since this member last led.
+        lock(&self.located).entry(id).and_modify(|known| known.clone_from(voter));
+        Client { peers: self.clone(), id, voter: voter.clone() }
     }
 }
 
-type Answered<T> = Result<T, RPCError<Id, Voter, RaftError<Id>>>;
+type Answered<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetwork<Types> for Client {
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Answered<AppendEntriesResponse<Id>> {
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = SnapshotText;
+
+    async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, _: RPCOption) -> Answered<AppendResponse> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+        // A stream of an earlier term can pick up a later term's commit, which says nothing about its own entries.
+        let leader_commit = leader_commit.filter(|commit| commit.leader_id <= vote.leader_id);
         let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
-        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.storage.marks() };
-        let response: AppendEntriesResponse<Id> = self.call(rpc, PATIENCE).await?;
-        if response.is_success() {
-            self.storage.raise_mark(self.id, Mark::new(vote, last));
+        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks() };
+        let reply: AppendReply = self.call(rpc, PATIENCE).await?;
+        if matches!(reply, AppendReply::Success) {
+            self.peers.storage.raise_mark(self.id, Mark::new(vote, last));
         }
-        Ok(response)
+        Ok(reply.into_response(prev_log_id, last).ok_or_else(|| unreachable("its reply does not match the request"))?)
     }
 
-    async fn vote(&mut self, request: VoteRequest<Id>, _: RPCOption) -> Answered<VoteResponse<Id>> {
-        let VoteRequest { vote, last_log_id } = request;
-        let rpc = Rpc::Vote { vote, last_log_id, marks: self.storage.marks() };
-        let response: VoteResponse<Id> = self.call(rpc, PATIENCE).await?;
-        if response.vote_granted {
-            self.storage.raise_mark(self.id, Mark::new(vote, None));
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Answered<VoteResponse<Types>> {
+        let VoteRequest { vote, last_log_id, .. } = request;
+        let rpc = Rpc::Vote { vote, last_log_id, marks: self.peers.storage.marks() };
+        let reply: VoteReply = self.call(rpc, PATIENCE).await?;
+        if reply.vote_granted {
+            self.peers.storage.raise_mark(self.id, Mark::new(vote, None));
         }
-        Ok(response)
+        Ok(VoteResponse::new(reply.vote, reply.last_log_id, reply.vote_granted))
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Answered<VoteResponse<Types>> {
+        let deadline = Instant::now() + self.peers.locator.detect() / 3;
+        let reply = self.request_pre_vote(request).await?;
+        // A new vote would hide a rollback, so the marks of slower voters get one round trip to arrive.
+        drop(timeout_at(deadline, self.peers.pre_votes.write()).await);
+        self.check_intact()?;
+        // openraft would take the committed form of its own vote for a higher one, and abandon the round.
+        let vote = Vote { committed: false, ..reply.vote };
+        Ok(VoteResponse::new(vote, reply.last_log_id, reply.vote_granted))
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        Snapshot { meta, snapshot }: Snapshot<Types>,
+        Snapshot { meta, snapshot }: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Id>, StreamingError<Types, Fatal<Id>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
             let mut offset = 0;
             while offset < snapshot.len() {
@@ -257,22 +277,16 @@ impl RaftNetwork<Types> for Client {
                 self.call::<()>(Rpc::Chunk { offset, text }, PATIENCE).await?;
                 offset += bytes;
             }
-            self.call(Rpc::Install { vote, meta, bytes: offset, marks: self.storage.marks() }, INSTALL_WITHIN).await
+            let install = Rpc::Install { vote, meta, bytes: offset, marks: self.peers.storage.marks() };
+            self.call::<InstallReply>(install, INSTALL_WITHIN).await
         };
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            sent = send => match sent {
-                Ok(response) => Ok(response),
-                Err(unreachable) => {
-                    // openraft tries a snapshot again at once.
-                    sleep(DIAL_PAUSE).await;
-                    Err(unreachable.into())
-                }
-            },
+            reply = send => Ok(SnapshotResponse::new(reply?.vote)),
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(DIAL_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(DIAL_PAUSE)))
     }
 }

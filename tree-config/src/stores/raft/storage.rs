@@ -11,14 +11,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
-use openraft::{AnyError, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageIOError};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::journal::{Change, Contents, apply, meta_of, text_of};
+use super::journal::{Change, Contents, apply, text_of};
 use super::marks::{Mark, Marks};
-use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
+use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
@@ -28,8 +29,6 @@ use crate::stores::journal::{GONE, Inner, OpenError, Shared};
 
 /// Log filters name this target, so it does not follow the module path.
 const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::storage";
-
-type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
 /// One request carries entries until they have this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
@@ -64,8 +63,6 @@ pub(super) struct Progress {
     applied: Option<LogId>,
     /// As of `applied`.
     pub(super) membership: Membership,
-    /// The end of the snapshot on disk.
-    saved: Option<LogId>,
     purged: Option<LogId>,
     /// Whether the log is long enough for a new snapshot.
     pub(super) is_due: bool,
@@ -75,7 +72,8 @@ pub(super) struct Progress {
     pub(super) last_sync: Duration,
     /// Whether another member has proved that the journal is an earlier copy. Never reset.
     pub(super) is_stale: bool,
-    is_closed: bool,
+    /// Whether openraft waits for a change to the log that has failed at least once.
+    pub(super) is_log_blocked: bool,
 }
 
 /// A failed append or journal rewrite.
@@ -83,10 +81,6 @@ enum Failure {
     /// Nothing has changed, so the write can be retried.
     Again(io::Error),
     Final(io::Error),
-}
-
-fn stopped(error: &(impl std::error::Error + 'static)) -> openraft::StorageError<Id> {
-    StorageIOError::write(AnyError::new(error)).into()
 }
 
 impl Storage {
@@ -123,13 +117,12 @@ impl Storage {
         let progress = watch::Sender::new(Progress {
             applied,
             membership,
-            saved: applied,
             purged: applied,
             is_due: false,
             trouble: None,
             last_sync: Duration::ZERO,
             is_stale: false,
-            is_closed: false,
+            is_log_blocked: false,
         });
         let revision = contents.replay(&file, u64::MAX)?.revision();
         let recovered = Recovered { last_log_id: contents.last_log_id(), revision, is_voter: contents.is_voter() };
@@ -165,8 +158,13 @@ impl Storage {
         (self.0.progress.borrow().applied < self.0.recovered.last_log_id).then_some(self.0.recovered)
     }
 
-    pub(super) fn last_log_id(&self) -> Option<LogId> {
-        lock(&self.0.contents).last_log_id()
+    /// The last entry that the state includes.
+    pub(super) fn applied(&self) -> Option<LogId> {
+        self.0.progress.borrow().applied
+    }
+
+    pub(super) fn has_entry(&self, id: LogId) -> bool {
+        lock(&self.0.contents).log.get(&id.index).is_some_and(|entry| entry.log_id == id)
     }
 
     /// All known marks, including this member's own.
@@ -195,11 +193,6 @@ impl Storage {
         self.refusal().map_or(Ok(()), Err)
     }
 
-    /// Drops the marks of former members.
-    pub(super) fn retain_marks(&self, is_member: impl Fn(Id) -> bool) {
-        lock(&self.0.contents).marks.retain(|id, _| is_member(*id));
-    }
-
     /// The error for the operator, if the journal is known to be an earlier copy.
     pub(super) fn refusal(&self) -> Option<String> {
         self.0.progress.borrow().is_stale.then(|| {
@@ -221,11 +214,10 @@ impl Storage {
         let parts = Arc::clone(&self.0);
         blocking(move || drop(lock(&parts.disk).take())).await;
         self.0.state.stop(GONE);
-        self.0.progress.send_modify(|progress| progress.is_closed = true);
     }
 
     /// Changes the journal with `write`, and retries while the disk is full.
-    async fn write<W>(&self, write: W) -> Stored<()>
+    async fn write<W>(&self, write: W) -> io::Result<()>
     where
         W: Fn(&Parts, &Folder, &mut Journal) -> Result<(), Failure> + Send + Sync + 'static,
     {
@@ -242,7 +234,7 @@ impl Storage {
                 Some(written)
             });
             let (error, advice, is_final) = match written.await {
-                None => return Err(stopped(&io::Error::other(GONE))),
+                None => return Err(io::Error::other(GONE)),
                 Some(Ok(())) => {
                     self.0.progress.send_if_modified(|progress| progress.trouble.take().is_some());
                     return Ok(());
@@ -255,18 +247,15 @@ impl Storage {
             if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
                 tracing::error!(target: LOG_TARGET, "{trouble}");
             }
-            self.0.progress.send_modify(|progress| {
-                progress.trouble = Some(trouble);
-                progress.is_closed |= is_final;
-            });
+            self.0.progress.send_modify(|progress| progress.trouble = Some(trouble));
             if is_final {
-                return Err(stopped(&error));
+                return Err(error);
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 
-    async fn change(&self, change: Change) -> Stored<()> {
+    async fn change(&self, change: Change) -> io::Result<()> {
         let change = Mutex::new(Some(change));
         self.write(move |parts, _, journal| {
             let mut change = lock(&change);
@@ -274,7 +263,9 @@ impl Storage {
             let begun = Instant::now();
             let line =
                 change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
-            journal.append(&line.unwrap_or_default()).map_err(|error| match error {
+            let appended = journal.append(&line.unwrap_or_default());
+            parts.progress.send_modify(|progress| progress.is_log_blocked = appended.is_err());
+            appended.map_err(|error| match error {
                 AppendError::Undone(error) => Failure::Again(error),
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
@@ -286,7 +277,7 @@ impl Storage {
     }
 
     /// Rewrites the journal with this snapshot, unless it already has a newer one.
-    async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> Stored<()> {
+    async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> io::Result<()> {
         self.write(move |parts, folder, journal| {
             let current = lock(&parts.contents).clone();
             if current.meta.last_log_id < meta.last_log_id {
@@ -296,8 +287,6 @@ impl Storage {
                 *journal = written;
                 let mut contents = lock(&parts.contents);
                 (contents.meta, contents.snapshot) = (next.meta, next.snapshot);
-                drop(contents);
-                parts.progress.send_modify(|progress| progress.saved = meta.last_log_id);
             }
             Ok(())
         })
@@ -309,12 +298,20 @@ impl RaftLogReader<Types> for Storage {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> Stored<Vec<Entry>> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(lock(&self.0.contents).log.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Stored<Vec<Entry>> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(lock(&self.0.contents).vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (contents, mut bytes) = (lock(&self.0.contents), 0);
+        // A closing stream can ask for purged entries, and would send the later ones in their place.
+        if !contents.log.contains_key(&start) {
+            return Ok(Vec::new());
+        }
         let fitting = contents.log.range(start..end).map(|(_, entry)| entry).take_while(|entry| {
             let fits = bytes < BATCH_BYTES;
             bytes += serde_json::to_vec(entry).map_or(BATCH_BYTES, |json| json.len());
@@ -327,7 +324,7 @@ impl RaftLogReader<Types> for Storage {
 impl RaftLogStorage<Types> for Storage {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Stored<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last_purged_log_id = self.0.progress.borrow().purged;
         let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
         Ok(LogState { last_purged_log_id, last_log_id: last.max(last_purged_log_id) })
@@ -337,37 +334,26 @@ impl RaftLogStorage<Types> for Storage {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Stored<()> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.change(Change::Vote(*vote)).await
     }
 
-    async fn read_vote(&mut self) -> Stored<Option<Vote>> {
-        let contents = lock(&self.0.contents);
-        // A restarted leader must be elected again: it does not know its commit index, and would serve stale reads.
-        let is_own = |vote: &Vote| vote.leader_id.node_id == contents.id;
-        Ok(contents.vote.map(|vote| Vote { committed: vote.committed && !is_own(&vote), ..vote }))
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Stored<()>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
     {
         let change = Change::Append(entries.into_iter().collect());
         self.change(change).await?;
-        flushed.log_io_completed(Ok(()));
+        flushed.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId) -> Stored<()> {
-        self.change(Change::Truncate(from.index)).await
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.change(Change::Truncate(last.map_or(0, |last| last.index + 1))).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Stored<()> {
-        // The leader's snapshot may not be durable yet, and later entries must not become durable before it.
-        let mut progress = self.progress();
-        if !progress.wait_for(|it| it.saved >= Some(upto) || it.is_closed).await.is_ok_and(|it| !it.is_closed) {
-            return Err(stopped(&io::Error::other(GONE)));
-        }
+    /// Only frees memory: openraft purges after the snapshot is saved, which removes the entries from the journal.
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         lock(&self.0.contents).log.retain(|index, _| *index > upto.index);
         self.0.progress.send_modify(|progress| progress.purged = Some(upto));
         Ok(())
@@ -375,15 +361,19 @@ impl RaftLogStorage<Types> for Storage {
 }
 
 impl RaftStateMachine<Types> for Storage {
+    type SnapshotData = SnapshotText;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Stored<(Option<LogId>, Membership)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let progress = self.0.progress.borrow();
         Ok((progress.applied, progress.membership.clone()))
     }
 
-    async fn apply<I: IntoIterator<Item = Entry> + Send>(&mut self, entries: I) -> Stored<Vec<Outcome>> {
-        let step = |entry: Entry| {
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
             let id = Some(entry.log_id);
             let membership = match &entry.payload {
                 EntryPayload::Membership(members) => Some(Membership::new(id, members.clone())),
@@ -394,31 +384,22 @@ impl RaftStateMachine<Types> for Storage {
                 progress.applied = id;
                 membership.into_iter().for_each(|membership| progress.membership = membership);
             });
-            outcome
-        };
-        let outcomes = entries.into_iter().map(step).collect();
+            if let Some(responder) = responder {
+                responder.send(outcome);
+            }
+        }
         self.0.state.wake.send_replace(());
-        Ok(outcomes)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Stored<Box<SnapshotText>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotText>) -> Stored<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotText) -> io::Result<()> {
         let (file, text) = (self.0.file.clone(), Arc::clone(&snapshot));
-        let state = match blocking(move || file::scan(&file, text.as_bytes())).await {
-            Ok((state, _)) => state,
-            Err(error) => {
-                self.close().await;
-                return Err(stopped(&error));
-            }
-        };
-        self.save(meta.clone(), *snapshot).await?;
+        let (state, _) = blocking(move || file::scan(&file, text.as_bytes())).await.map_err(io::Error::other)?;
+        self.save(meta.clone(), snapshot).await?;
         *self.0.state.write() = Inner::new(state);
         self.0.state.wake.send_replace(());
         let applied = (meta.last_log_id, meta.last_membership.clone());
@@ -426,32 +407,33 @@ impl RaftStateMachine<Types> for Storage {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Contents { meta, snapshot, .. } = &*lock(&self.0.contents);
-        Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: Box::new(Arc::clone(snapshot)) }))
+        Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: Arc::clone(snapshot) }))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Storage {
+    type SnapshotData = SnapshotText;
+
     /// Replays the log onto the last snapshot, so that the live state stays unlocked.
-    async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (applied, membership) = self.applied_state().await?;
         let (contents, file) = (lock(&self.0.contents).clone(), self.0.file.clone());
         if contents.meta.last_log_id >= applied {
-            return Ok(Snapshot { meta: contents.meta, snapshot: Box::new(contents.snapshot) });
+            return Ok(Snapshot { meta: contents.meta, snapshot: contents.snapshot });
         }
         let last = applied.map_or(0, |applied| applied.index);
-        let text = blocking(move || text_of(&contents.replay(&file, last).map_err(io::Error::other)?));
-        let (meta, text) = (meta_of(applied, membership), text.await.map_err(|error| stopped(&error))?);
+        let text = blocking(move || text_of(&contents.replay(&file, last).map_err(io::Error::other)?)).await?;
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
         self.save(meta.clone(), Arc::clone(&text)).await?;
-        Ok(Snapshot { meta, snapshot: Box::new(text) })
+        Ok(Snapshot { meta, snapshot: text })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
-    use openraft::testing::{StoreBuilder, Suite};
+    use openraft::testing::log::{StoreBuilder, Suite};
     use tempfile::TempDir;
 
     use super::*;
@@ -459,18 +441,15 @@ mod tests {
     struct Builder;
 
     impl StoreBuilder<Types, Storage, Storage, TempDir> for Builder {
-        async fn build(&self) -> Stored<(TempDir, Storage, Storage)> {
+        async fn build(&self) -> Result<(TempDir, Storage, Storage), openraft::StorageError<Types>> {
             let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
             let storage = Storage::create(folder.path(), 1).unwrap();
-            // `purge` waits until a snapshot covers the entries. Unlike a running Raft, the suite purges without one.
-            let end = LogId::new(CommittedLeaderId::new(u64::MAX, 0), 0);
-            storage.0.progress.send_modify(|progress| progress.saved = Some(end));
             Ok((folder, storage.clone(), storage))
         }
     }
 
-    #[test]
-    fn passes_the_storage_suite_of_openraft() {
-        Suite::test_all(Builder).unwrap();
+    #[tokio::test(start_paused = true)]
+    async fn passes_the_storage_suite_of_openraft() {
+        Suite::test_all(Builder).await.unwrap();
     }
 }

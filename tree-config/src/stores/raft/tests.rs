@@ -1,6 +1,8 @@
 //! Tests of the replicated store: conformance, membership changes, and the journal after crashes and damage.
 
+mod formats;
 mod guards;
+mod replication;
 mod simulation;
 mod world;
 
@@ -10,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_protocol::Color;
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use self::world::{World, must, simulated, voters};
@@ -202,8 +204,8 @@ fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
 }
 
 fn entry(term: u64, index: u64, taken_in: u64) -> Entry {
-    let proposal = Proposal { leader: CommittedLeaderId::new(taken_in, 1), transaction: set("a", index) };
-    Entry { log_id: LogId::new(CommittedLeaderId::new(term, 1), index), payload: EntryPayload::Normal(proposal) }
+    let proposal = Proposal { leader: LeaderId { term: taken_in, node_id: 1 }, transaction: set("a", index) };
+    Entry { log_id: LogId::new(LeaderId { term, node_id: 1 }, index), payload: EntryPayload::Normal(proposal) }
 }
 
 #[test]

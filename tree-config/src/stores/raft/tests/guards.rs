@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::super::journal::Contents;
-use super::super::network::Rpc;
 use super::super::{Role, export};
 use super::number;
-use super::world::{World, simulated, voters};
+use super::world::{DETECT, World, simulated, voters};
 use crate::Metadata;
 use crate::conformance::{join, set};
 
@@ -75,6 +73,31 @@ fn an_earlier_copy_is_refused_and_an_empty_folder_is_refilled() {
 }
 
 #[test]
+fn a_slow_witness_keeps_an_earlier_copy_from_winning_with_a_lagging_voter() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let witness = world.leader().await;
+        let (victim, lagging) = ((witness + 1) % 3, (witness + 2) % 3);
+        world.kill(lagging).await;
+        let earlier = world.journal(victim);
+        for count in 1..=3 {
+            world.client().commit(set("a", count)).await.unwrap();
+        }
+        join([witness, victim].map(|at| world.kill(at))).await;
+        world.restore(victim, &earlier);
+        world.slow_down(witness, DETECT / 6);
+        // The victim's election timer expires first.
+        world.run(victim).await.unwrap();
+        sleep(DETECT / 2).await;
+        for at in [lagging, witness] {
+            world.run(at).await.unwrap();
+        }
+        timeout(LONG, world.host(victim).refused()).await.unwrap();
+        assert_eq!(number(&world.client(), "a").await, Some(3));
+    });
+}
+
+#[test]
 fn a_voter_without_a_leader_reports_its_journal() {
     simulated(async {
         let world = World::start(3, 0).await;
@@ -121,21 +144,4 @@ fn a_copy_of_another_cluster_is_named_as_such_and_kept() {
         let error = export(&[world.folder(1), world.folder(2)], &world.folder(9)).unwrap_err().to_string();
         assert!(error.contains("of another cluster"), "{error}");
     });
-}
-
-/// Release `776c075` sends and expects openraft's own request types.
-#[test]
-fn requests_are_compatible_with_the_release() {
-    use openraft::raft::{AppendEntriesRequest, VoteRequest};
-
-    let vote = super::Vote::new(2, 1);
-    let entry = super::entry(2, 3, 2);
-    let last = Some(entry.log_id);
-    let append =
-        AppendEntriesRequest::<super::Types> { vote, prev_log_id: last, entries: vec![entry], leader_commit: last };
-    for (name, mut request) in [("append", json!(append)), ("vote", json!(VoteRequest::new(vote, last)))] {
-        let decoded: Rpc = serde_json::from_value(json!({ name: request })).unwrap();
-        request["marks"] = json!({});
-        assert_eq!(json!(decoded), json!({ name: request }));
-    }
 }

@@ -41,6 +41,8 @@ pub(super) struct World {
     hosts: Mutex<BTreeMap<usize, Arc<Host>>>,
     /// Blocked directions, as (from, to). Messages are delayed and not lost, as with TCP.
     cuts: watch::Sender<BTreeSet<(usize, usize)>>,
+    /// If set, the messages of this process take this long, and all others no time.
+    slow: Mutex<Option<(usize, Duration)>>,
     rng: Mutex<SmallRng>,
 }
 
@@ -51,7 +53,7 @@ impl World {
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let rng = Mutex::new(SmallRng::seed_from_u64(seed));
         let (hosts, cuts) = Default::default();
-        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, rng });
+        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, slow: Mutex::default(), rng });
         let store = Embedded::open(world.folder(0)).unwrap();
         operations::create_cluster(&store, ClusterId(Uuid::new_v4()), &layout()).await.unwrap();
         operations::set_voters(&store, |_| world.file.clone()).await.unwrap();
@@ -71,7 +73,7 @@ impl World {
         lock(&self.rng).random_range(0..bound)
     }
 
-    fn locator(self: &Arc<Self>, from: usize) -> Arc<Locator> {
+    pub(super) fn locator(self: &Arc<Self>, from: usize) -> Arc<Locator> {
         Arc::new(Locator::new(Dialer { world: Arc::clone(self), from }, self.file.clone(), DETECT))
     }
 
@@ -123,6 +125,18 @@ impl World {
         self.cuts.send_modify(|cuts| cuts.extend([(at, OUTSIDE), (OUTSIDE, at)]));
     }
 
+    /// Replaces the random delays: only the messages of this process take time.
+    pub(super) fn slow_down(&self, at: usize, delay: Duration) {
+        *lock(&self.slow) = Some((at, delay));
+    }
+
+    /// Restarts a process at another address.
+    pub(super) async fn relocate(self: &Arc<Self>, at: usize, to: usize) {
+        self.kill(at).await;
+        let host = Host::open(self.folder(at), format!("p{at}"), self.locator(to)).await.unwrap();
+        lock(&self.hosts).insert(to, host);
+    }
+
     pub(super) fn heal(&self) {
         self.cuts.send_modify(BTreeSet::clear);
     }
@@ -165,7 +179,8 @@ impl World {
         tokio::spawn(async move {
             while let Some(message) = sent.recv().await {
                 let delay = if world.below(500) == 0 { world.below(400) } else { world.below(3) };
-                sleep(Duration::from_millis(delay)).await;
+                let fixed = lock(&world.slow).map(|(at, delay)| if at == from { delay } else { Duration::ZERO });
+                sleep(fixed.unwrap_or(Duration::from_millis(delay))).await;
                 drop(world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&(from, to))).await);
                 if deliver.send(message).is_err() {
                     return;
