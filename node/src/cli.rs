@@ -25,6 +25,7 @@ mod printed;
 mod process;
 mod progress;
 mod read;
+mod removal;
 mod rights;
 mod role;
 mod source;

@@ -89,6 +89,8 @@ fields! {
         is_reshaped, with_reshaped: bool;
         /// The highest `revision` among the topology files that it has had.
         file_revision, with_file_revision: Option<u64>;
+        /// The shards in the topology file with that revision.
+        file_shards, with_file_shards: Vec<ShardId>;
         /// Its load balancing settings.
         balance, with_balance: Balance;
         /// How many of its [`colors`](ClusterRecord::colors) have no record any more.

@@ -157,6 +157,17 @@ pub fn removals(steps: &[Step], standbys: &BTreeMap<String, Vec<String>>) -> Vec
     steps.iter().flat_map(describe).collect()
 }
 
+/// Like [`removals`], for the voters of the metadata. Replacing voters needs no confirmation, and an empty `wanted`
+/// changes nothing.
+#[must_use]
+pub fn voter_removals(current: &[Voter], wanted: &[Voter]) -> Vec<String> {
+    if wanted.is_empty() || wanted.len() >= current.len() {
+        return Vec::new();
+    }
+    let removed = current.iter().filter(|voter| wanted.iter().all(|kept| kept.name != voter.name));
+    removed.map(|voter| format!("removes {} from the voters", voter.name)).collect()
+}
+
 /// A standby is named after its place in the list, so leaving one out renames those after it.
 fn standby_removals(sequencer: &str, current: &[String], wanted: &[String]) -> Vec<String> {
     let name = |index: usize| Topology::standby_name(sequencer, index + 1);

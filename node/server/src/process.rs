@@ -467,6 +467,7 @@ impl<'a> Process<'a> {
                 return Err(StartError::OtherMetadata { metadata, found, path, wanted });
             }
         }
+        self.check_founding(metadata).await?;
         // A replica without its store is refused later, and must not overwrite the address of the one that has it.
         let lacks_store = match (self.role, stored) {
             (ProcessRole::Replica(id), None) => match operations::replica(metadata, *id).await {

@@ -14,7 +14,7 @@ use flexlog_tree_config::topology::Topology;
 use serde_json::json;
 
 use super::process::named::role_of;
-use super::{Stop, note};
+use super::{Stop, note, removal};
 
 /// How long `apply` waits for all voters to have a copy, and how often it asks.
 const APPLY_WITHIN: Duration = Duration::from_secs(30);
@@ -26,7 +26,13 @@ pub(crate) enum MetadataCommand {
     /// Say which voter leads, and how far each is. Exits with 1 unless all of them vote.
     Status(ClusterArgs),
     /// Replicate the metadata over the voters that the file names, while the cluster runs.
-    Apply(ClusterArgs),
+    Apply {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Confirm a change to fewer voters. Without this, a terminal asks first.
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Write the newest of some voters' copies as metadata that the root can start from, for when most copies are lost.
     Export {
         /// The folders `metadata` of voters, or copies of them. They are only read.
@@ -57,9 +63,10 @@ pub(crate) struct ClusterArgs {
 type Statuses = [(Voter, Result<VoterStatus, String>)];
 
 pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
+    let must_confirm = matches!(command, MetadataCommand::Apply { yes: false, .. });
     let (args, applies) = match command {
         MetadataCommand::Status(args) => (args, false),
-        MetadataCommand::Apply(args) => (args, true),
+        MetadataCommand::Apply { cluster, .. } => (cluster, true),
         MetadataCommand::Forward(args) => return forward::run(args).await,
         MetadataCommand::Export { from, to } => {
             let newest = raft::export(&from, &to)?.display();
@@ -71,6 +78,11 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
     let options = Options::new(topology, role);
     let voters = Voters::of(&options)?;
     if applies {
+        let removals = voters.removals().await?;
+        removals.iter().for_each(|removal| note(&format!("{} {removal}", args.config.display())));
+        if must_confirm && !removals.is_empty() {
+            removal::confirm("fewer voters tolerate fewer failures").await?;
+        }
         voters.apply().await?;
     } else if let Err(error) = voters.learn().await {
         note(&error.to_string());

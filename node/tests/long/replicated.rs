@@ -278,6 +278,30 @@ fn empty_processes_wait_for_the_voters_that_have_data() {
 }
 
 #[test]
+fn an_empty_root_without_voters_founds_no_cluster_beside_a_replica() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&Plan { with_standby: &[], replicas: 1, ..PLAN }, data.path());
+    cluster.start(&["leaf", "replica-1"]);
+    cluster.kill(&["leaf", "replica-1"]);
+    fs::remove_dir_all(cluster.metadata_of("leaf")).unwrap();
+    let said = outcome(cluster.command(&["run", "leaf", "--http", "none"]), "").unwrap_err();
+    assert!(said.contains("replica-1 has records of cluster") && !said.contains("ready"), "{said}");
+    assert!(!cluster.metadata_of("leaf").exists());
+
+    // As on another machine, the root cannot see the folder of the replica that waits for it.
+    cluster.spawn("replica-1");
+    cluster.hears("replica-1", "waiting");
+    cluster.edit(|file| file.replace("\"data\"\n", "'empty'\n"));
+    // A replica that answers too late stops the root afterwards, with another message.
+    until(|| {
+        let said = outcome(cluster.command(&["run", "leaf", "--http", "none"]), "").unwrap_err();
+        if said.contains("belongs to cluster") { Ok(()) } else { Err(said) }
+    });
+    assert!(!data.path().join("empty/leaf/metadata").exists());
+}
+
+#[test]
 fn a_voter_with_an_earlier_copy_exits_and_its_advice_works() {
     let _turn = turn();
     let Some(data) = folder(On::Tmpfs) else { return };
@@ -341,6 +365,23 @@ fn a_stale_or_foreign_file_changes_nothing() {
     assert!(outcome(apply(&[]), "").unwrap().starts_with("the cluster is as"));
     cluster.edit(|_| current);
     assert!(outcome(apply(&[]), "").unwrap_err().contains("current file has revision 3"));
+
+    let without_shard = |file: String| file.replace("[[shard]]\nid = 1", "[[shard]]\nid = 2");
+    cluster.edit(|file| file.replace("revision = 2", "revision = 3"));
+    let fewer =
+        fs::read_to_string(&cluster.file.path).unwrap() + "[metadata]\nvoters = ['leaf', 'replica-1', 'replica-2']\n";
+    cluster.edit(without_shard);
+    let said = outcome(apply(&["--yes"]), "").unwrap_err();
+    assert!(said.contains("is stale: it lacks shard 1"), "{said}");
+
+    cluster.edit(|_| fewer);
+    for command in [apply(&[]), cluster.command(&["metadata", "apply"])] {
+        let said = outcome(command, "").unwrap_err();
+        assert!(said.contains("removes replica-3 from the voters") && said.contains("--yes"), "{said}");
+    }
+    assert_eq!(cluster.voters(), ALL);
+    outcome(cluster.command(&["metadata", "apply", "--yes"]), "").unwrap();
+    assert_eq!(cluster.voters(), ["leaf", "replica-1", "replica-2"]);
 }
 
 #[test]

@@ -122,3 +122,14 @@ fn removals_and_renamed_standbys_need_a_confirmation() {
     let found = change("b:1");
     assert!(found.starts_with("removes root-standby-1 at a:1; renames root-standby-2 at b:1 to root-standby-1"));
 }
+
+#[test]
+fn only_a_change_to_fewer_voters_needs_a_confirmation() {
+    let voters =
+        |names: &str| Vec::from_iter(names.chars().map(|name| Voter { name: name.into(), ..Voter::default() }));
+    let change = |current, wanted| voter_removals(&voters(current), &voters(wanted));
+    assert_eq!(change("abcde", "abe"), ["removes c from the voters", "removes d from the voters"]);
+    for wanted in ["", "abd", "abcde"] {
+        assert_eq!(change("abc", wanted), [""; 0]);
+    }
+}

@@ -1,5 +1,7 @@
 //! Checks that a topology file belongs to the cluster that it reaches, and is not stale, before it changes anything.
+//! Also checks that the cluster of a file does not exist yet, before it is created.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use flexlog_admin::drain;
@@ -13,12 +15,53 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{Apply, Options, Process, StepError};
+use crate::access::exposure::is_loopback;
 use crate::error::StartError;
 
 /// A process that has not identified itself within this time is treated as down.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter, because a first start waits this long for processes that are starting too.
+const FOUNDING_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Process<'_> {
+    /// Refuses empty metadata if a folder or a process of the file already belongs to a cluster.
+    pub(super) async fn check_founding(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
+        if operations::cluster(metadata).await?.is_some() {
+            return Ok(());
+        }
+        let Some(evidence) = self.existing_cluster().await else { return Ok(()) };
+        // Another process of a first start may have created it meanwhile.
+        if operations::cluster(metadata).await?.is_some() {
+            return Ok(());
+        }
+        Err(StartError::NewCluster(format!(
+            "{} is empty, but {evidence}, so no new cluster was created. Check the volume, and `data` and [metadata] \
+             in {}, or restore the newest copy of the metadata. For a new cluster, first stop the processes of the old \
+             one and move their folders away",
+            metadata.describe(),
+            self.topology.file.display()
+        )))
+    }
+
+    /// Describes a folder on this machine, or a running process, that belongs to a cluster.
+    async fn existing_cluster(&self) -> Option<String> {
+        if let Some((folder, cluster)) = local_stores(self.topology).next() {
+            return Some(format!("{} has records of cluster {cluster}", folder.display()));
+        }
+        if self.topology.metadata != MetadataPlace::Embedded {
+            return None;
+        }
+        // Only replicas have records, and the folders of those on this machine were just inspected.
+        let replicas = self.topology.shards().iter().flat_map(|shard| &shard.replicas);
+        let remote = replicas.filter(|it| !is_loopback(&it.address) || !self.topology.replica_folder(it.id).exists());
+        let locator = self.locator();
+        let ask = async |address: &str| {
+            let cluster = timeout(FOUNDING_TIMEOUT, locator.identify(address)).await.ok()??.cluster;
+            Some(format!("the process at {address} belongs to cluster {cluster}"))
+        };
+        join_all(remote.map(|replica| ask(&replica.address))).await.into_iter().flatten().next()
+    }
+
     /// Refuses a file that is of another cluster than `metadata`, or stale. Returns the cluster's id.
     pub(super) async fn check_file(&self, metadata: &dyn Metadata) -> Result<ClusterId, StartError> {
         let cluster = operations::cluster(metadata).await?.ok_or(OperationError::Missing(Key::Cluster))?;
@@ -58,11 +101,18 @@ impl Process<'_> {
     }
 }
 
+/// The folders of the file's replicas that have a store on this machine, each with its cluster.
+fn local_stores(topology: &Topology) -> impl Iterator<Item = (PathBuf, ClusterId)> {
+    topology.shards().iter().flat_map(|shard| &shard.replicas).filter_map(|replica| {
+        let folder = topology.replica_folder(replica.id);
+        let owner = inspect::owner_of(&folder).ok()??;
+        Some((folder, owner.cluster))
+    })
+}
+
 /// Refuses a file whose replicas on this machine all belong to other clusters.
 fn check_folders(topology: &Topology, cluster: ClusterId) -> Result<(), StartError> {
-    let replicas = topology.shards().iter().flat_map(|shard| &shard.replicas);
-    let owners = replicas.filter_map(|replica| inspect::owner_of(&topology.replica_folder(replica.id)).ok().flatten());
-    let clusters: Vec<ClusterId> = owners.map(|owner| owner.cluster).collect();
+    let clusters: Vec<ClusterId> = local_stores(topology).map(|(_, cluster)| cluster).collect();
     match clusters.first() {
         Some(found) if !clusters.contains(&cluster) => Err(StartError::Topology(format!(
             "{} is of another cluster: its replicas in {} belong to {found}, but {cluster} runs at its addresses. \
@@ -72,6 +122,15 @@ fn check_folders(topology: &Topology, cluster: ClusterId) -> Result<(), StartErr
         ))),
         _ => Ok(()),
     }
+}
+
+/// Describes the voters that the file removes without a replacement.
+pub(super) async fn voter_removals(
+    metadata: &dyn Metadata,
+    topology: &Topology,
+) -> Result<Vec<String>, OperationError> {
+    let current = operations::cluster(metadata).await?.map(|cluster| cluster.voters()).unwrap_or_default();
+    Ok(plan::voter_removals(&current, topology.voters()))
 }
 
 #[doc(hidden)]
@@ -99,6 +158,8 @@ impl Apply<'_> {
     /// Describes the effects of `steps` that need a confirmation.
     pub async fn removals(&self, steps: &[Step]) -> Result<Vec<String>, StepError> {
         let positions = drain::tree(&self.cluster).await?.positions;
-        Ok(plan::removals(steps, &positions.into_iter().map(|it| (it.name, it.standbys)).collect()))
+        let mut removals = plan::removals(steps, &positions.into_iter().map(|it| (it.name, it.standbys)).collect());
+        removals.extend(voter_removals(&*self.metadata, self.topology).await?);
+        Ok(removals)
     }
 }

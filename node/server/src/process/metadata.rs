@@ -26,6 +26,9 @@ use crate::rollback::is_missing;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
 use crate::transport::{Incoming, Listener, Transport};
 
+/// A start that takes less time lets early clients wait, instead of turning them away.
+const IDENTIFY_AFTER: Duration = Duration::from_secs(1);
+
 impl Process<'_> {
     fn connector(&self) -> Connector {
         Connector { transport: self.transport.clone(), key: self.key(), known: Arc::clone(&self.cluster) }
@@ -146,7 +149,11 @@ impl Process<'_> {
     pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> Infallible {
         let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
         let _starting = host.starting().await;
-        host.is_needed().await;
+        tokio::select! {
+            () = host.is_needed() => {}
+            // A replica that waits for the metadata shows an empty root that the cluster exists.
+            () = tokio::time::sleep(IDENTIFY_AFTER), if self.cluster.get().is_some() => {}
+        }
         let sequencers = self.topology.sequencers().iter().map(|sequencer| sequencer.name.clone()).collect();
         let acceptor = Rc::new(StartupAcceptor { host: Arc::clone(host), own: self.connector(), sequencers });
         loop {

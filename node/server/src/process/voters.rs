@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use flexlog_tree_config::operations;
 use flexlog_tree_config::raft::{Locator, Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::topology::MetadataPlace;
+use flexlog_tree_config::{Metadata, operations};
 use futures::future::join_all;
 
+use super::guard::voter_removals;
 use super::{Options, Process};
 use crate::error::StartError;
 
@@ -36,8 +37,22 @@ impl<'a> Voters<'a> {
         Ok(())
     }
 
+    /// Checks the file, and describes the effects of [`Voters::apply`] that need a confirmation.
+    pub async fn removals(&self) -> Result<Vec<String>, StartError> {
+        Ok(voter_removals(&*self.checked_metadata().await?, self.process.topology).await?)
+    }
+
     /// Records the file's voters in the metadata.
     pub async fn apply(&self) -> Result<(), StartError> {
+        let topology = self.process.topology;
+        let metadata = self.checked_metadata().await?;
+        operations::record_file_revision(&*metadata, topology).await?;
+        self.locator.learn(operations::set_voters(&*metadata, |_| topology.voters().to_vec()).await?);
+        Ok(())
+    }
+
+    /// The metadata, if the file may change its voters.
+    async fn checked_metadata(&self) -> Result<Arc<dyn Metadata>, StartError> {
         let topology = self.process.topology;
         let metadata = self.process.remote_metadata(&self.locator).await?;
         if topology.voters().is_empty() {
@@ -51,9 +66,7 @@ impl<'a> Voters<'a> {
         self.process.check_file(&*metadata).await?;
         operations::agree(&operations::tree(&*metadata).await?, topology)?;
         self.process.check_exposure(&*metadata).await?;
-        operations::record_file_revision(&*metadata, topology).await?;
-        self.locator.learn(operations::set_voters(&*metadata, |_| topology.voters().to_vec()).await?);
-        Ok(())
+        Ok(metadata)
     }
 
     /// Whether there is one leader, and exactly these voters vote.

@@ -1,6 +1,6 @@
 //! `flexlog cluster apply`: shows how a running cluster differs from its file, and changes it step by step.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use flexlog_tree_config::plan::Step;
 use flexlog_tree_config::topology::Topology;
 
 use crate::cli::process::named::role_of;
-use crate::cli::{Stop, amount, count, note, terminal};
+use crate::cli::{Stop, amount, count, note, removal};
 
 /// How often a step that waits is tried, and after how long it says what for.
 const TRY_EVERY: Duration = Duration::from_millis(100);
@@ -24,7 +24,7 @@ pub(crate) struct ApplyArgs {
     /// Only show the steps.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm the removal of shards, replicas, sequencers and standbys. Without this, a terminal asks first.
+    /// Confirm the removal of shards, replicas, sequencers, standbys and voters. Without this, a terminal asks first.
     #[arg(long, short)]
     yes: bool,
     /// Give up when a step has waited so long, such as 90s or 10m [default: never].
@@ -61,11 +61,14 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     steps.iter().try_for_each(|step| writeln!(io::stdout(), "{step}"))?;
     let removals = persist(args.timeout, async || apply.removals(&steps).await).await?;
     removals.iter().for_each(|removal| note(&format!("{file} {removal}")));
+    if !removals.is_empty() && options.topology.revision().is_none() {
+        note(&format!("{file} has no `revision`, so it cannot be told from an outdated file: add `revision = 1`"));
+    }
     if args.dry_run {
         return Ok(());
     }
     if !removals.is_empty() && !args.yes {
-        confirm().await?;
+        removal::confirm("removed ids cannot be used again").await?;
         if persist(args.timeout, async || apply.plan().await).await?.map_err(refused)? != steps {
             return Err(refused(vec!["the cluster has changed meanwhile: run the command again".to_owned()]));
         }
@@ -84,19 +87,6 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     }
     let made = count(steps.len(), "change");
     Ok(writeln!(io::stdout(), "{made} made. Give every process {file} before its next start")?)
-}
-
-async fn confirm() -> Result<(), Stop> {
-    if io::stdin().is_terminal() && io::stderr().is_terminal() {
-        write!(io::stderr(), "{}", terminal::remark("removed ids cannot be used again. Continue? [y/N] "))?;
-        let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
-        if matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes") {
-            return Ok(());
-        }
-    }
-    Err(Stop::Failed(
-        "nothing was changed: check that this is the cluster's current file, and confirm with --yes".into(),
-    ))
 }
 
 /// What is left for the operator.

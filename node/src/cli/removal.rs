@@ -1,0 +1,19 @@
+//! Confirms what a topology file removes from a cluster.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use super::{Stop, terminal};
+
+/// Asks on a terminal, after naming the `consequence`. Fails without a terminal.
+pub(super) async fn confirm(consequence: &str) -> Result<(), Stop> {
+    if io::stdin().is_terminal() && io::stderr().is_terminal() {
+        write!(io::stderr(), "{}", terminal::remark(&format!("{consequence}. Continue? [y/N] ")))?;
+        let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
+        if matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes") {
+            return Ok(());
+        }
+    }
+    Err(Stop::Failed(
+        "nothing was changed: check that this is the cluster's current file, and confirm with --yes".into(),
+    ))
+}
