@@ -109,7 +109,7 @@ fields! {
         standbys, with_standbys: Option<Vec<String>>;
         /// Its holder must serve in this epoch or a later one, and record that.
         wanted_epoch, with_wanted_epoch: Epoch;
-        /// It has served in this epoch, so it gives no number of an earlier one any more.
+        /// It has served in this epoch, so it no longer assigns numbers of an earlier one.
         served_epoch, with_served_epoch: Epoch;
         /// The last epoch in which it served while shards were missing, and those shards.
         served_without, with_served_without: (Epoch, Vec<ShardId>);

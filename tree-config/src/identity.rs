@@ -70,7 +70,7 @@ pub enum IdentityRefusal {
     /// The folder is an outdated copy of the replica's store.
     #[error(
         "replica {replica}: its folder holds store {store} as it was after {found_opened} openings, but the cluster has \
-         seen {opened}: it is an older image or a copy and lacks what came since, so it cannot serve \
+         seen {opened}: it is an older image or a copy and lacks the later changes, so it cannot serve \
          as replica {replica}: put the newest folder back, or {GIVE_UP}"
     )]
     OlderImage {
@@ -85,9 +85,9 @@ pub enum IdentityRefusal {
     },
     /// Another copy of the folder began an open and has not finished it.
     #[error(
-        "replica {replica}: an opening of store {store} is under way that this folder knows nothing of (opened {n} times; \
-         the cluster expects nonce {known}, the folder has {found}): the folder is a copy and the other copy went on, so \
-         it cannot serve as replica {replica}: start the other copy, or {GIVE_UP}"
+        "replica {replica}: an opening of store {store} is in progress that this folder has no record of (opened {n} \
+         times; the cluster expects nonce {known}, the folder has {found}): the folder is a copy and the other copy \
+         was used since, so it cannot serve as replica {replica}: start the other copy, or {GIVE_UP}"
     )]
     CopiedFolder {
         /// The replica.

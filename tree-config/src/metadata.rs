@@ -96,7 +96,7 @@ pub enum ReadError {
         why: String,
     },
     /// The limit on watchers has been reached.
-    #[error("{what} has {limit} watchers, its limit: end one")]
+    #[error("{what} has {limit} watchers, its limit: close one")]
     TooManyWatchers {
         /// A description of the store.
         what: String,
@@ -133,7 +133,7 @@ pub enum CommitError {
     #[error(transparent)]
     Invalid(#[from] TransactionError),
     /// The store rejected the transaction but is still running. Nothing was changed; a retry may succeed.
-    #[error("{what} could not take the change: {why}")]
+    #[error("{what} could not accept the change: {why}")]
     Refused {
         /// A description of the store.
         what: String,

@@ -42,13 +42,13 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
             Some(format!("it is of cluster {}, and this process is of {}", found.id, known.id))
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_color < known.next_color => {
-            Some(format!("it knows {} colors, and knew {}", found.colors(), known.colors()))
+            Some(format!("it has {} colors, but had {} before", found.colors(), known.colors()))
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_replica < known.next_replica => {
             Some(format!("its next replica id is {}, but was {} before", found.next_replica, known.next_replica))
         }
         (Value::Access(known), Value::Access(found)) if found.version < known.version => {
-            Some(format!("it has version {} of the rights, and had {}", found.version, known.version))
+            Some(format!("it has version {} of the rights, but had {} before", found.version, known.version))
         }
         (Value::Cluster(known), Value::Cluster(found))
             if known.format >= ACCESS_FORMAT && found.format < known.format =>
@@ -62,7 +62,10 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
                 || (found.view.number == known.view.number && found.view.members != known.view.members) =>
         {
             let (shard, number) = (known.shard, known.view.number);
-            Some(format!("it has view {} of shard {shard}, and had another one, {number}", found.view.number))
+            Some(format!(
+                "it has view {} of shard {shard}, but had a different view {number} before",
+                found.view.number
+            ))
         }
         _ => None,
     }

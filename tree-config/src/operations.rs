@@ -69,16 +69,16 @@ pub enum OperationError {
     #[error("the metadata has no record of {0}: create the cluster first, or check the number")]
     Missing(Key),
     /// A record's kind does not match its key. No store of this version writes that.
-    #[error("the metadata holds a record of another kind under {0}: put a backup back")]
+    #[error("the metadata holds a record of another kind under {0}: restore a backup")]
     Misplaced(Key),
     /// All epochs are used up.
-    #[error("position {0} cannot be claimed: all 4294967295 epochs of the cluster were given")]
+    #[error("position {0} cannot be claimed: all 4294967295 epochs of the cluster are used up")]
     EpochsExhausted(Position),
     /// The position is too large to be encoded in a color's id.
     #[error("position {0} cannot own colors: only those up to {max} can", max = Color::MAX_OWNER)]
     Owner(Position),
     /// The cluster has reached its limit of colors.
-    #[error("the cluster has {0} colors, and can have {MAX_COLORS}: delete some")]
+    #[error("the cluster has {0} colors, and the limit is {MAX_COLORS}: delete some")]
     TooManyColors(u64),
     /// The store is not the replica's.
     #[error(transparent)]
@@ -114,7 +114,7 @@ pub enum OperationError {
         owner: Position,
     },
     /// A new replica's id is or was in use.
-    #[error("the number {0} is or was another replica's: numbers are not used twice, choose a higher one")]
+    #[error("the number {0} is or was another replica's: numbers are never reused, so choose a higher one")]
     Taken(ReplicaId),
     /// The replica to be replaced has the only copy of its records.
     #[error(
@@ -128,7 +128,7 @@ pub enum OperationError {
         shard: ShardId,
     },
     /// A requested shard is joining or leaving.
-    #[error("shard {0} takes no colors now, as it is being added or removed")]
+    #[error("shard {0} accepts no new colors while it is being added or removed")]
     NotActive(ShardId),
     /// A move or restore is refused, or a restore has reserved the name.
     #[error("color '{name}': {why}")]

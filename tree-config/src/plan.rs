@@ -198,7 +198,7 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
     }
     let is_alone = topology.metadata == MetadataPlace::Embedded && cluster.voters().is_empty();
     if is_alone && tree.position(Position(0)).is_some_and(|record| record.address != root.address) {
-        refuse(root.line, "the root alone has the metadata: give it voters first, and change its address then".into());
+        refuse(root.line, "only the root has the metadata: add voters first, then change its address".into());
     }
     for sequencer in topology.sequencers() {
         let parent = tree.position_named(&sequencer.name).and_then(|record| record.parent).map(name_of);
@@ -213,7 +213,7 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
     for shard in topology.shards() {
         let id = shard.id;
         if removed_shards.contains(&id) {
-            refuse(shard.line, format!("shard {id} was removed, and ids are not used twice: choose another one"));
+            refuse(shard.line, format!("shard {id} was removed, and ids are never reused: choose another one"));
         }
         if let Some(leaf) = tree.shard(id).map(|record| name_of(record.leaf)).filter(|leaf| *leaf != shard.leaf) {
             let why =

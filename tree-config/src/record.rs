@@ -215,7 +215,7 @@ pub enum RecordError {
     #[error("the cluster's records have {0}")]
     Format(#[from] UnknownVersion),
     /// A counter or id that starts at 1 is 0.
-    #[error("{what} is 0, and counts from 1")]
+    #[error("{what} is 0, but must be at least 1")]
     Zero {
         /// The name of the counter or id.
         what: &'static str,
@@ -240,7 +240,7 @@ pub enum RecordError {
     #[error("'{0}' is not an address: write host:port, at most {MAX_ADDRESS_BYTES} bytes without spaces")]
     Address(String),
     /// The replica has too many addresses.
-    #[error("replica {replica} has {count} addresses, and may have {MAX_ADDRESSES}")]
+    #[error("replica {replica} has {count} addresses, but the limit is {MAX_ADDRESSES}")]
     TooManyAddresses {
         /// The replica.
         replica: ReplicaId,
@@ -248,7 +248,7 @@ pub enum RecordError {
         count: usize,
     },
     /// The view's members are unsorted or contain a duplicate.
-    #[error("shard {0}: the members of its view must ascend, none twice")]
+    #[error("shard {0}: the members of its view must be in ascending order, without duplicates")]
     ViewOrder(ShardId),
     /// The view is smaller than the shard's minimum or larger than the global maximum.
     #[error("shard {shard}: its view has {members} members, and must have {min_view} to {MAX_VIEW_MEMBERS}")]

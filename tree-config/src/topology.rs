@@ -20,8 +20,8 @@
 //! # prefix = "flexlog/demo"
 //!
 //! [failover]
-//! detect_ms = 300                # a standby takes over when a sequencer has not answered for so long; optional
-//! replica_timeout_ms = 1000      # a replica that makes no progress for so long is dropped from the view; optional
+//! detect_ms = 300                # a standby takes over when a sequencer has not answered for this long; optional
+//! replica_timeout_ms = 1000      # a replica that makes no progress for this long is dropped from the view; optional
 //!
 //! [storage]                      # of every replica; all optional
 //! area_limit = "1GiB"
@@ -79,11 +79,11 @@ pub(crate) use parse::MAX_PREFIX_BYTES;
 
 /// The maximum time that a request waits to be merged with others, in microseconds.
 pub const MAX_LINGER_MICROS: u64 = 10_000;
-/// How long a sequencer may be silent before a standby takes over, in milliseconds, unless the file says otherwise.
+/// How long a sequencer may be silent before a standby takes over, in milliseconds, by default.
 pub const DEFAULT_DETECT_MS: u64 = 300;
 /// The minimum and maximum of `detect_ms`.
 pub const DETECT_MS: (u64, u64) = (50, 60_000);
-/// How long a replica may make no progress, in milliseconds, unless the file says otherwise.
+/// How long a replica may make no progress, in milliseconds, by default.
 pub const DEFAULT_REPLICA_TIMEOUT_MS: u64 = limits::REPLICA_TIMEOUT_MICROS / 1000;
 /// The minimum and maximum of `replica_timeout_ms`.
 pub const REPLICA_TIMEOUT_MS: (u64, u64) = (100, 60_000);
@@ -99,13 +99,13 @@ pub struct Topology {
     pub file: PathBuf,
     /// The cluster's name.
     pub cluster: Option<String>,
-    /// How processes talk to one another.
+    /// The transport between processes.
     pub transport: Transport,
     /// The parent of the processes' data folders.
     pub data: PathBuf,
     /// Where the metadata is kept.
     pub metadata: MetadataPlace,
-    /// How every replica stores its records.
+    /// The storage settings of all replicas.
     pub storage: Storage,
     /// How long a sequencer may be silent before a standby takes over, in milliseconds: in [`DETECT_MS`].
     pub detect_ms: u64,
@@ -119,7 +119,7 @@ pub struct Topology {
     shards: Vec<Shard>,
 }
 
-/// How processes talk to one another.
+/// The transport between processes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Transport {
     /// Neither encrypted nor authenticated: one host, or a network that is trusted.
@@ -227,7 +227,7 @@ pub struct Replica {
 /// A topology file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    /// It could not be read.
+    /// The file could not be read.
     #[error("cannot read the topology {}: {source}", path.display())]
     Unreadable {
         /// The file.
@@ -235,7 +235,7 @@ pub enum TopologyError {
         /// The I/O error.
         source: io::Error,
     },
-    /// It is invalid.
+    /// The file is invalid.
     #[error(transparent)]
     Wrong(#[from] Problems),
 }

@@ -31,7 +31,8 @@ pub enum TransactionError {
     Empty,
     /// The transaction has too many conditions or changes.
     #[error(
-        "the transaction has {conditions} conditions and {changes} changes, and may have {MAX_OPERATIONS} each: split it"
+        "the transaction has {conditions} conditions and {changes} changes, but the limit is {MAX_OPERATIONS} each: \
+         split it"
     )]
     TooLarge {
         /// The number of conditions.

@@ -81,14 +81,14 @@ fn each_mistake_is_told_with_its_line_and_what_to_write() {
         ("high_mark = 75", "high_mark = \"75\"", at("high_mark"), &["high_mark is a string", "write high_mark = 75"]),
         ("cache = \"64MiB\"", "cache = \"64 Q\"", at("cache ="), &["cache is '64 Q'", "MiB", "write cache = \"64MiB\""]),
         ("\"left-2\"", "\"left 2\"", at("name = \"left-2\""), &["invalid name 'left 2'", "letters"]),
-        ("\"left-2\"", "\"left-1\"", at("name = \"left-2\""), &["the name 'left-1' of a sequencer", "too: write another one"]),
-        ("id = 2\nleaf", "id = 1\nleaf", at("id = 2\nleaf"), &["the id 1 of a shard", "too: write another one"]),
-        ("id = 12\n", "id = 1\n", at("id = 12\n"), &["the id 1 of a replica", "too: write another one"]),
+        ("\"left-2\"", "\"left-1\"", at("name = \"left-2\""), &["the name 'left-1' of a sequencer", ": choose another one"]),
+        ("id = 2\nleaf", "id = 1\nleaf", at("id = 2\nleaf"), &["the id 1 of a shard", ": choose another one"]),
+        ("id = 12\n", "id = 1\n", at("id = 12\n"), &["the id 1 of a replica", ": choose another one"]),
         (":7422", ":7400", at(":7422"), &["address '127.0.0.1:7400' of replica 12", "sequencer 'root'"]),
         ("127.0.0.1:7402", "localhost", at(":7402"), &["invalid address 'localhost'", "no port", "write address = "]),
         ("127.0.0.1:7402", "127.0.0.1:0", at(":7402"), &["the port '0'", "write address = "]),
         ("name = \"left\"\nparent", "name = \"left\"\n#", at("name = \"left\"") - 1, &["'left' has no parent", "the root is 'root'", "parent = \"root\""]),
-        ("name = \"root\"", "name = \"root\"\nparent = \"left\"", at("name = \"root\"") + 1, &["'root' is below 'left' is below 'root', a circle"]),
+        ("name = \"root\"", "name = \"root\"\nparent = \"left\"", at("name = \"root\"") + 1, &["'root' is below 'left' is below 'root', a cycle"]),
         ("\"right-1\"\nparent = \"right\"", "\"right-1\"\nparent = \"rigth\"", at("name = \"right-1\"") + 1, &["there is no such sequencer", "did you mean right?"]),
         ("leaf = \"left-1\"", "leaf = \"left-l\"", at("leaf = \"left-1\""), &["leaf = 'left-l'", "did you mean left-1?"]),
         ("leaf = \"left-1\"", "leaf = \"left\"", at("name = \"left-1\"") - 1, &["no shard is below sequencer 'left-1'", "leave the sequencer out"]),
@@ -118,7 +118,7 @@ fn each_mistake_is_told_with_its_line_and_what_to_write() {
     refused(folder.path(), &one_more, EXAMPLE.lines().count() + 2, &["no replica", "[[shard.replica]]"]);
     let many: String = (13..26).map(|id| format!("[[shard.replica]]\nid = {id}\naddress = \"h:{id}\"\n")).collect();
     let line = at("id = 4\nleaf") - 1;
-    refused(folder.path(), &format!("{EXAMPLE}{many}"), line, &["16 replicas", "may have 15"]);
+    refused(folder.path(), &format!("{EXAMPLE}{many}"), line, &["16 replicas", "the limit is 15"]);
 }
 
 /// `text` has one thing wrong with it, in this line, and what is said has all these words.

@@ -70,7 +70,7 @@ pub enum ChangeError {
     #[error("rights are off: turn them on first (`flexlog rights enable`)")]
     Off,
     /// Rights are on already.
-    #[error("rights are on already: `flexlog token create {ADMIN}` makes another token")]
+    #[error("rights are on already: `flexlog token create {ADMIN}` creates another token")]
     On,
     /// The principal's name is invalid.
     #[error(
@@ -86,13 +86,13 @@ pub enum ChangeError {
     #[error("no color can begin with '{}': write at most {MAX_COLOR_NAME_BYTES} bytes, without control characters", .0.escape_debug())]
     Prefix(String),
     /// The hash is not a hexadecimal SHA-256, or belongs to another principal's token.
-    #[error("the token's hash is malformed, or in use: make the token by `flexlog token create`")]
+    #[error("the token's hash is malformed, or in use: create the token with `flexlog token create`")]
     Hash,
     /// Connections and sessions cannot be limited by prefix.
     #[error("connections and sessions are limited for a principal, not for a prefix")]
     PrefixLimit,
     /// The item to remove does not exist.
-    #[error("there is no {what}: `flexlog {list} list` shows what there is")]
+    #[error("there is no {what}: `flexlog {list} list` lists the existing ones")]
     Missing {
         /// A description for the message.
         what: String,

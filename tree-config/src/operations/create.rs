@@ -20,7 +20,7 @@ const MARKS: u64 = (Color::SUCCESSOR >> MARK_SHIFT) - 2;
 /// How many counts beyond its own the metadata attributes to a newer copy of itself.
 const LOOKAHEAD: u64 = 1 << 16;
 
-/// What the creator of a color knows of the tombstones. The metadata has no index of them, but every server has one.
+/// The tombstones known to the creator of a color. The metadata has no index of them, but every server has one.
 /// The default assumes that there are none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]

@@ -38,7 +38,7 @@ fn check_file_shards(cluster: &ClusterRecord, topology: &Topology) -> Result<(),
 /// Records the file's revision, if it has one. Idempotent.
 ///
 /// # Errors
-/// Those of [`check_file_revision`], of reading and of committing.
+/// The errors of [`check_file_revision`], and read and commit errors.
 pub async fn record_file_revision(store: &dyn Metadata, topology: &Topology) -> Result<(), OperationError> {
     let change = |cluster: ClusterRecord| {
         check_file_revision(&cluster, topology)?;

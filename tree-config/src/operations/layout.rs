@@ -60,16 +60,16 @@ impl Layout {
                 let Some(parent) = at.parent else { break };
                 match position(parent) {
                     Some(above) => at = above,
-                    None => return wrong(format!("position {}: its parent {parent} is not there", at.position)),
+                    None => return wrong(format!("position {}: its parent {parent} does not exist", at.position)),
                 }
             }
             if at.parent.is_some() {
-                return wrong(format!("position {} does not lead up to the root", record.position));
+                return wrong(format!("position {} is not connected to the root", record.position));
             }
         }
         for shard in &self.shards {
             if position(shard.leaf).is_none() {
-                return wrong(format!("shard {}: its leaf, position {}, is not there", shard.shard, shard.leaf));
+                return wrong(format!("shard {}: its leaf, position {}, does not exist", shard.shard, shard.leaf));
             }
             let is_ours = |m: &ReplicaId| self.replicas.iter().any(|r| r.replica == *m && r.shard == shard.shard);
             if let Some(member) = shard.view.members.iter().find(|m| !is_ours(m)) {
@@ -175,7 +175,7 @@ mod tests {
         assert!(with(&|l| l.positions.clear()).contains("no root"));
         assert!(with(&|l| l.positions.push(at(5, Some(4)))).contains("parent 4"));
         let looped = with(&|l| l.positions.extend([at(5, Some(4)), at(4, Some(5))]));
-        assert!(looped.contains("does not lead up"), "{looped}");
+        assert!(looped.contains("is not connected"), "{looped}");
         assert!(
             with(&|l| l.positions.push(PositionRecord { name: "root".into(), ..at(5, Some(0)) })).contains("'root'")
         );

@@ -29,7 +29,7 @@ async fn is_on(store: &dyn Metadata, id: Color, shards: &[ShardId]) -> Result<bo
 pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool, OperationError> {
     if tree(store).await?.shards_below(Position(0)).all(|other| other.shard == shard) {
         return Err(OperationError::Shape(format!(
-            "shard {shard} is the only one that takes colors: first add another with `flexlog cluster apply`"
+            "shard {shard} is the only one that accepts new colors: first add another with `flexlog cluster apply`"
         )));
     }
     update(store, Key::Shard(shard), |record: ShardRecord| Ok(record.with_given_up(true))).await?;
@@ -56,10 +56,10 @@ pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool,
     }
 }
 
-/// The shards on which [`give_up_shard`] was begun.
+/// The shards on which [`give_up_shard`] has started.
 ///
 /// # Errors
-/// Those of reading.
+/// Read errors.
 pub async fn given_up_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, OperationError> {
     Ok(list(store, Kind::Shard, ShardRecord::is_given_up).await?.into_iter().map(|record| record.shard).collect())
 }
@@ -67,7 +67,7 @@ pub async fn given_up_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, Opera
 /// Records that everything below a position has sealed to this incarnation, except the `missing` shards.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn note_served_without(
     store: &dyn Metadata,
     by: Incarnation,
@@ -83,7 +83,7 @@ pub async fn note_served_without(
 /// The highest epoch of a position to which all shards have sealed that one of its colors is being copied to.
 ///
 /// # Errors
-/// Those of reading.
+/// Read errors.
 pub async fn served_for_transfers(store: &dyn Metadata, position: Position) -> Result<Epoch, OperationError> {
     let record = super::position(store, position).await?;
     let (partial, missing) = record.served_without();

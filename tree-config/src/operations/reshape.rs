@@ -13,7 +13,7 @@ use crate::transaction::{MAX_OPERATIONS, Transaction};
 /// Allows processes to start from a topology file that differs from the metadata.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn allow_other_files(store: &dyn Metadata) -> Result<(), OperationError> {
     update(store, Key::Cluster, |cluster: ClusterRecord| Ok(cluster.with_reshaped(true))).await.map(drop)
 }
@@ -21,7 +21,7 @@ pub async fn allow_other_files(store: &dyn Metadata) -> Result<(), OperationErro
 /// The shards that were removed.
 ///
 /// # Errors
-/// Those of reading.
+/// Read errors.
 pub async fn removed_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, OperationError> {
     let removed = list(store, Kind::Shard, |record: &ShardRecord| record.stage() == Stage::Removed).await?;
     Ok(removed.into_iter().map(|record| record.shard).collect())
@@ -125,7 +125,7 @@ pub async fn set_position_stage(store: &dyn Metadata, position: Position, stage:
 /// Sets the addresses of a position's standbys.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn set_standbys(store: &dyn Metadata, position: Position, all: &[String]) -> Result<(), OperationError> {
     let changed = |record: PositionRecord| Ok(record.with_standbys(Some(all.to_vec())));
     update(store, Key::Position(position), changed).await.map(drop)
@@ -134,7 +134,7 @@ pub async fn set_standbys(store: &dyn Metadata, position: Position, all: &[Strin
 /// Sets the minimum size of a shard's view. Returns `false` if the current view is smaller.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn set_min_view(store: &dyn Metadata, shard: ShardId, min_view: u32) -> Result<bool, OperationError> {
     let changed = |record: ShardRecord| {
         Ok(if record.view.members.len() >= min_view as usize { ShardRecord { min_view, ..record } } else { record })
@@ -145,7 +145,7 @@ pub async fn set_min_view(store: &dyn Metadata, shard: ShardId, min_view: u32) -
 /// Removes a replica permanently. Returns `false`, and keeps it, if it is in its shard's view.
 ///
 /// # Errors
-/// Those of reading and committing.
+/// Read and commit errors.
 pub async fn remove_replica(store: &dyn Metadata, replica: ReplicaId) -> Result<bool, OperationError> {
     loop {
         let Some((_, record)) = super::find::<ReplicaRecord>(store, &Key::Replica(replica)).await? else {
@@ -165,7 +165,7 @@ pub async fn remove_replica(store: &dyn Metadata, replica: ReplicaId) -> Result<
 /// The colors on a shard, including the targets of moves and restores.
 ///
 /// # Errors
-/// Those of reading.
+/// Read errors.
 pub async fn colors_on(store: &dyn Metadata, shard: ShardId) -> Result<Vec<ColorRecord>, OperationError> {
     list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && record.shards.contains(&shard)).await
 }

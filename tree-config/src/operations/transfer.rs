@@ -86,7 +86,7 @@ pub async fn try_begin_transfer(
         }
         let named = find_color(store, name).await?;
         if named.as_ref().map(|record| record.color) != from {
-            return refused(if from.is_some() { "it was moved or deleted meanwhile" } else { "there is one already" });
+            return refused(if from.is_some() { "it was moved or deleted meanwhile" } else { "it already exists" });
         }
         let name = named.map_or_else(|| name.composed(), |record| record.name);
         let mut transfers = cluster.transfers();
@@ -102,7 +102,7 @@ pub async fn try_begin_transfer(
             continue;
         }
         if transfers.len() >= MAX_TRANSFERS {
-            return refused("64 moves and restores are under way: wait for some, which `flexlog status` names");
+            return refused("64 moves and restores are in progress: wait for one to finish (see `flexlog status`)");
         }
         let (record, cluster) = new_color(store, cluster, name.clone(), placement, deletions).await?;
         let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
@@ -222,7 +222,7 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
         let from = match transfers.extract_if(.., |known| known.to == to).next() {
             None if !target.is_tombstone() || target.moved_to().is_some() => return Ok(()),
             Some(Transfer { from, attempt: current, failure: None, .. }) if current == attempt => from,
-            _ => return refused("that was given up, or begun again by another process"),
+            _ => return refused("it was cancelled, or restarted by another process"),
         };
         let named = Key::ColorName(target.name.clone());
         let mut restored_epoch = cluster.restored_epoch();

@@ -23,7 +23,7 @@ pub enum ViewChange {
 /// After a commit in doubt it is called again, until the outcome is known.
 ///
 /// # Errors
-/// Those of reading and committing; [`OperationError::Missing`] without the shard or the position.
+/// Read and commit errors; [`OperationError::Missing`] without the shard or the position.
 pub async fn change_view(
     store: &dyn Metadata,
     by: Incarnation,

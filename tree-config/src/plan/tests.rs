@@ -63,7 +63,7 @@ fn what_cannot_be_done_is_refused_with_its_line() {
     let refused = |present: &Present, text: &str| plan(present, &topology(text)).unwrap_err().join("\n");
     let cases = [
         (FILE.replace("\"root\"", "\"top\""), "c.toml:1: the root is 'root' permanently"),
-        (FILE.replace("h:1\"", "i:1\""), "give it voters first"),
+        (FILE.replace("h:1\"", "i:1\""), "add voters first"),
         (
             FILE.replace("\"right\"\nparent = \"root\"", "\"right\"\nparent = \"left\""),
             "'right' is below 'root' permanently",

@@ -65,7 +65,7 @@ fn look_up(sequencers: &[ParsedSequencer<'_>], section: &Section<'_>, key: &str,
 /// Reports `value` if it is a duplicate, and remembers it otherwise.
 fn unique<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, value: K, what: String, section: &Section<'_>, key: &str) {
     if let Some((other, first)) = seen.get(&value) {
-        return section.report(key, format!("{what} is that of {other} in line {first} too: write another one"));
+        return section.report(key, format!("{what} is also used by {other} in line {first}: choose another one"));
     }
     let owner = what.split_once(" of ").map_or(what.as_str(), |(_, owner)| owner);
     seen.insert(value, (owner.to_owned(), section.line_of(key)));
@@ -125,7 +125,8 @@ fn cycles(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>]) -> bool
         names.extend(names.first().copied());
         let names = names.join("' is below '");
         let (section, _) = &sequencers[*first];
-        section.report("parent", format!("'{names}', a circle: give one of them a parent that leads up to the root"));
+        section
+            .report("parent", format!("'{names}', a cycle: give one of them a parent that is connected to the root"));
     }
     found
 }
@@ -158,8 +159,9 @@ fn replica_count(ParsedShard { section, shard, .. }: &ParsedShard<'_>) {
         return;
     }
     if replicas > MAX_VIEW_MEMBERS {
-        let message =
-            format!("the shard has {replicas} replicas, and may have {MAX_VIEW_MEMBERS}: move some to another shard");
+        let message = format!(
+            "the shard has {replicas} replicas, but the limit is {MAX_VIEW_MEMBERS}: move some to another shard"
+        );
         section.report_table(message);
     }
     if min_view as usize > replicas {
@@ -187,8 +189,8 @@ fn without_shards(sequencers: &[ParsedSequencer<'_>], parents: &[Option<usize>],
         if !has_shards.contains(&i) && is_highest && is_meant && !sequencer.name.is_empty() {
             let name = &sequencer.name;
             section.report_table(format!(
-                "no shard is below sequencer '{name}', so it could do nothing: add a [[shard]] with leaf = \"{name}\", or \
-                 leave the sequencer out"
+                "no shard is below sequencer '{name}', so it would be unused: add a [[shard]] with leaf = \"{name}\", \
+                 or leave the sequencer out"
             ));
         }
     }

@@ -140,11 +140,11 @@ fn misspelled(line: &str) -> String {
     match line.chars().find(is_odd) {
         Some(c) if c.is_whitespace() => {
             format!(
-                ". It has a space character that TOML rejects (U+{:04X}), as web pages have: type it again",
+                ". It has a space character that TOML rejects (U+{:04X}), often copied from web pages: retype it",
                 u32::from(c)
             )
         }
-        Some(c) => format!(". It has the quotation mark {c}, as word processors make it: write \""),
+        Some(c) => format!(". It has the quotation mark {c}, often inserted by word processors: write \""),
         None if value.trim().starts_with(char::is_alphabetic) => ". Text is written in quotes: \"text\"".to_owned(),
         None => String::new(),
     }
@@ -206,7 +206,7 @@ fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
     let is_etcd = section.has("backend") && choice(section, "backend", &[("embedded", false), ("etcd", true)])?;
     if !is_etcd {
         for key in ["endpoints", "prefix"].into_iter().filter(|key| section.has(key)) {
-            section.report(key, format!("{key} is for etcd alone: write backend = \"etcd\", or leave {key} out"));
+            section.report(key, format!("{key} applies only to etcd: write backend = \"etcd\", or leave {key} out"));
         }
         return Some(MetadataPlace::Embedded);
     }
@@ -229,8 +229,8 @@ fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
     let prefix = prefix.map_or_else(|| format!("flexlog/{cluster}"), str::to_owned);
     if !prefix.split('/').all(is_word) || prefix.len() > MAX_PREFIX_BYTES {
         let message = format!(
-            "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} \
-             bytes, prefix = \"flexlog/demo\""
+            "prefix = '{prefix}' is not a valid key prefix: write words with / between them, at most \
+             {MAX_PREFIX_BYTES} bytes, prefix = \"flexlog/demo\""
         );
         section.report("prefix", message);
     }
@@ -251,7 +251,7 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
     if area_limit.is_some_and(|bytes| !(least..=MAX_AREA_BYTES).contains(&bytes)) {
         let (count, mib) = (limits::MIN_AREA_SEGMENTS, least.div_ceil(1 << 20));
         let message = format!(
-            "area_limit must be from {mib}MiB, which have room for {count} segments, to 8TiB: write \
+            "area_limit must be from {mib}MiB, enough for {count} segments, to 8TiB: write \
              area_limit = \"1GiB\""
         );
         section.report("area_limit", message);
@@ -263,7 +263,7 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
     } else if archive.is_some() && ssd == Some(false) {
         section.report("archive", "only SSD files move to an archive: write ssd = true, or remove archive");
     } else if section.has("ssd_limit") && !section.has("archive") {
-        section.report("ssd_limit", format!("ssd_limit needs a place for what is above it: write archive = {ARCHIVE}"));
+        section.report("ssd_limit", format!("ssd_limit needs an archive for the excess: write archive = {ARCHIVE}"));
     }
     Some(Storage {
         area_limit,
@@ -284,7 +284,7 @@ fn sequencer(section: Section<'_>) -> ParsedSequencer<'_> {
     if let Some(name) = given.filter(|name| !is_word(name)) {
         section.report("name", no_word("name", name));
     } else if let Some((name, process)) = given.zip(given.and_then(reserved_for)) {
-        let message = format!("name = '{name}' is what the folder of a {process} is called: write another name");
+        let message = format!("name = '{name}' is reserved for the folder of a {process}: write another name");
         section.report("name", message);
     }
     let name = given.unwrap_or_default();
@@ -318,13 +318,14 @@ fn standbys(section: &Section<'_>, name: &str) -> Vec<String> {
         }
     }
     if standbys.len() > MAX_STANDBYS {
-        let message = format!("standbys names {}, and there may be {MAX_STANDBYS}: leave some out", standbys.len());
+        let message = format!("standbys names {}, but the limit is {MAX_STANDBYS}: remove some", standbys.len());
         section.report("standbys", message);
     }
     let longest = MAX_POSITION_NAME_BYTES - Topology::standby_name("", MAX_STANDBYS).len();
     if !standbys.is_empty() && is_word(name) && name.len() > longest {
-        let message =
-            format!("name = '{name}' is too long for one with standbys: write at most {longest} letters and digits");
+        let message = format!(
+            "name = '{name}' is too long for a sequencer with standbys: write at most {longest} letters and digits"
+        );
         section.report("name", message);
     }
     standbys

@@ -158,7 +158,7 @@ fn values_of_another_type_are_refused() {
 fn typographic_quotes_and_spaces_are_diagnosed() {
     for (line, words) in [
         ("cluster = \u{201c}t\u{201d}", &["invalid TOML", "quotation mark \u{201c}", "write \""][..]),
-        ("cluster\u{a0}= \"t\"", &["U+00A0", "type it again"]),
+        ("cluster\u{a0}= \"t\"", &["U+00A0", "retype it"]),
         ("cluster =\u{a0}\"t\"", &["U+00A0"]),
         ("cluster = t", &["Text is written in quotes"]),
     ] {
@@ -193,7 +193,7 @@ fn values_out_of_bounds_are_refused() {
     );
     one(&format!("cluster = \"my log\"\n{SMALL}"), 1, &["invalid cluster 'my log'", "left-1"]);
     one(&SMALL.replace("\"root\"", "\"the root\""), 2, &["invalid name 'the root'"]);
-    one(&SMALL.replace("\"root\"", "\"replica-1\""), 2, &["'replica-1' is what the folder of a replica is called"]);
+    one(&SMALL.replace("\"root\"", "\"replica-1\""), 2, &["'replica-1' is reserved for the folder of a replica"]);
     one(&format!("data = \"\"\n{SMALL}"), 1, &["data is empty"]);
 }
 
@@ -214,7 +214,11 @@ fn voters_are_named_or_spread_over_the_hosts() {
     {
         one(&voters(wrong), 1, &["3 or 5 different processes, 'root' among them"]);
     }
-    one(&voters(r#"["root"], backend = "etcd", endpoints = ["http://h:2379"]"#), 1, &["voters is for backend"]);
+    one(
+        &voters(r#"["root"], backend = "etcd", endpoints = ["http://h:2379"]"#),
+        1,
+        &["voters applies only to backend"],
+    );
 }
 
 #[test]
@@ -230,14 +234,14 @@ fn standbys_are_checked_as_other_processes_are() {
     one(&standbys("\"h:8\""), 5, &["standbys is a string, and must be an array", "standbys = [\"127.0.0.1:7400\"]"]);
     one(&standbys("[\"h:8\", \"h:0\"]"), 5, &["invalid address 'h:0'", "the port '0'"]);
     one(&standbys("[\"h:8\", \"H:8\"]"), 5, &["address 'H:8' of standby 2 of 'root'", "standby 1 of 'root' in line 5"]);
-    one(&standbys("[\"h:1\"]"), 5, &["address 'h:1' of standby 1 of 'root'", "sequencer 'root' in line 4 too"]);
-    one(&standbys("[\"h:2\"]"), 11, &["address 'h:2' of replica 1", "standby 1 of 'root' in line 5 too"]);
+    one(&standbys("[\"h:1\"]"), 5, &["address 'h:1' of standby 1 of 'root'", "sequencer 'root' in line 4"]);
+    one(&standbys("[\"h:2\"]"), 11, &["address 'h:2' of replica 1", "standby 1 of 'root' in line 5"]);
     let many: Vec<String> = (100..110).map(|port| format!("\"h:{port}\"")).collect();
-    one(&standbys(&format!("[{}]", many.join(","))), 5, &["standbys names 10", "there may be 9"]);
+    one(&standbys(&format!("[{}]", many.join(","))), 5, &["standbys names 10", "the limit is 9"]);
     assert!(parse(&standbys(&format!("[{}]", many[1..].join(",")))).is_ok());
     let long = "x".repeat(55);
     one(&standbys("[\"h:8\"]").replace("\"root\"", &format!("\"{long}\"")), 3, &["is too long", "at most 54"]);
-    one(&SMALL.replace("\"root\"", "\"a-standby-1\""), 2, &["'a-standby-1' is what the folder of a standby"]);
+    one(&SMALL.replace("\"root\"", "\"a-standby-1\""), 2, &["'a-standby-1' is reserved for the folder of a standby"]);
     assert!(parse(&SMALL.replace("\"root\"", "\"a-standby-x\"")).is_ok());
     one(&with("address", "standby = [\"h:8\"]\naddress"), 3, &["unknown key 'standby'", "did you mean standbys?"]);
 
@@ -264,8 +268,8 @@ fn dependent_settings_are_validated_together() {
     let long = format!("backend = \"etcd\"\nprefix = \"{}\"\nendpoints = [\"http://h:1\"]", ["a"; 129].join("/"));
     one(&metadata(&long), 12, &["at most 255 bytes"]);
     one(&metadata("backend = \"etcd\"\nprefix = \"a b\"\nendpoints = [\"http://h:1\"]"), 12, &["prefix = 'a b'"]);
-    one(&metadata("endpoints = [\"http://h:1\"]"), 11, &["for etcd alone", "backend = \"etcd\""]);
-    one(&metadata("backend = \"embedded\"\nprefix = \"a\""), 12, &["for etcd alone"]);
+    one(&metadata("endpoints = [\"http://h:1\"]"), 11, &["applies only to etcd", "backend = \"etcd\""]);
+    one(&metadata("backend = \"embedded\"\nprefix = \"a\""), 12, &["applies only to etcd"]);
     one(&metadata("backend = \"etcdd\"\nendpoints = [\"http://h:1\"]"), 11, &["did you mean etcd?"]);
 }
 
@@ -287,11 +291,11 @@ fn led_by(leaf: &str, id: u32) -> String {
 #[test]
 fn duplicates_are_refused() {
     let other = |replica: &str| format!("{SMALL}[[shard]]\nid = 2\nleaf = \"root\"\n[[shard.replica]]\n{replica}");
-    one(&other("id = 1\naddress = \"h:3\"\n"), 14, &["the id 1 of a replica", "line 8 too"]);
-    one(&other("id = 2\naddress = \"H:2\"\n"), 15, &["address 'H:2' of replica 2", "replica 1 in line 9 too"]);
-    one(&other("id = 2\naddress = \"h:1\"\n"), 15, &["address 'h:1'", "sequencer 'root' in line 3 too"]);
+    one(&other("id = 1\naddress = \"h:3\"\n"), 14, &["the id 1 of a replica", "line 8"]);
+    one(&other("id = 2\naddress = \"H:2\"\n"), 15, &["address 'H:2' of replica 2", "replica 1 in line 9"]);
+    one(&other("id = 2\naddress = \"h:1\"\n"), 15, &["address 'h:1'", "sequencer 'root' in line 3"]);
     one(&(SMALL.to_owned() + &led_by("root", 9).replace("id = 9\nleaf", "id = 1\nleaf")), 11, &["the id 1 of a shard"]);
-    one(&tree(&[("root", Some("root"))]), 11, &["the name 'root' of a sequencer", "line 2 too"]);
+    one(&tree(&[("root", Some("root"))]), 11, &["the name 'root' of a sequencer", "line 2"]);
     assert!(wrong(&with("id = 1\nleaf", "id = 1\nid = 2\nleaf"))[0].1.contains("duplicate"));
 }
 
@@ -305,12 +309,12 @@ fn sequencers_must_form_one_tree() {
     one(&bearing(&[("a", None)]), 10, &["'a' has no parent", "'root' in line 1", "write parent = \"root\""]);
     one(&bearing(&[("a", Some("rooot"))]), 13, &["parent = 'rooot'", "did you mean root?"]);
     one(&bearing(&[("a", Some("elsewhere"))]), 13, &["parent = 'elsewhere'", "write one of root, a"]);
-    one(&bearing(&[("a", Some("b")), ("b", Some("a"))]), 13, &["'a' is below 'b' is below 'a', a circle"]);
-    one(&bearing(&[("a", Some("a"))]), 13, &["'a' is below 'a', a circle"]);
+    one(&bearing(&[("a", Some("b")), ("b", Some("a"))]), 13, &["'a' is below 'b' is below 'a', a cycle"]);
+    one(&bearing(&[("a", Some("a"))]), 13, &["'a' is below 'a', a cycle"]);
     // A path that leads into a cycle is not reported as part of it.
     one(&bearing(&[("c", Some("a")), ("a", Some("b")), ("b", Some("a"))]), 17, &["'a' is below 'b' is below 'a'"]);
     let no_root = with("\"h:1\"", "\"h:1\"\nparent = \"root\"");
-    one(&no_root, 4, &["'root' is below 'root', a circle"]);
+    one(&no_root, 4, &["'root' is below 'root', a cycle"]);
     let (_, shard) = SMALL.split_once("[[shard]]").unwrap();
     let found = wrong(&format!("[[shard]]{shard}"));
     assert!(found.len() == 1 && found[0].0 == 1 && found[0].1.contains("there is no sequencer"), "{found:#?}");

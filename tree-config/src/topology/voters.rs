@@ -16,7 +16,7 @@ pub(super) fn voters(topology: &Topology, section: Option<&Section<'_>>) -> Vec<
         (Some(section), MetadataPlace::Embedded) => named(topology, section),
         (None, MetadataPlace::Embedded) if !topology.root().standbys.is_empty() => chosen(topology),
         (Some(section), MetadataPlace::Etcd { .. }) => {
-            section.report("voters", "voters is for backend = \"embedded\" alone: leave it out");
+            section.report("voters", "voters applies only to backend = \"embedded\": leave it out");
             Vec::new()
         }
         (None, _) => Vec::new(),

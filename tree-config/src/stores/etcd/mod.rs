@@ -42,7 +42,7 @@ use watch::Watcher;
 
 /// The maximum number of concurrent watchers.
 const MAX_WATCHERS: usize = 1024;
-const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a gate of an older format is written anew in `Shared::begin`");
+const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a gate of an older format is rewritten in `Shared::begin`");
 // The gate adds one condition to the caller's, and etcd allows 128 by default.
 const _: () = assert!(MAX_OPERATIONS < 128);
 
@@ -188,7 +188,8 @@ impl Shared {
     fn check_gate(&self, kvs: &[KeyValue]) -> Result<(), ReadError> {
         let Some(kv) = kvs.first() else {
             return Err(self.unavailable(
-                "its format mark is gone: was it deleted, or is etcd another one than before? Put a backup back, or start anew",
+                "its format mark is gone: was it deleted, or is this a different etcd? Restore a backup, or create a \
+                 new cluster",
             ));
         };
         let found = str::from_utf8(&kv.value).ok().and_then(|text| text.parse().ok());

@@ -28,7 +28,7 @@ pub(super) enum Fault {
     #[error("no etcd answers there ({0}): check that it runs, and the endpoints")]
     NotSent(String),
     /// etcd rejected the request. Nothing was changed.
-    #[error("etcd refuses it ({0}): check how etcd is set up")]
+    #[error("etcd refuses it ({0}): check etcd's configuration")]
     Refused(String),
     /// etcd is out of space. The request may have been applied already, but will not be applied later.
     #[error(

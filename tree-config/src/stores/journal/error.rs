@@ -69,7 +69,7 @@ pub enum OpenError {
         why: &'static str,
     },
     /// A journal cannot be created because one already exists.
-    #[error("{} has metadata already: move the folder away first", folder.display())]
+    #[error("{} already has metadata: move the folder away first", folder.display())]
     Exists {
         /// The folder.
         folder: PathBuf,

@@ -30,8 +30,7 @@ use crate::metadata::Revision;
 use crate::record::{FORMAT_VERSION, FORMATS};
 use crate::transaction::Transaction;
 
-const _: () =
-    assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older format is written anew when it is opened");
+const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older format is rewritten when it is opened");
 
 /// The smallest aligned unit that a device writes: a cache line of persistent memory. Sectors and pages are multiples
 /// of it.
@@ -80,14 +79,14 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
     if written == found {
         Ok(json)
     } else {
-        Err(format!("its checksum is {written:08x}, and its bytes have {found:08x}"))
+        Err(format!("its checksum is {written:08x}, but the computed one is {found:08x}"))
     }
 }
 
 /// Verifies and decodes a line, including its newline.
 pub(in crate::stores) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
     let line = piece.strip_suffix(b"\n").ok_or("it does not end with a newline")?;
-    serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
+    serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is valid, but it cannot be read: {e}"))
 }
 
 /// Adds the line of a transaction to `to`.
@@ -152,7 +151,7 @@ pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64),
         state.restore(key, version, value);
     }
     if state.len() != header.entries {
-        return Err(damage(1, format!("it announces {} entries, and some are there twice", header.entries)));
+        return Err(damage(1, format!("it announces {} entries, but some are duplicates", header.entries)));
     }
 
     for (number, piece) in (header.entries + 2..).zip(pieces) {
@@ -200,7 +199,7 @@ pub(in crate::stores) fn durable(rest: &[u8], start: &[u8]) -> u64 {
 
 fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
     if line.revision != state.revision().next() {
-        return Err(format!("it is transaction {}, and {} comes next", line.revision, state.revision().next()));
+        return Err(format!("it is transaction {}, but {} was expected", line.revision, state.revision().next()));
     }
     let transaction = Transaction { conditions: Vec::new(), puts: line.put, deletes: line.delete };
     transaction.check().map_err(|e| e.to_string())?;

@@ -81,7 +81,7 @@ impl Folder {
             return Err(OpenError::Exists { folder: self.path.clone() });
         }
         let begun = self.write_next(write).and_then(|journal| self.install().map(|()| journal));
-        begun.map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e))
+        begun.map_err(|e| OpenError::writing("create a journal in", &self.path, &self.path, e))
     }
 
     /// Reads the journal with `scan`, which also returns the length of the valid prefix, and truncates any torn tail.

@@ -103,7 +103,7 @@ async fn a_rolled_back_store_is_refused_until_it_recovers() {
     create(&store, "orders").await.unwrap();
     let revision = store.list(Kind::Cluster, None, 1).await.unwrap().revision;
     for (folder, says) in [
-        (&older, "it knows 0 colors, and knew 1"),
+        (&older, "it has 0 colors, but had 1 before"),
         (&other, "it is of cluster"),
         (&empty, "it has no record of the cluster record any more"),
     ] {
@@ -139,7 +139,7 @@ async fn a_watch_fails_on_a_rolled_back_store() {
         conformance::claim(&*behind, Position(0), Uuid::new_v4(), name).await.unwrap();
     }
     let told = watched.next().await.unwrap_err().to_string();
-    assert!(told.contains("it knows 0 colors, and knew 1"), "{told}");
+    assert!(told.contains("it has 0 colors, but had 1 before"), "{told}");
 }
 
 #[tokio::test]

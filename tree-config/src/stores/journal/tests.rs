@@ -178,7 +178,7 @@ fn damage_that_no_crash_explains_is_reported_and_left_alone() {
     // A missing line is detected although all checksums are valid.
     let (_folder, gap) = open_with(&[&journal[..lengths[1]], &journal[lengths[2]..]].concat());
     let text = gap.unwrap_err().to_string();
-    assert!(text.contains("line 3") && text.contains("transaction 3, and 2 comes next"), "{text}");
+    assert!(text.contains("line 3") && text.contains("transaction 3, but 2 was expected"), "{text}");
     let (_folder, empty) = open_with(b"");
     assert!(matches!(empty, Err(OpenError::Damaged { line: 1, .. })));
 }

@@ -64,7 +64,7 @@ impl Worker {
         match outcome {
             Ok(()) => self.publish(accepted),
             Err(AppendError::Undone(error)) => {
-                let why = format!("{error}. Make room on its disk, or repair it, and try again");
+                let why = format!("{error}. Free space on its disk, or repair it, and try again");
                 fail(accepted, &CommitError::Refused { what: self.shared.what(), why });
             }
             Err(AppendError::InDoubt(error)) => {
@@ -140,7 +140,7 @@ impl Worker {
                 Ok(()) => self.journal = journal,
                 // A crash could bring back the old journal, losing any commits appended to the new one.
                 Err(error) => self.shared.stop(&format!(
-                    "its new journal could not be put in place: {error}. Check the disk, then restart the process"
+                    "its new journal could not be installed: {error}. Check the disk, then restart the process"
                 )),
             },
             // The disk may be full. The old journal is still valid, so retry after it has grown further.

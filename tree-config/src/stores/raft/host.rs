@@ -436,7 +436,7 @@ impl Host {
                 }
             }
             Copy::Empty | Copy::Stopped => {
-                let why = "the metadata is not kept here: is the address that of the root?".to_owned();
+                let why = "this process does not store the metadata: check the root's address".to_owned();
                 let reply = Reply::NotRead(ReadError::Unavailable { what: self.name.clone(), why });
                 Ok(connection.sender.send(&mut vec![MetadataAnswer { id: served::link::PING, reply }]).await?)
             }

@@ -242,7 +242,7 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
             Ok(bytes) if is_of_voter(folder) => bytes,
             Ok(_) => return refuse("it is not a voter's copy. The root can start from it as it is"),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                return refuse("it is not there: name a voter's folder `metadata`");
+                return refuse("it does not exist: name a voter's folder `metadata`");
             }
             Err(e) => return Err(OpenError::io("read", &file, e)),
         };

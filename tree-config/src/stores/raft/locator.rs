@@ -139,7 +139,8 @@ impl Locator {
             while answers.is_empty() && connection.receiver.recv(&mut answers).await.map_err(|e| e.to_string())? {
                 answers.retain(|answer| answer.reply != Reply::Pong);
             }
-            let reply = answers.pop().ok_or("it closed the connection: it stops, or its program must be updated")?;
+            let reply =
+                answers.pop().ok_or("it closed the connection: it is stopping, or its program must be updated")?;
             Ok((connection, reply.reply))
         };
         timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
@@ -175,7 +176,7 @@ impl Dial for Arc<Locator> {
             let asked = self.ask::<()>(self.connect_to(&voter.address), Call::Lead).await;
             asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))
         };
-        // The leader may be at a new address, which only the metadata has: the others' copies tell it.
+        // The leader may be at a new address, which only the metadata has: ask the other voters for it.
         let moved = async |voter: &Voter| {
             tokio::time::sleep(self.detect).await;
             let wanted = self.status(voter).await.map_err(|_| String::new())?.wanted;

@@ -74,15 +74,19 @@ impl Member {
         loop {
             let (leader, _) = self.lead().await;
             let work = async {
-                let mut away = BTreeMap::new();
+                let mut unavailable = BTreeMap::new();
                 loop {
                     let ask = |voter: Voter| {
                         // A silent voter must not delay every round.
-                        let is_away = away.contains_key(&voter.name);
-                        self.ask(voter, name, if is_away { self.locator.detect() } else { self.locator.patience() })
+                        let is_unavailable = unavailable.contains_key(&voter.name);
+                        self.ask(
+                            voter,
+                            name,
+                            if is_unavailable { self.locator.detect() } else { self.locator.patience() },
+                        )
                     };
                     let wanted = join_all(self.wanted().into_iter().map(ask)).await;
-                    self.note_absent(&wanted, &mut away);
+                    self.note_absent(&wanted, &mut unavailable);
                     let wanted: Vec<Answered> = wanted.into_iter().map(|(voter, id)| (voter, id.ok())).collect();
                     let again = Instant::now() + self.locator.detect();
                     while self.step(&wanted).await && Instant::now() < again {
@@ -110,17 +114,17 @@ impl Member {
         (voter, id)
     }
 
-    /// Updates the warnings. `away` has the time since which each voter is unavailable, or `None` once that is logged.
-    fn note_absent(&self, wanted: &[(Voter, Result<Id, String>)], away: &mut BTreeMap<String, Option<Instant>>) {
+    /// Updates the warnings. `unavailable` has the start of each outage, or `None` once that is logged.
+    fn note_absent(&self, wanted: &[(Voter, Result<Id, String>)], unavailable: &mut BTreeMap<String, Option<Instant>>) {
         let warning = |(Voter { name, address }, id): &(Voter, Result<Id, String>)| {
             let why = id.as_ref().err()?;
             let warning = format!("metadata voter {name} at {address} is unavailable: {why}. Check that process");
             Some((name.clone(), warning))
         };
         let absent: BTreeMap<String, String> = wanted.iter().filter_map(warning).collect();
-        away.retain(|name, _| absent.contains_key(name));
+        unavailable.retain(|name, _| absent.contains_key(name));
         for (name, warning) in &absent {
-            let since = away.entry(name.clone()).or_insert_with(|| Some(Instant::now()));
+            let since = unavailable.entry(name.clone()).or_insert_with(|| Some(Instant::now()));
             if since.take_if(|since| since.elapsed() >= LOG_AFTER).is_some() {
                 tracing::warn!(target: LOG_TARGET, "{warning}");
             }
@@ -135,7 +139,7 @@ impl Member {
         let matched = |id| *metrics.replication.as_ref()?.get(&id)?;
         match next_step(members.membership(), wanted, |id| matched(id) >= *members.log_id()) {
             Step::Change(change) => {
-                tracing::info!(target: LOG_TARGET, ?change, "the members of the metadata change");
+                tracing::info!(target: LOG_TARGET, ?change, "changing the metadata's membership");
                 // This fails during another change or an election. The next step starts from the resulting membership.
                 self.raft.change_membership(change, false).await.is_ok()
             }
@@ -154,11 +158,11 @@ mod tests {
         Voter { name: format!("p{}", id % 10), address: String::new() }
     }
 
-    fn step(configs: &[&[Id]], learners: &[Id], present: &[Id], away: &[Id], copies: &[Id]) -> Step {
+    fn step(configs: &[&[Id]], learners: &[Id], present: &[Id], unavailable: &[Id], copies: &[Id]) -> Step {
         let nodes: BTreeMap<Id, Voter> = configs.concat().iter().chain(learners).map(|id| (*id, voter(*id))).collect();
         let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
         let present = present.iter().map(|id| (voter(*id), Some(*id)));
-        let wanted: Vec<_> = present.chain(away.iter().map(|id| (voter(*id), None))).collect();
+        let wanted: Vec<_> = present.chain(unavailable.iter().map(|id| (voter(*id), None))).collect();
         next_step(&openraft::Membership::new(configs, nodes).unwrap(), &wanted, |id| copies.contains(&id))
     }
 

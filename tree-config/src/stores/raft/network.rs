@@ -152,7 +152,7 @@ impl Peer {
             let (locator, voter) = (Arc::clone(&self.locator), self.voter.clone());
             dialed.dialing.spawn(async move { Ok(Link::open(locator.connect(&voter).await?, locator.silence())) });
         }
-        let link = dialed.dialing.join_next().await.and_then(Result::ok).ok_or("the process stops")?;
+        let link = dialed.dialing.join_next().await.and_then(Result::ok).ok_or("the process is stopping")?;
         let link = link.inspect_err(|why| dialed.failed = Some((Instant::now(), why.clone())))?;
         Ok(Arc::clone(dialed.link.insert(Arc::new(link))))
     }

@@ -94,7 +94,7 @@ impl Storage {
     /// Creates the journal of a new member of `group`. The folder must have none.
     pub(super) fn create(path: &Path, group: Id) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
-        let contents = Contents::empty(group).map_err(|e| OpenError::io("begin a journal in", path, e))?;
+        let contents = Contents::empty(group).map_err(|e| OpenError::io("create a journal in", path, e))?;
         let journal = folder.create_journal(|file| contents.write(file))?;
         Self::new(path, folder, journal, contents)
     }

@@ -179,7 +179,7 @@ impl ServedConnection<'_> {
         let Some((fence, dial)) = &self.fence else {
             return match question {
                 Question::Begin { client, dial } => self.begin(id, client, dial).await,
-                _ => self.violation("asks before it has said who it is"),
+                _ => self.violation("sent a request before identifying itself"),
             };
         };
         match question {
@@ -247,11 +247,11 @@ impl ServedConnection<'_> {
                 self.answer(id, reply).await;
             }
             Question::Next { watch } => match self.watches.get(&watch) {
-                None => return self.violation("wants the next event of a watch that is not there"),
+                None => return self.violation("polls a watch that does not exist"),
                 Some(watching) => match watching.wanted.try_send(id) {
                     Ok(()) => {}
                     Err(mpsc::error::TrySendError::Full(_)) => {
-                        return self.violation("wants an event while it waits for others of the same watch");
+                        return self.violation("polls a watch that it is already polling");
                     }
                     Err(mpsc::error::TrySendError::Closed(_)) => {
                         let what = self.server.metadata.describe();

@@ -425,13 +425,13 @@ fn a_protocol_violation_ends_the_connection_with_a_reason() {
             server.serve(serving).await.unwrap_err().to_string()
         };
         let begin = Question::Ping;
-        assert!(refused(vec![Question::Get(key("a"))]).await.contains("before it has said who it is"));
+        assert!(refused(vec![Question::Get(key("a"))]).await.contains("before identifying itself"));
         assert!(refused(vec![begin.clone(), begin.clone()]).await.contains("identifies itself twice"));
-        assert!(refused(vec![begin.clone(), Question::Next { watch: 9 }]).await.contains("not there"));
+        assert!(refused(vec![begin.clone(), Question::Next { watch: 9 }]).await.contains("does not exist"));
         let watch = Question::Watch { after: Revision(0) };
         let next = Question::Next { watch: 2 };
         let greedy = vec![begin, watch, next.clone(), next.clone(), next.clone()];
-        assert!(refused(greedy).await.contains("while it waits for others"));
+        assert!(refused(greedy).await.contains("already polling"));
     });
 }
 

@@ -50,7 +50,7 @@ impl History {
             transaction.conditions.push((key("count"), version));
             let is_done = match store.commit(transaction).await {
                 Ok(_) => true,
-                // What the next read says must hold for ever.
+                // The result of the next read must be final.
                 Err(CommitError::Unknown { .. }) => is_there(&store, &name).await,
                 Err(_) => false,
             };
