@@ -11,6 +11,7 @@ use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limit
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
+use crate::forgotten::Forgotten;
 use crate::io::{Caller, Io, Write};
 use crate::message::{ConnId, Persist};
 use crate::phases::Phases;
@@ -28,6 +29,7 @@ pub(crate) struct Appenders {
     opening: FxHashMap<Uuid, Vec<Caller>>,
     /// Appends that were refused while their session was not known here.
     early_refusals: FxHashMap<SessionId, Refusals>,
+    pub(crate) forgotten: Forgotten,
     /// What room the members' stores have.
     pub(crate) room: Room,
     pub(crate) max_staged_bytes: u64,
@@ -183,14 +185,12 @@ impl Appenders {
             let is_late = !is_numbered
                 && session.has_later(token.seq)
                 && is_overtaken(numbered.get_or_insert_with(|| session.numbered()), append.color(), token.seq);
+            let is_dropped =
+                phases.committed(append.color()) == Phase::Dropped || self.forgotten.contains(append.color());
             let mut refuse = |why| io.refuse(from, token, why);
             match lookup {
                 // It has no number, and will get none.
-                Lookup::Free | Lookup::Known(_)
-                    if !is_numbered && phases.committed(append.color()) == Phase::Dropped =>
-                {
-                    refuse(AppendRefusal::NoSuchColor);
-                }
+                Lookup::Free | Lookup::Known(_) if !is_numbered && is_dropped => refuse(AppendRefusal::NoSuchColor),
                 _ if is_late => refuse(AppendRefusal::TooOld),
                 Lookup::TooOld => refuse(AppendRefusal::TooOld),
                 Lookup::WindowFull => refuse(AppendRefusal::WindowFull),

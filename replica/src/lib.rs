@@ -23,6 +23,7 @@ mod decisions;
 mod durability;
 mod exports;
 mod follower;
+mod forgotten;
 mod io;
 mod log;
 mod machine;

@@ -81,13 +81,14 @@ impl Replica {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
         state.log.persisted_upto(state.log.last().1);
-        // The store may have given up what these entries trim, so they are carried out again.
+        let orphans = staged.into_iter().filter(|staged| !state.recover_staged(*staged, &mut marks));
+        io.drop_staged(orphans.map(|staged| staged.token).collect());
+        // The store may have given up what these entries trim, and recovered appends that they drop. So they are
+        // applied again.
         replica.apply_upto(committed);
         // One that went down as a learner is as much outside as before.
         let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
-        let orphans = staged.into_iter().filter(|staged| !replica.state.recover_staged(*staged, &mut marks));
-        replica.io.drop_staged(orphans.map(|staged| staged.token).collect());
         let out = std::mem::take(&mut replica.io.out);
         Ok((replica, out))
     }
@@ -292,7 +293,8 @@ impl Replica {
     }
 
     fn on_append(&mut self, from: ConnId, request: &AppendRequest) {
-        let (is_learning, is_led) = (self.is_learning(), self.is_led());
+        let is_learning = self.is_learning();
+        let may_lack_session = self.may_lack_session(request);
         let Self { appenders, puller, state, io, .. } = self;
         // A learner's sessions are out of date. The client asks again until it is a member.
         if is_learning {
@@ -303,10 +305,16 @@ impl Replica {
                 puller.unblock(state, io);
                 retries.answer(from, state, io);
             }
-            // A store may have come back without the end of its log: only a replica that is led knows which sessions there are.
-            None if !is_led => appenders.refuse_early(from, request, io),
+            None if may_lack_session => appenders.refuse_early(from, request, io),
             None => request.appends.iter().for_each(|it| io.refuse(from, it.token(), AppendRefusal::SessionExpired)),
         }
+    }
+
+    /// Whether a request's session may be open though it is unknown here. The store may have come back without the end of
+    /// its log, or the shard may have continued without this replica, which is not told of that.
+    fn may_lack_session(&self, AppendRequest { shard, session, .. }: &AppendRequest) -> bool {
+        let is_newer = (session.epoch, session.lsn) > (self.state.log.commit_epoch(), self.commit());
+        !self.is_led() || is_newer && *shard == self.io.shard
     }
 
     fn on_staged_query(&mut self, from: ConnId, query: StagedQuery) {
@@ -326,7 +334,11 @@ impl Replica {
         let Self { role, state, puller, donor, io, .. } = self;
         match message {
             PeerMessage::Pull { token } => donor.on_pull(peer, token, state, io),
-            PeerMessage::Pulled(append) => puller.on_pulled(peer, append, &mut state.sessions, io),
+            PeerMessage::Pulled(append) => {
+                if !(self.appenders.forgotten.contains(append.color()) && puller.cancel_if_outdated(append.token())) {
+                    puller.on_pulled(peer, append, &mut state.sessions, io);
+                }
+            }
             PeerMessage::NotHere { token } => puller.on_not_here(peer, token, &state.sessions, io),
             PeerMessage::CopyFrom { copy, behind, runs } => {
                 donor.request_snapshot(SnapshotRequest { peer, copy, behind, runs });

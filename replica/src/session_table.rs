@@ -117,15 +117,21 @@ impl SessionTable {
         io.drop_staged(dropped);
     }
 
-    /// Drops all appends without a number as if they had been refused, so that no later one overtakes them, and returns them.
-    pub(crate) fn drop_staged(&mut self, io: &mut Io) -> Vec<Token> {
+    /// Drops the unnumbered appends of some colors as if they had been refused, so that no later one overtakes them,
+    /// and returns them.
+    pub(crate) fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool, io: &mut Io) -> Vec<Token> {
         let mut tokens = Vec::new();
         for (id, session) in &self.open {
-            tokens.extend(session.unnumbered().map(|(seq, _)| Token { shard: io.shard, session: *id, seq }));
+            let dropped = session.unnumbered().filter(|(_, slot)| is_dropped(slot.color));
+            tokens.extend(dropped.map(|(seq, _)| Token { shard: io.shard, session: *id, seq }));
         }
         tokens.sort_unstable();
         // There is nothing to report of those that are on their way to the store.
-        io.writes.iter_mut().filter(|write| matches!(write, Write::Stage(_))).for_each(|write| *write = Write::Other);
+        for write in &mut io.writes {
+            if matches!(write, Write::Stage(token) if tokens.binary_search(token).is_ok()) {
+                *write = Write::Other;
+            }
+        }
         tokens.iter().for_each(|token| self.unstage(*token, AppendRefusal::NotReady));
         io.drop_staged(tokens.clone());
         tokens

@@ -8,6 +8,7 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Fail
 use flexlog_protocol::limits::{MAX_STAGED_BYTES, TOKEN_WINDOW};
 use flexlog_protocol::media::{Query, Recovered};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeader, ToMember};
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Condition, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, Tag, Time, Token, View, ViewNumber,
@@ -20,6 +21,7 @@ mod arbitrary;
 mod conditions;
 mod deciding;
 mod durability;
+mod forgetting;
 mod gone;
 mod learning;
 mod order;
@@ -271,6 +273,11 @@ impl Bench {
         self.commit_all()
     }
 
+    /// Commits an entry of `COLOR`, so that a learner does not take the color for a forgotten one.
+    fn know_color(&mut self) {
+        self.commit(Body::Command(Command::Enter(PhaseChange { color: COLOR, attempt: 1, phase: Phase::Open })));
+    }
+
     fn open_session(&mut self, nonce: u128) -> SessionId {
         let nonce = Uuid::from_u128(nonce);
         let request = Request::OpenSession { id: 1, shard: SHARD, nonce };
@@ -454,8 +461,25 @@ fn appends_outside_the_window_or_the_session_are_refused() {
     assert_eq!(full, [refused(session, TOKEN_WINDOW + 1, AppendRefusal::WindowFull)]);
     bench.append_with(session, 5, 5, &["a"]);
     assert_eq!(bench.append(session, 4, "a"), [refused(session, 4, AppendRefusal::TooOld)]);
-    let other = SessionId { epoch: Epoch(1), lsn: Lsn(99) };
+    let other = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
     assert_eq!(bench.append(other, 1, "a"), [refused(other, 1, AppendRefusal::SessionExpired)]);
+}
+
+#[test]
+fn a_stale_replica_does_not_call_a_newer_session_expired() {
+    let (mut bench, _) = Bench::serving();
+    let [next, lost, later] =
+        [(1, 3), (1, 99), (3, 9)].map(|(epoch, lsn)| SessionId { epoch: Epoch(epoch), lsn: Lsn(lsn) });
+    for session in [next, lost, later] {
+        assert_eq!(bench.append(session, 1, "a"), [refused(session, 1, AppendRefusal::NotReady)]);
+    }
+    assert_eq!(bench.open_session(2), next);
+    assert_eq!(bench.append(next, 2, "b"), [refused(next, 2, AppendRefusal::NotReady)], "the order is kept");
+    assert_eq!(bench.append(next, 1, "a"), []);
+    bench.fence();
+    bench.seal(2);
+    bench.commit(Body::NewView(view(1)));
+    assert_eq!(bench.append(lost, 1, "a"), [refused(lost, 1, AppendRefusal::SessionExpired)], "its epoch has ended");
 }
 
 #[test]

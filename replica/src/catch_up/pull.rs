@@ -1,7 +1,7 @@
 //! The way of the leader's entries into the log: one that numbers an append which is not here is blocked, with all behind it,
 //! until the append is pulled from a peer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
@@ -26,6 +26,8 @@ pub(crate) struct Puller {
     /// Appends that a peer was asked for. Of one that has no number yet, the peer whose answer is awaited.
     /// They stay until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
     requested: BTreeMap<Token, Option<ReplicaId>>,
+    /// The pulls that were in flight when a color was last forgotten. Only their answers tell their colors.
+    outdated: BTreeSet<Token>,
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     repulled: Option<(Token, Time)>,
     blocked: VecDeque<Arc<Entry>>,
@@ -51,6 +53,16 @@ impl Puller {
     /// Forgets the pulls of a session, or of all.
     pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
         self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
+    }
+
+    pub(crate) fn on_color_forgotten(&mut self) {
+        self.outdated = self.requested.keys().copied().collect();
+    }
+
+    /// Cancels the pull of an append to a forgotten color, and returns true, if it began before that. A later pull is
+    /// completed, since the leader waits for it.
+    pub(crate) fn cancel_if_outdated(&mut self, token: Token) -> bool {
+        self.outdated.remove(&token) && self.requested.remove(&token).is_some()
     }
 
     /// Appends an entry of the leader, or blocks it.

@@ -119,13 +119,7 @@ impl Replica {
         self.state.commit_command(lsn, command, &mut self.io);
         self.exports.on_outcome(command, Some(&self.state), &mut self.io);
         match change {
-            Some(change @ PhaseChange { color, .. }) if change.is_forget() => {
-                self.state.commit_trim(color, SeqNum::MAX);
-                self.state.colors.forget(color);
-                self.follower.forget(color);
-                self.readers.tallies.trim(color, SeqNum::MAX);
-                self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
-            }
+            Some(change) if change.is_forget() => self.forget_color(change.color),
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().end_all(color, &Failure::deleted(color));
                 for staged in self.state.sessions.staged(self.io.shard).iter().filter(|it| it.color == color) {
@@ -135,6 +129,22 @@ impl Replica {
             // The leader has passed over trims of it.
             Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => self.reads().resend(),
             _ => {}
+        }
+    }
+
+    /// Discards all state of a color, including its staged appends: the next leader would number them.
+    fn forget_color(&mut self, color: Color) {
+        self.state.commit_trim(color, SeqNum::MAX);
+        self.state.colors.forget(color);
+        self.follower.forget(color);
+        self.readers.tallies.trim(color, SeqNum::MAX);
+        self.io.out.push(Output::Trim { color, upto: SeqNum::MAX });
+        self.appenders.forgotten.insert(color);
+        self.puller.on_color_forgotten();
+        for token in self.state.sessions.drop_staged(|other| other == color, &mut self.io) {
+            self.puller.cancel_if_outdated(token);
+            self.donor.pulled.remove(&token);
+            self.appenders.refuse(token, AppendRefusal::NoSuchColor, &mut self.io);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::peer::ToLeader;
-use flexlog_protocol::{Lsn, ReplicaId};
+use flexlog_protocol::{Color, Lsn, ReplicaId};
 
 use super::Replica;
 use super::role::Role;
@@ -49,7 +49,7 @@ impl Replica {
         };
         if !self.state.truncate(same, &mut self.io) {
             // Later appends would be numbered before those that are gone (I13).
-            self.drop_staged();
+            self.drop_staged(|_| true);
         }
         // What stays is the donor's history too, which has it committed.
         self.commit_upto(same);
@@ -73,14 +73,14 @@ impl Replica {
     /// get none before the copy ends: so it gives them up.
     pub(super) fn on_copy_refused(&mut self) {
         if self.is_learning() {
-            self.drop_staged();
+            self.drop_staged(|_| true);
         }
         self.learn(Learner::on_refused);
     }
 
     /// The leader counts none of a learner's staged appends.
-    fn drop_staged(&mut self) {
-        for token in self.state.sessions.drop_staged(&mut self.io) {
+    fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool) {
+        for token in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
             self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
         }
     }
@@ -91,6 +91,10 @@ impl Replica {
         // Their clients wait for this replica's word on what it has staged.
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
         closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id));
+        if upto > self.commit() {
+            // The shard may have forgotten these colors meanwhile. If they are new instead, their clients send again.
+            self.drop_staged(|color| state.colors.get(color).is_none());
+        }
         self.state.install(state, &mut self.io);
         self.io.persist(Persist::Checkpoint { upto, state: bytes });
         self.io.watched.clear();

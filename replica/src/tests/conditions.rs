@@ -178,6 +178,7 @@ fn what_is_taken_back_is_looked_at_anew_when_it_is_numbered_again() {
     learner.fence();
     member.seal(2);
     member.commit(Body::NewView(view(2)));
+    member.know_color();
     learner.seal(2);
     let told = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, told);

@@ -579,6 +579,7 @@ fn what_is_taken_back_is_reported_once_it_is_durable() {
     let (mut member, _) = Bench::serving();
     let (mut learner, session) = Bench::serving();
     member.commit(Body::NewView(view(2)));
+    member.know_color();
     learner.append(session, 1, "mine");
     learner.write(assign(session, 1, n(1, 0)));
     let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });

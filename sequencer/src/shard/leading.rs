@@ -7,6 +7,7 @@
 mod changes;
 mod commands;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -260,7 +261,13 @@ impl Leading {
 
     fn on_persisted(&mut self, cx: &mut Context, slot: usize, reports: &[Staged]) {
         cx.note_progress(slot);
-        let (complete, conflicts) = self.tokens.report(cx.now, slot, reports, &mut cx.ignored);
+        // The members drop appends to a forgotten color, so none could be pulled.
+        let is_wanted = |staged: &Staged| !self.commands.is_forgotten(staged.color);
+        let mut reports = Cow::from(reports);
+        if !reports.chunk_by(|one, next| one.color == next.color).all(|run| is_wanted(&run[0])) {
+            reports.to_mut().retain(is_wanted);
+        }
+        let (complete, conflicts) = self.tokens.report(cx.now, slot, &reports, &mut cx.ignored);
         conflicts.into_iter().for_each(|token| cx.send(slot, ToMember::Conflict { token }));
         self.enqueue(&complete);
     }

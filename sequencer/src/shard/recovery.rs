@@ -135,7 +135,11 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let sessions = sessions(&reports[longest].sessions, &entries);
     let change =
         |entry: &Arc<Entry>| if let Body::Command(command) = &entry.body { command.phase_change() } else { None };
-    let phases: Vec<_> = reports[longest].phases.iter().copied().chain(entries.iter().filter_map(change)).collect();
+    // The longest log may have no trace of a forgotten color whose appends another member still reports.
+    let uncommitted = reports.iter().flat_map(|report| &report.entries).filter_map(change);
+    let mut phases: Vec<_> = uncommitted.filter(|change| change.is_forget()).collect();
+    phases.extend(&reports[longest].phases);
+    phases.extend(entries.iter().filter_map(change));
     let colors = colors(reports, longest, &entries, &phases);
     let is_open = |staged: &Staged| !numbered.contains(&staged.token);
     let staged = reports.iter().map(|report| report.staged.iter().copied().filter(is_open).collect()).collect();
@@ -221,7 +225,8 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
 fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases: &[PhaseChange]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
         reports[longest].colors.iter().map(|end| (end.color, end.clone())).collect();
-    let mut forgotten = FxHashSet::default();
+    let forgotten: FxHashSet<_> =
+        phases.iter().filter(|change| change.is_forget()).map(|change| change.color).collect();
     for entry in entries {
         for (color, range) in ranges(entry) {
             extend(colors.entry(color).or_insert(unnumbered(color)), range);
@@ -230,7 +235,6 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
             && let Some(change) = command.phase_change().filter(|change| change.is_forget())
         {
             colors.remove(&change.color);
-            forgotten.insert(change.color);
         }
         if let Body::EpochEnd { color, end, next } = entry.body {
             let known = colors.entry(color).or_insert(unnumbered(color));

@@ -274,6 +274,15 @@ impl Tokens {
         self.sessions.get_mut(&token.session).map(|session| session.pending.remove(&token.seq));
     }
 
+    /// No token of this color gets a number, and no member is to pull one.
+    pub(super) fn abandon_color(&mut self, color: Color) {
+        for session in self.sessions.values_mut() {
+            if session.queues.by_color.remove(&color).is_some() {
+                session.pending.retain(|_, pending| pending.color != color);
+            }
+        }
+    }
+
     /// Whether a token of this color may yet be numbered, or its number is not committed.
     pub(super) fn has(&self, color: Color) -> bool {
         let mut pending = self.sessions.values().flat_map(|session| session.pending.values());

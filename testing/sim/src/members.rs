@@ -324,7 +324,6 @@ impl World {
             }
         }
         if let Answer::AppendRefused { token, why: AppendRefusal::SessionExpired, .. } = answer
-            && self.history.of(at).view.contains(&at)
             && shard_of(token.shard) == self.history.home(at)
         {
             let closed = self.history.of(at).sessions.get(&token.session) != Some(&true);

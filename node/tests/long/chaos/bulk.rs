@@ -1,6 +1,5 @@
 //! A bulk load on the smallest areas, during which the members of a shard stage different appends.
 
-use flexlog_client::AppendError;
 use flexlog_testkit::Seeded;
 use futures::stream::{self, StreamExt as _};
 
@@ -20,15 +19,7 @@ impl Chaos {
             // This fails while the metadata is unreachable.
             let Ok(log) = client.existing_color(FILLERS[shard].0).await else { return };
             let appends = stream::iter(0..APPENDS).map(|_| log.append(vec![7; APPEND_BYTES]));
-            let outcomes: Vec<_> = appends.buffered(IN_FLIGHT).collect().await;
-            let mut numbers = Vec::new();
-            for outcome in outcomes {
-                match outcome {
-                    // A view change can end the session, whatever space is left. The next session must succeed.
-                    Err(AppendError::SessionExpired { .. }) => _ = log.append(vec![7; APPEND_BYTES]).await.unwrap(),
-                    outcome => numbers.push(outcome.unwrap()),
-                }
-            }
+            let numbers: Vec<_> = appends.buffered(IN_FLIGHT).map(Result::unwrap).collect().await;
             client.close().await;
             assert!(numbers.is_sorted());
         };

@@ -19,7 +19,8 @@ const MAX_COMMANDS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Commands {
-    /// As of the last entry, each with its LSN; 0 for one that was recovered.
+    /// As of the last entry, each with its LSN; 0 for one that was recovered. A forgotten color stays dropped until
+    /// the next leader, which follows each batch of them: members report its appends until they learn of the commit.
     phases: BTreeMap<Color, (PhaseChange, Lsn)>,
     /// With the member that has asked, oldest first.
     waiting: Vec<(usize, Command)>,
@@ -40,13 +41,16 @@ enum Verdict {
 
 impl Commands {
     pub(super) fn new(recovered: Vec<PhaseChange>) -> Self {
-        let mut phases: BTreeMap<_, _> = recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect();
-        phases.retain(|_, (change, _)| !change.is_forget());
+        let phases = recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect();
         Self { phases, ..Self::default() }
     }
 
     pub(super) fn phase(&self, color: Color) -> Phase {
         self.phases.get(&color).map_or(Phase::Open, |(change, _)| change.phase)
+    }
+
+    pub(super) fn is_forgotten(&self, color: Color) -> bool {
+        self.phases.get(&color).is_some_and(|(change, _)| change.is_forget())
     }
 
     /// Whether the color's numbers, trims and tags may change as usual.
@@ -206,7 +210,8 @@ impl Leading {
         let change = command.phase_change();
         let lsn = self.log.append(Body::Command(command));
         if let Some(change) = change.filter(|change| change.is_forget()) {
-            self.commands.phases.remove(&change.color);
+            self.commands.phases.insert(change.color, (change, lsn));
+            self.tokens.abandon_color(change.color);
             self.numbering.forget(change.color);
         } else if let Some(change) = change {
             self.commands.phases.insert(change.color, (change, lsn));

@@ -193,3 +193,28 @@ fn a_hold_keeps_numbers_back_until_its_snapshot_or_its_time() {
     rig.input(Input::Tick);
     assert!(rig.refuses(snapshot(3)));
 }
+
+#[test]
+fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
+    let forget = Command::Enter(PhaseChange::forget(RED));
+    let mut writer = Rig::with(RED, Dropped, n(2, 4));
+    writer.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    assert_eq!(writer.command(forget.clone()), [Body::Command(forget.clone())]);
+
+    // Only one member has not learned that the entry is committed.
+    let behind = report(&[entry(11, 2, Body::Command(forget))], &[staged(RED, 1, 1)]);
+    let ahead = SealReport { last: behind.last, commit: Lsn(11), ..report(&[], &[]) };
+    let mut successor = Rig::sealing();
+    for (member, report) in [(A, ahead.clone()), (B, behind), (C, ahead)] {
+        successor.say(member, ToLeader::Sealed(Box::new(report)));
+    }
+    successor.written();
+    successor.seal(3);
+
+    for mut rig in [writer, successor] {
+        rig.flush();
+        assert_eq!(rig.leader.status().pending, 0);
+        rig.all_have(&[staged(RED, 1, 1), staged(BLUE, 2, 1)]);
+        assert_eq!(rig.flush(), [order(1, BLUE, 1)]);
+    }
+}

@@ -1,5 +1,5 @@
-//! A replica that is not in the view, and knows it, serves nobody until a view that it is in has committed; and who is in
-//! the view does not deny a session that is open.
+//! A replica that is not in the view, and knows it, serves nobody until a view that it is in has committed; and no
+//! replica, however stale, denies a session that is open.
 
 use flexlog_protocol::Token;
 use flexlog_protocol::api::Answer;
@@ -19,7 +19,7 @@ pub(crate) fn answers(member: usize, outside: bool, answer: &Answer) -> Checked 
     })
 }
 
-/// A member of the view says that a session is over.
+/// A replica says that a session is over.
 pub(crate) fn denies(member: usize, token: Token, closed: bool) -> Checked {
     check(closed, Invariant::OutsideServesNobody, || {
         format!("member {member} takes the session of {token} for closed, and it is not")
