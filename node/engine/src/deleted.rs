@@ -2,6 +2,7 @@
 
 use flexlog_protocol::Color;
 use flexlog_protocol::media::LogStore;
+use flexlog_protocol::transfer::Phase;
 use flexlog_replica::{Input, Replica};
 
 use crate::{Engine, OWN};
@@ -10,6 +11,12 @@ impl<S: LogStore> Engine<S> {
     /// Ends the reads and subscriptions of a deleted color. Call [`Engine::run`] next.
     pub fn color_deleted(&mut self, color: Color) {
         self.broadcast(|| Input::ColorDeleted(color));
+    }
+
+    /// Whether a color is open at the member that answers the server's internal requests. An unknown color is.
+    #[must_use]
+    pub fn is_open(&self, color: Color) -> bool {
+        self.members.get(self.reader_of(OWN)).is_some_and(|member| member.replica.phase(color) == Phase::Open)
     }
 
     /// The member that answers the server's internal requests, if it knows everything that its shard has committed.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::Color;
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, Placement, RequestId, RetentionChange};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_replica::ConnId;
@@ -237,7 +237,11 @@ impl Server {
         let colors: BTreeSet<Color> = request.appends.iter().map(|append| append.color()).collect();
         let mut refused = BTreeMap::new();
         for color in colors {
-            refused.extend(self.check_color(color).await.err().map(|why| (color, why.refusal())));
+            let refusal = match self.check_color(color).await {
+                Ok(()) => self.is_unaware_of_move(color).then_some(AppendRefusal::NotReady),
+                Err(why) => Some(why.refusal()),
+            };
+            refused.extend(refusal.map(|why| (color, why)));
         }
         let mut appends = Vec::new();
         let mut answers = Vec::new();
@@ -272,7 +276,13 @@ impl Server {
     }
 
     fn knows_all(&self, request: &AppendRequest) -> bool {
-        request.appends.chunk_by(|one, next| one.color() == next.color()).all(|run| self.knows(run[0].color()))
+        let mut colors = request.appends.chunk_by(|one, next| one.color() == next.color()).map(|run| run[0].color());
+        colors.all(|color| self.knows(color) && !self.is_unaware_of_move(color))
+    }
+
+    /// Whether the replica would accept appends to a color that has moved: it is stale, or has forgotten the color.
+    fn is_unaware_of_move(&self, color: Color) -> bool {
+        self.catalog.tombstones.borrow().is_moved(color) && self.engine.borrow().is_open(color)
     }
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {

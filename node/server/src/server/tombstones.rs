@@ -40,6 +40,10 @@ impl Tombstones {
         matches!(self.by_id.get(&color), Some(Tombstone::Deleted { .. }))
     }
 
+    pub(super) fn is_moved(&self, color: Color) -> bool {
+        matches!(self.by_id.get(&color), Some(Tombstone::Moved))
+    }
+
     /// The owners of the deleted colors of this name.
     pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
         let hash = self.hash(name);
