@@ -283,6 +283,19 @@ fn deleted_colors_that_share_their_blocks_with_live_ones_leave_the_archive() {
     assert!(archived_bytes(&archive) < before / 8 && tier.usage().records == 100);
 }
 
+/// The store keeps a color's final trim for exactly as long as the tier has a highest number for it.
+#[test]
+fn a_final_trim_is_needed_until_the_last_object_of_its_color_is_rewritten() {
+    let sparse = [large(1, 0..1, 100), large(2, 0..9, 5000), large(3, 1..2, 100)];
+    let dense = [large(1, 1..9, 5000), large(3, 0..1, 100)];
+    let (_, _, tier) = archived(&[sparse.into_iter().flatten().collect(), dense.into_iter().flatten().collect()]);
+    let is_stored = || [1, 2, 3].map(|color| tier.highest(Color(color)).is_some());
+    tier.trim(&|color| (color != Color(1)).then_some(SeqNum::MAX)).unwrap();
+    assert_eq!(is_stored(), [true; 3]);
+    assert!(tier.archiver().unwrap().round());
+    assert_eq!(is_stored(), [true, false, true]);
+}
+
 #[test]
 fn compaction_does_not_hide_damage() {
     let file = |color| large(color, 0..1, 100).into_iter().chain(large(color + 2, 0..9, 5000)).collect();
