@@ -485,6 +485,12 @@ pub trait LogStore {
     /// `Failed`, final: the medium of the SSD files broke.
     fn background(&mut self, now: Time, commit: Lsn) -> Result<Option<Background>, StoreError>;
 
+    /// Takes the damaged records that keep [`LogStore::background`] from freeing space; to be called after it. Each
+    /// should be [repaired](LogStore::repair). One whose repair is refused is returned again when there is space.
+    fn take_damage(&mut self) -> Vec<ReadError> {
+        Vec::new()
+    }
+
     /// When to call [`LogStore::background`] if nothing else happens before.
     fn background_at(&self) -> Option<Time>;
 

@@ -5,6 +5,7 @@
 //! area when the store is opened, and grows with what is in the area; what moved on to SSD files ([`crate::offload`]) costs
 //! no memory a record.
 
+mod blockers;
 mod final_trims;
 mod gone;
 mod moving;
@@ -41,6 +42,7 @@ use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::Tier;
 use crate::superblock::WITH_ATTRIBUTES;
+use blockers::Blocker;
 use gone::Gone;
 use overflow::Overflow;
 pub(crate) use staged::StagedAt;
@@ -83,6 +85,7 @@ pub struct Store<D> {
     taken_back: Vec<TakenBack>,
     /// Entries of which some records were damaged when the store was opened, by their bytes of the area.
     spoiled: Vec<u64>,
+    blockers: Vec<Blocker>,
     since: Since,
     wanted: bool,
     /// A checkpoint would give space back once more is committed.
@@ -133,6 +136,7 @@ impl<D: Device> Store<D> {
             fence,
             taken_back,
             spoiled,
+            blockers: Vec::new(),
             // What was trimmed before is not known here, so a look is worth its while.
             since: Since { lsns: 0, trims: 1, segments: segments as u64 },
             wanted: false,
@@ -510,6 +514,7 @@ impl<D: Device> LogStore for Store<D> {
         }
         self.log.check()?;
         self.settle_gone();
+        self.release_blockers();
         self.told = true;
         let durable = self.log.durable();
         // A newer commit may be durable too, and no further call need come for it.
@@ -541,6 +546,10 @@ impl<D: Device> LogStore for Store<D> {
         }
         let may_move = offload.may_move(now);
         if may_move && (self.above_mark() || self.is_tight()) { self.start_move() } else { Ok(None) }
+    }
+
+    fn take_damage(&mut self) -> Vec<ReadError> {
+        self.report_blockers()
     }
 
     fn background_at(&self) -> Option<Time> {

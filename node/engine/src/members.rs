@@ -112,7 +112,7 @@ pub struct Member<S> {
     pub(crate) working: bool,
     pub(crate) failed: Option<String>,
     pub(crate) scrub: Scrub,
-    /// Damage found when the store was opened, until it is reported to the replica.
+    /// Damage that the store has found, until it is reported to the replica.
     pub(crate) damage: Vec<Damage>,
     /// Records found damaged, repaired and lost since the process started.
     pub(crate) damaged: u64,
@@ -263,7 +263,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Reports to the replicas the damage that was found when their stores were opened.
+    /// Reports to the replicas the damage that their stores found when they were opened, or moved records.
     pub(crate) fn report_damage(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             let since = member.replica.newest_fetch();
@@ -311,7 +311,9 @@ impl<S: LogStore> Engine<S> {
             if member.working || member.failed.is_some() {
                 continue;
             }
-            match member.store.background(now, member.replica.commit()) {
+            let work = member.store.background(now, member.replica.commit());
+            member.damage.extend(member.store.take_damage().into_iter().map(Damage::from));
+            match work {
                 Ok(Some(work)) => {
                     member.working = true;
                     self.work.push((StoreAt(index), work));
@@ -320,6 +322,7 @@ impl<S: LogStore> Engine<S> {
                 Err(error) => self.fail(index, &error.to_string()),
             }
         }
+        self.report_damage();
     }
 
     /// Runs a bounded number of the queued searches by tag. A search may start others, to skip records that the member

@@ -121,6 +121,7 @@ impl<D: Device> Store<D> {
             if left.contains(&slot) {
                 self.stays(slot, spans);
                 self.log.segments.get_mut(slot).stuck = true;
+                self.find_blockers(slot, &batch.records);
             } else {
                 self.log.segments.get_mut(slot).moving = false;
             }

@@ -13,7 +13,7 @@ use flexlog_protocol::{Append, Color, Record, SeqNum};
 use super::Store;
 use crate::codec;
 use crate::index::Loc;
-use crate::layout::Kind;
+use crate::layout::{ENTRY_HEADER, Kind, padded};
 use crate::segments::Span;
 
 /// The most damaged records that are named after an opening.
@@ -43,7 +43,9 @@ impl<D: Device> Store<D> {
             return Ok(false);
         };
         let before = self.log.head();
-        let entry = self.put_append(Kind::Repaired, &append)?;
+        let bytes = padded(ENTRY_HEADER + codec::staged_len(&append)) as u64;
+        let written = self.put_append(Kind::Repaired, &append);
+        let entry = written.inspect_err(|_| self.on_repair_refused(color, number, bytes))?;
         let slot = self.log.slot_of(entry);
         if let Some(damaged) = self.index.replace(color, number, Loc::new(entry, 0)) {
             let old = self.log.segment_of(damaged.entry());

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, token};
 use crate::each::{assign, entry, fence_any, n};
-use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, Room, StoreError};
-use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Time};
+use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, Room, StoreError};
+use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_storage_pm::{Closed, OpenError, Options, Store};
@@ -189,13 +189,13 @@ fn the_smallest_area_takes_appends_beside_a_large_checkpoint() {
     }
 }
 
-#[test]
-fn a_damaged_record_does_not_block_the_smallest_area() {
+/// The smallest area, filled until a move has failed because of its first record, which is returned too.
+fn blocked_by_damage() -> (Member<SimDevice>, Record) {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
     member.append(1000).unwrap();
     member.rest();
-    let (number, record) = read_all(&member.store, 1).remove(0);
+    let (_, record) = read_all(&member.store, 1).remove(0);
     media.damage(8192 + 600, b"?");
     while member.store.room() == Room::Enough {
         assert!(member.appends < 20, "the damaged segment has moved");
@@ -203,9 +203,28 @@ fn a_damaged_record_does_not_block_the_smallest_area() {
         member.rest();
     }
     assert_eq!(member.store.room(), Room::Soon);
+    (member, record)
+}
+
+#[test]
+fn a_segment_moves_once_its_damaged_record_is_trimmed() {
+    let (mut member, _) = blocked_by_damage();
+    member.store.trim(Color(1), n(0));
+    member.written = true;
+    member.rest();
+    assert_eq!((member.store.room(), member.store.take_damage().len()), (Room::Enough, 0));
+}
+
+#[test]
+fn a_damaged_record_is_reported_and_does_not_block_the_smallest_area() {
+    let (mut member, record) = blocked_by_damage();
+    assert!(matches!(member.store.take_damage()[..], [ReadError::Damaged { number, .. }] if number == n(0)));
+    assert!(matches!(member.store.repair(Color(1), n(0), &record), Err(StoreError::Full { .. })));
+    assert!(member.store.take_damage().is_empty());
     member.now = member.store.background_at().unwrap();
     member.rest();
-    assert!(member.store.repair(Color(1), number, &record).unwrap());
+    assert_eq!([member.store.take_damage().len(), member.store.take_damage().len()], [1, 0], "the repair fits now");
+    assert!(member.store.repair(Color(1), n(0), &record).unwrap());
     assert_eq!((member.store.room(), read_all(&member.store, 1).len()), (Room::Enough, member.appends as usize));
 }
 
@@ -233,6 +252,33 @@ fn without_ssd_files_there_is_no_room_until_something_is_trimmed() {
             member.trim_all();
             assert_eq!(member.store.room(), Room::Enough, "{segments} segments: {:?}", member.store.usage());
         }
+    }
+}
+
+#[test]
+fn each_documented_remedy_works_where_a_small_color_pins_the_segments_of_a_trimmed_one() {
+    for remedy in ["trim", "larger area", "SSD files"] {
+        let media = SimMedia::new(4 << 20);
+        let mut member = Member::new(open(&media, options(SEGMENT, 7)).unwrap().0);
+        let small = [Record::new("small").unwrap()];
+        while member.store.room() == Room::Enough {
+            member.store.copy(Color(2), n(member.appends), &small).unwrap();
+            member.append(1000).unwrap();
+            member.rest();
+        }
+        member.trim_all();
+        assert_eq!(member.store.room(), Room::None);
+        let Member { mut store, lsn, appends, .. } = member;
+        match remedy {
+            "trim" => store.trim(Color(2), n(appends - 2)),
+            "larger area" => store = open(&media, options(SEGMENT, 9)).unwrap().0,
+            _ => store = open_tiered(&media, &SimFolder::new(), options(SEGMENT, 7)).unwrap().0,
+        }
+        let mut member = Member { lsn, appends, ..Member::new(store) };
+        member.rest();
+        assert_eq!(member.store.room(), Room::Enough, "{remedy}");
+        member.append(1000).unwrap();
+        assert_eq!(read_all(&member.store, 2).len(), if remedy == "trim" { 1 } else { appends as usize });
     }
 }
 

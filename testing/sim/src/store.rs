@@ -198,6 +198,10 @@ impl LogStore for Observed {
         self.noted(result)
     }
 
+    fn take_damage(&mut self) -> Vec<ReadError> {
+        self.store.take_damage()
+    }
+
     fn background_at(&self) -> Option<Time> {
         self.store.background_at()
     }

@@ -1,0 +1,67 @@
+//! Damaged records that keep their segments from moving to SSD files.
+//!
+//! A few of them fill a small area, so their repair cannot wait for a reader or the scrubber. The store reports each one
+//! when a move finds it, and again if its repair was refused and would fit now. The segment may move again as soon as
+//! the record is repaired or removed.
+
+use flexlog_protocol::media::{Device, LogStore, ReadError};
+use flexlog_protocol::{Color, SeqNum};
+
+use super::Store;
+use crate::offload::Moved;
+
+/// The most blockers of one segment. The next move finds the others.
+const MAX_PER_SEGMENT: usize = 64;
+
+/// A damaged record that a move has found.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blocker {
+    record: Moved,
+    /// It is reported once a write of so many bytes fits. `None` after that.
+    report_at_bytes: Option<u64>,
+}
+
+impl<D: Device> Store<D> {
+    /// Finds the records of a failed move that cannot be read from the segment `slot`.
+    pub(super) fn find_blockers(&mut self, slot: usize, records: &[Moved]) {
+        let is_here = |record: &Moved| self.log.slot_of(record.loc.entry()) == slot;
+        let is_damaged = |record: &Moved| self.read_at(record.color, record.number, record.loc).is_err();
+        self.blockers = {
+            let others = self.blockers.iter().copied().filter(|blocker| !is_here(&blocker.record));
+            let damaged = records.iter().copied().filter(is_here).filter(is_damaged).take(MAX_PER_SEGMENT);
+            others.chain(damaged.map(|record| Blocker { record, report_at_bytes: Some(0) })).collect()
+        };
+    }
+
+    /// Lets segments move again in which a blocker was repaired, trimmed or made void.
+    pub(super) fn release_blockers(&mut self) {
+        self.blockers.retain(|Blocker { record, .. }| {
+            let is_unchanged = self.index.find(record.color, record.number) == Some(record.loc);
+            self.log.segment_of(record.loc.entry()).stuck &= is_unchanged;
+            is_unchanged
+        });
+    }
+
+    /// Notes that the repair of a record, an entry of so many bytes, did not fit.
+    pub(super) fn on_repair_refused(&mut self, color: Color, number: SeqNum, bytes: u64) {
+        let is_refused = |blocker: &&mut Blocker| (blocker.record.color, blocker.record.number) == (color, number);
+        if let Some(blocker) = self.blockers.iter_mut().find(is_refused) {
+            blocker.report_at_bytes = Some(bytes);
+        }
+    }
+
+    /// See [`LogStore::take_damage`].
+    pub(super) fn report_blockers(&mut self) -> Vec<ReadError> {
+        if self.blockers.is_empty() {
+            return Vec::new();
+        }
+        let space = self.sure_bytes();
+        let mut due = Vec::new();
+        for blocker in &mut self.blockers {
+            if blocker.report_at_bytes.take_if(|bytes| *bytes <= space).is_some() {
+                due.push(blocker.record);
+            }
+        }
+        due.into_iter().filter_map(|Moved { color, number, loc }| self.read_at(color, number, loc).err()).collect()
+    }
+}
