@@ -156,8 +156,6 @@ impl Kind {
         let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
         let of_space = is_any(&[Bug::FullWhileFreeingSpace, Bug::StagedAppendsPinSegments]);
         let small_areas = of_space || config.small_areas || is_plain && !transfers && chooser.fork().below(16) == 1;
-        // With large records, a lost trim leaves punched blocks that read as damaged, which the ledger does not model.
-        faults.retain(|(fault, _)| !small_areas || *fault != Fault::LogLosesEnd);
         // A move or a cut takes many round trips, with every member there.
         let stretch = if transfers || small_areas { 3 } else { 1 };
         let members = config.members as u32;

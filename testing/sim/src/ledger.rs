@@ -279,6 +279,7 @@ impl Ledger {
         self.short = Some(Short::Unread);
         self.had = (self.durable, self.fence.map_or(Epoch(0), |fence| fence.epoch));
         self.rot.loses_repairs();
+        self.rot.loses_trims(&self.trims);
     }
 
     /// Whether a log that lost its end has all that is committed, and no leader counts it for more than it has, or has it copy what

@@ -31,6 +31,8 @@ pub(crate) struct Rot {
     rotten: BTreeSet<(Color, SeqNum)>,
     /// All that ever were.
     were: BTreeSet<(Color, SeqNum)>,
+    /// The trim points when the log lost its end. The trims may be lost too, but not the holes that they punched.
+    punched: BTreeMap<Color, SeqNum>,
     writes: u64,
     /// So many of them the store has seen to be durable.
     durable: u64,
@@ -99,6 +101,19 @@ impl Rot {
         self.rotten.extend(&self.were);
     }
 
+    /// The end of the log is gone, perhaps with these trims, which the store has carried out.
+    pub(crate) fn loses_trims(&mut self, trims: &BTreeMap<Color, SeqNum>) {
+        for (color, upto) in trims {
+            let point = self.punched.entry(*color).or_insert(*upto);
+            *point = (*upto).max(*point);
+        }
+    }
+
+    /// Whether a lost trim may have punched out all numbers below `end`.
+    pub(crate) fn is_punched(&self, color: Color, end: SeqNum) -> bool {
+        self.punched.get(&color).is_some_and(|point| end <= point.above())
+    }
+
     /// Whether nothing may be rotten here.
     pub(crate) fn is_none(&self) -> bool {
         self.rotten.is_empty()
@@ -134,11 +149,6 @@ pub(crate) struct Found {
 impl World {
     /// Bits of some records change on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
-        // A damaged record holds its segment until it is found and repaired, so a few of them rightly fill a small area.
-        // There, bits rot only after the other faults, when the scrubber runs.
-        if self.kind.small_areas && self.config.faults {
-            return;
-        }
         let at = self.chooser.index(self.machines.len());
         // What lies in the place of a medium is not what it was written to.
         if self.machines[at].aside.is_some() {

@@ -157,7 +157,8 @@ pub(crate) fn reads_back(history: &History, member: usize, store: &Store) -> Che
             // A store may give up the repaired copy of a record that is gone before the rotten one.
             let is_gone = |number| history.may_lack(history.home(member), run.color, number);
             let was_rotten = ledger.rot.ever(run.color, range.start, range.end).any(is_gone);
-            check(is_rotten || was_rotten, I10, || format!("member {member}: {error}"))?;
+            let is_punched = ledger.rot.is_punched(run.color, range.end.min(run.end()));
+            check(is_rotten || was_rotten || is_punched, I10, || format!("member {member}: {error}"))?;
         }
         for (token, first) in run.each() {
             let staged = ledger.staged.get(&token).map(|written| &written.append);
