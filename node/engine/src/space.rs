@@ -69,6 +69,7 @@ impl Remaining {
 pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> {
     const ADVICE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or \
          `area_limit` in the cluster's file)";
+    const SHARED_SEGMENTS: &str = "Without them, a segment is freed only when all colors in it are trimmed";
     let full = usage.room == Room::None;
     let state = match full {
         true => "it refuses appends".to_owned(),
@@ -83,7 +84,7 @@ pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> 
         (None, None) if remaining.is_limited_by_disk => {
             format!("{state}. Trim colors (`flexlog trim COLOR N`), or make room on the file system of its area")
         }
-        (None, None) => format!("{state}. {ADVICE}, or with SSD files"),
+        (None, None) => format!("{state}. {ADVICE}, or with SSD files. {SHARED_SEGMENTS}"),
     };
     Some(Shortage { full, message })
 }
