@@ -279,6 +279,12 @@ impl ShardLeader {
         leading.blocked_append(&self.cx)
     }
 
+    /// Whether a new client is refused, because all sessions are in use and none may be evicted.
+    #[must_use]
+    pub fn lacks_sessions(&self, now: Time) -> bool {
+        matches!(&self.role, Role::Leading(leading) if leading.lacks_sessions(now))
+    }
+
     /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what
     /// it lacks first.
     pub fn take_unfit(&mut self) -> Vec<StopReason> {

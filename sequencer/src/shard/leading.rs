@@ -114,6 +114,10 @@ impl Leading {
         self.tokens.first_blocked(cx.views.writes_paused() || cx.views.is_changing())
     }
 
+    pub(super) fn lacks_sessions(&self, now: Time) -> bool {
+        self.tokens.sessions() >= MAX_SESSIONS && self.tokens.evictable(now).is_none()
+    }
+
     pub(super) fn acked(&self, slot: usize) -> Lsn {
         self.log.acked(slot)
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::{Lsn, ReplicaId, Time, Token};
 
 /// A shard is stalled once it has waited so long for the same thing, in microseconds.
@@ -20,6 +21,8 @@ pub(crate) enum Wait {
     Commit(Lsn),
     /// The leader cannot number this append.
     Append(Token),
+    /// New clients get no session.
+    Session,
 }
 
 impl fmt::Display for Wait {
@@ -33,6 +36,10 @@ impl fmt::Display for Wait {
                 f,
                 "replica {replica} has no space to stage appends. Start the processes that are down, check its SSD, or \
                  raise `area_limit`"
+            ),
+            Self::Session => write!(
+                f,
+                "all {MAX_SESSIONS} sessions are in use, so new clients are refused. Close or share clients, or add shards"
             ),
             Self::Commit(_) => f.write_str("its log does not commit. Check the members' processes, disks and network"),
             Self::Append(_) => f.write_str(

@@ -212,6 +212,9 @@ impl Server {
             waits.push(Wait::Commit(status.commit));
         }
         waits.extend(leader.and_then(|leader| leader.blocked_append()).map(Wait::Append));
+        if leader.is_some_and(|leader| leader.lacks_sessions(self.driver.now())) {
+            waits.push(Wait::Session);
+        }
         waits
     }
 
