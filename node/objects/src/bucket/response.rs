@@ -10,6 +10,8 @@ use hyper::{Method, Response, StatusCode};
 use crate::error::{ErrorKind, Failure};
 use crate::location::Provider;
 
+pub(super) const ROLE_ADVICE: &str = "Check the role, its token file, and this service, which issues its credentials";
+
 /// The scheme, host and port of a request. The rest of its URL may contain a token.
 pub(super) fn origin(request: &Parts) -> String {
     let port = request.uri.port().map(|port| format!(":{port}")).unwrap_or_default();
@@ -75,6 +77,11 @@ fn endpoint_advice(provider: Provider) -> String {
     format!("Check that {} names an object store", provider.endpoint_variable())
 }
 
+/// Whether a request is for a role's credentials. Every request to S3 itself is signed.
+pub(super) fn is_for_role(provider: Provider, request: &Parts) -> bool {
+    provider == Provider::S3 && !request.headers.contains_key("x-amz-date")
+}
+
 fn classify(provider: Provider, request: &Parts, response: &Response<Bytes>) -> Failure {
     use ErrorKind::{Refused, Short, Transient};
     let status = response.status();
@@ -98,13 +105,20 @@ fn classify(provider: Provider, request: &Parts, response: &Response<Bytes>) -> 
         (407, _) => (Refused, "Put the proxy's user and password into its URL"),
         (507, _) => (Refused, "Free space in the object store"),
         (200 | 408 | 429 | 500 | 502..=599, _)
-        | (_, "RequestTimeout" | "ConditionalRequestConflict" | "OperationAborted" | "Throttling" | "BadDigest") => {
-            (Transient, "Try again later, and check the service if it lasts")
-        }
+        | (
+            _,
+            "RequestTimeout"
+            | "ConditionalRequestConflict"
+            | "OperationAborted"
+            | "Throttling"
+            | "IDPCommunicationError"
+            | "BadDigest",
+        ) => (Transient, "Try again later, and check the service if it lasts"),
         (400 | 501, _) if has_checksum => {
             (Refused, "If the service does not support checksums, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required")
         }
         _ => (Refused, &*check_endpoint),
     };
+    let next = if is_for_role(provider, request) { ROLE_ADVICE } else { next };
     Failure::new(kind, format!("{} answered {status} {code}", origin(request)).trim_end(), next)
 }

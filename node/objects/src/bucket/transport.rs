@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::header::CONTENT_LENGTH;
+use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 use hyper_rustls::ConfigBuilderExt;
 use object_store::ClientOptions;
@@ -93,23 +94,41 @@ impl Transport {
     }
 
     /// Sends a request once, and reads the whole response.
-    async fn exchange(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, String> {
+    async fn exchange(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
         let len = request.body().len() as u64;
         if [Method::PUT, Method::POST].contains(request.method()) {
             // Services require it for an empty body too.
             request.headers_mut().insert(CONTENT_LENGTH, len.into());
         }
         let limit = self.timeout.saturating_add(Duration::from_secs(len / MIN_UPLOAD_RATE));
-        let describe = |error: reqwest::Error| root_cause(&error.without_url());
-        let response = timeout(limit, self.client.execute(request.try_into().map_err(describe)?)).await;
-        let mut response = response.map_err(|_| format!("no answer within {limit:?}"))?.map_err(describe)?;
+        let redact = reqwest::Error::without_url;
+        let response = timeout(limit, self.client.execute(request.try_into().map_err(redact)?)).await;
+        let mut response = response.map_err(|_| format!("no answer within {limit:?}"))?.map_err(redact)?;
         self.has_responded.store(true, Ordering::Relaxed);
         let mut body = Vec::new();
         let stalled = |_| format!("its answer stalled for {:?}", self.timeout);
-        while let Some(chunk) = timeout(self.timeout, response.chunk()).await.map_err(stalled)?.map_err(describe)? {
+        while let Some(chunk) = timeout(self.timeout, response.chunk()).await.map_err(stalled)?.map_err(redact)? {
             body.extend_from_slice(&chunk);
         }
         Ok(Response::<reqwest::Body>::from(response).map(|_| body.into()))
+    }
+
+    /// The failure of a request that got no response.
+    fn unanswered(&self, request: &Parts, error: &(dyn Error + 'static)) -> Failure {
+        let cause = format!("{}: {}", response::origin(request), root_cause(error));
+        if is_invalid_certificate(error) {
+            // A service that has responded before may be in the middle of replacing its certificate.
+            let kind =
+                if self.has_responded.load(Ordering::Relaxed) { ErrorKind::Transient } else { ErrorKind::Refused };
+            let next = "Name the service's CA in SSL_CERT_FILE, and check the hosts and dates of its certificate";
+            return Failure::new(kind, cause, next);
+        }
+        if response::is_for_role(self.provider, request) {
+            return Failure::new(ErrorKind::Transient, cause, response::ROLE_ADVICE);
+        }
+        let variable = self.provider.endpoint_variable();
+        let next = format!("Check that the service runs and can be reached ({variable}, proxy variables)");
+        Failure::new(ErrorKind::Transient, cause, &next)
     }
 
     /// Wraps a failure in the kind of error that `object_store` retries, or in one that it does not.
@@ -144,11 +163,7 @@ impl HttpService for Transport {
         let sent = Instant::now();
         let outcome = match self.exchange(Request::from_parts(head.clone(), body)).await {
             Ok(received) => response::check(self.provider, &head, received),
-            Err(cause) => {
-                let variable = self.provider.endpoint_variable();
-                let next = format!("Check that the service runs and can be reached ({variable}, proxy variables)");
-                Err(Failure::new(ErrorKind::Transient, format!("{}: {cause}", response::origin(&head)), &next))
-            }
+            Err(error) => Err(self.unanswered(&head, &*error)),
         };
         outcome.map(|response| response.map(Into::into)).map_err(|failure| self.report(failure, sent))
     }
@@ -185,6 +200,15 @@ fn proxy_for(scheme: &str, env: &Environment) -> Result<Option<Proxy>, Failure> 
     }
     let proxy = if scheme == "http" { Proxy::http(url) } else { Proxy::https(url) };
     Ok(Some(proxy.map_err(|_| invalid())?.no_proxy(NoProxy::from_string(&direct.join(",")))))
+}
+
+fn is_invalid_certificate(error: &(dyn Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    if let Some(inner) = error.downcast_ref().and_then(std::io::Error::get_ref) {
+        return is_invalid_certificate(inner);
+    }
+    matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
+        || error.source().is_some_and(is_invalid_certificate)
 }
 
 /// The innermost error: the outer ones only name the layers that it passed.

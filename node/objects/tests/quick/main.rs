@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod roles;
 #[path = "../common/suite.rs"]
 mod suite;
 
@@ -121,29 +122,6 @@ fn incomplete_credentials_are_refused_at_once() {
     for address in ["s3://b", "gs://b", "az://b"] {
         let error = open(address, &keyless, &env).unwrap_err();
         assert!(error.kind() == ErrorKind::Invalid && error.to_string().contains("no credentials"), "{error}");
-    }
-}
-
-#[test]
-fn expired_role_credentials_are_renewed() {
-    let keys = |id: &str, year: u32| {
-        let expiry = format!(r#""Expiration": "{year}-01-01T00:00:00Z""#);
-        says(200, &format!(r#"{{"AccessKeyId": "{id}", "SecretAccessKey": "s", "Token": "t", {expiry}}}"#))
-    };
-    let (issuer, _) = service(vec![keys("first", 2000), keys("second", 2200)]);
-    let (url, requests) = service(vec![says(200, ""); 3]);
-    let token = tempfile::NamedTempFile::new().unwrap();
-    let env = [
-        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*issuer),
-        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
-        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &issuer),
-    ];
-    let objects = open("s3://b", &Settings { credentials: None, ..settings(&url) }, &env).unwrap();
-    for _ in 0..3 {
-        objects.get("a").unwrap();
-    }
-    for (request, id) in requests.join().unwrap().iter().zip(["first", "second", "second"]) {
-        assert!(request.contains(&format!("Credential={id}/")), "{request}");
     }
 }
 
