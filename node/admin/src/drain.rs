@@ -121,13 +121,33 @@ pub async fn check_majority(cluster: &Cluster, process: &str) -> Result<(), Erro
     )))
 }
 
+/// Checks that enough members besides `replica` are reachable. An idle shard keeps a dead member in its view.
+async fn check_other_members(cluster: &Cluster, place: &ShardPlace, replica: ReplicaId) -> Result<(), Error> {
+    let ShardPlace { shard, view, min_view, replicas, .. } = place;
+    let others = Vec::from_iter(view.members.iter().copied().filter(|member| *member != replica));
+    let mut probes = Vec::new();
+    for info in replicas {
+        if others.contains(&info.replica) {
+            probes.push(async move { cluster.probe(&info.address).await.is_none().then_some(info.replica) });
+        }
+    }
+    let down: Vec<String> = join_all(probes).await.into_iter().flatten().map(Topology::replica_name).collect();
+    if others.len() - down.len() >= *min_view as usize {
+        return Ok(());
+    }
+    Err(Error::Impossible(format!(
+        "shard {shard} needs {min_view} members, so appends would wait without replica {replica}: bring {} back first",
+        down.join(" and ")
+    )))
+}
+
 /// Takes a replica out of its shard's view.
 ///
 /// # Errors
 /// [`Error::Impossible`] if its shard or the metadata needs it now; [`Error::Late`]; those of the requests.
 pub async fn drain_replica(cluster: &Cluster, replica: ReplicaId) -> Result<(), Error> {
     let before = tree(cluster).await?;
-    let ShardPlace { shard, view, min_view, .. } = shard_of(&before, replica)?;
+    let place @ ShardPlace { shard, view, min_view, .. } = shard_of(&before, replica)?;
     if view.members.contains(&replica) && view.members.len() <= *min_view as usize {
         return Err(Error::Impossible(format!(
             "shard {shard} needs {min_view} members and has no more, so appends wait while replica {replica} is down: \
@@ -135,6 +155,7 @@ pub async fn drain_replica(cluster: &Cluster, replica: ReplicaId) -> Result<(), 
         )));
     }
     check_majority(cluster, &Topology::replica_name(replica)).await?;
+    check_other_members(cluster, place, replica).await?;
     set_drained(cluster, replica, true).await?;
     let is_out = async || Ok(!shard_of(&tree(cluster).await?, replica)?.view.members.contains(&replica));
     if comes_true(is_out).await? {

@@ -69,7 +69,7 @@ pub async fn wait(cluster: &Cluster, transfer: &Transfer) -> Result<(), Error> {
                     return Err(Error::Late(format!("the move of '{}' is aborted, but {why}", transfer.name)));
                 }
             }
-            Err(error) if error.is_transient() && heard.elapsed() < GIVE_UP_AFTER => {}
+            Err(error) if error.is_transient() && heard.elapsed() < GIVE_UP_AFTER => sleep(RETRY_AFTER).await,
             Err(error) => return Err(error),
         }
     }
@@ -175,6 +175,11 @@ impl Attempt<'_> {
             let (snapshot, image) = self.snapshot(&source).await?;
             import.check_width(&image)?;
             self.has_closed |= image.phase != Phase::Open;
+            if last_pass == Duration::MAX && !image.undecided.is_empty() {
+                // The color must not be closed to wait for a lost shard's decision.
+                let deciders = Vec::from_iter(image.undecided.iter().map(|(_, decision)| decision.shard));
+                lost::require(cluster, &deciders).await?;
+            }
             // Records after the first undecided one, or above stable, are not final yet.
             let settled = if source.color.is_wide() { image.stable } else { image.end };
             let upto = image.undecided.first().map_or(settled, |(numbers, _)| numbers.first);
