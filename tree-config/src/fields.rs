@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::name::ColorName;
+use crate::operations::Reservation;
 use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ShardRecord};
 
 /// The lifecycle stage of a position or shard.
@@ -101,6 +102,8 @@ fields! {
         forgotten_at, with_forgotten_at: u64;
         /// An upper bound of the epochs of the clusters whose backups were restored here.
         restored_epoch, with_restored_epoch: Epoch;
+        /// The names that unfinished restores have reserved.
+        reservations, with_reservations: Vec<Reservation>;
     }
     PositionRecord {
         /// Its lifecycle stage.
@@ -117,8 +120,8 @@ fields! {
     ShardRecord {
         /// Its lifecycle stage.
         stage, with_stage: Stage;
-        /// Whether an operator has begun to give it up, with its colors.
-        is_given_up, with_given_up: bool;
+        /// How often it was given up with its colors. Only a single-process cluster keeps the shard afterwards.
+        times_given_up, with_times_given_up: u32;
     }
     ColorRecord {
         /// In a tombstone: the color that it was moved to.

@@ -13,6 +13,7 @@ mod layout;
 mod lost_shard;
 mod rebuild;
 mod replace;
+mod reservation;
 mod reshape;
 mod transfer;
 mod tree;
@@ -33,9 +34,10 @@ pub use self::delete::{allow_forgetting, delete_color, deleted_colors, forget_co
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
-pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, served_for_transfers};
+pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, reset_shard, served_for_transfers};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
+pub use self::reservation::{Reservation, release_names, reserve_names};
 pub use self::reshape::{
     add_missing, allow_other_files, colors_on, remove_replica, removed_shards, set_min_view, set_position_stage,
     set_shard_stage, set_standbys,

@@ -7,6 +7,7 @@
 mod base;
 mod checkpoint;
 mod commit;
+mod epoch;
 mod error;
 mod format;
 mod keep;

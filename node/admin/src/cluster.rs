@@ -7,13 +7,14 @@ use flexlog_client::{Client, ClientBuilder, ColorInfo, Failure};
 use flexlog_protocol::api::Status;
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
+use flexlog_tree_config::operations::Reservation;
 use futures::future::try_join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::Error;
-use crate::operation::Operation;
+use crate::operation::{NameOperation, Operation};
 use crate::restore_epoch::RestoreEpoch;
 
 /// Timeout for connecting to a process that may be down, and again for its status.
@@ -78,6 +79,30 @@ impl Cluster {
             Err(Error::Failed(Failure::NoSuchColor(what))) if what == "with id 0" => Err(outdated()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Like [`Cluster::send`]; `None` if the node is of a release that lacks the operation.
+    pub(crate) async fn send_if_supported<T: DeserializeOwned>(
+        &self,
+        operation: &(impl Serialize + Sync),
+    ) -> Result<Option<T>, Error> {
+        match self.send(operation).await {
+            Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    /// Removes the selected reservations of unfinished restores. Returns whether there were any.
+    ///
+    /// # Errors
+    /// Those of the operations.
+    pub async fn release_names(&self, is_selected: impl Fn(&Reservation) -> bool) -> Result<bool, Error> {
+        let mut all: Vec<Reservation> = self.send_if_supported(&NameOperation::Reservations).await?.unwrap_or_default();
+        all.retain(is_selected);
+        for reservation in &all {
+            self.send::<()>(&NameOperation::Release(reservation.name().to_owned())).await?;
+        }
+        Ok(!all.is_empty())
     }
 
     /// Sends a command to a shard. Returns whether it was accepted.

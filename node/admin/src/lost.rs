@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use flexlog_client::status::ShardPlace;
-use flexlog_protocol::api::{Failure, ShardInfo};
+use flexlog_protocol::api::ShardInfo;
 use flexlog_protocol::{ReplicaId, ShardId};
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -64,16 +64,21 @@ pub fn not_lost(shard: ShardId, replica: ReplicaId) -> Error {
 /// # Errors
 /// [`Error::Late`], which names the shard; those of the requests.
 pub async fn require(cluster: &Cluster, shards: &[ShardId]) -> Result<(), Error> {
+    find_unreachable(cluster, shards).await?.first().map_or(Ok(()), |shard| Err(unreachable(*shard)))
+}
+
+/// Those of `shards` that have no reachable member.
+pub(crate) async fn find_unreachable(cluster: &Cluster, shards: &[ShardId]) -> Result<Vec<ShardId>, Error> {
     let mut checks = Vec::new();
     for place in drain::tree(cluster).await?.shards {
         let mut members = replicas_of(&place);
         members.retain(|(replica, _)| place.view.members.contains(replica));
         // A replaced member has no address, but may still serve.
         if shards.contains(&place.shard) && members.len() == place.view.members.len() {
-            checks.push(async move { first_reachable(cluster, members).await.ok_or_else(|| unreachable(place.shard)) });
+            checks.push(async move { first_reachable(cluster, members).await.is_none().then_some(place.shard) });
         }
     }
-    join_all(checks).await.into_iter().try_for_each(|reached| reached.map(drop))
+    Ok(join_all(checks).await.into_iter().flatten().collect())
 }
 
 /// Repeats [`require`] until it fails, and returns that error.
@@ -117,13 +122,10 @@ pub async fn give_up(cluster: &Cluster, shard: ShardId) -> Result<(), Error> {
     }
 }
 
-/// The shards that were given up, even partly. A node of an earlier release reports none.
+/// The shards that were given up, even partly, once for each time. A node of an earlier release reports none.
 ///
 /// # Errors
 /// Those of the operation.
 pub async fn given_up(cluster: &Cluster) -> Result<Vec<ShardId>, Error> {
-    match cluster.send(&ShardOperation::GivenUp).await {
-        Err(Error::Outdated(_) | Error::Failed(Failure::Unsupported(_))) => Ok(Vec::new()),
-        reply => reply,
-    }
+    Ok(cluster.send_if_supported(&ShardOperation::GivenUp).await?.unwrap_or_default())
 }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::balance::{self, Sample};
 use crate::operation::{Operation, Survey};
-use crate::{Cluster, Error, mover};
+use crate::{Cluster, Error, lost, mover};
 
 /// Delay after a failed round.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ async fn run_rounds(cluster: &Cluster, changed: &Notify) {
 
 /// Returns the delay until the next round; `None` if no work is left.
 async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<Duration>, Error> {
-    let survey: Survey = cluster.operate(&Operation::Survey).await?;
+    let mut survey: Survey = cluster.operate(&Operation::Survey).await?;
     let mut outcomes = Vec::new();
     for transfer in survey.transfers.iter().filter(|transfer| transfer.from.is_some()) {
         *sample = None;
@@ -58,6 +58,10 @@ async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<
     if let Some(left) = sample.as_ref().and_then(|sample| every.checked_sub(sample.taken().elapsed())) {
         return Ok(Some(left));
     }
+    // Measuring a lost shard would delay every move, and end the balancing of the others.
+    let shards = Vec::from_iter(survey.shards.iter().map(|(shard, _)| *shard));
+    let unreachable = lost::find_unreachable(cluster, &shards).await?;
+    survey.shards.retain(|(shard, _)| !unreachable.contains(shard));
     let before = sample.take();
     let now = Sample::take(cluster, &survey).await?;
     match before {

@@ -7,6 +7,7 @@
 //! thread, with the root and the listener; `server/siblings.rs` describes how the threads cooperate.
 
 mod folder;
+mod lost;
 mod security;
 
 use std::cell::Cell;
@@ -27,6 +28,7 @@ use tokio::task::spawn_local;
 use uuid::Uuid;
 
 use self::folder::Folder;
+pub use self::lost::LostShard;
 #[doc(hidden)]
 pub use self::security::Security;
 use crate::access::Access;

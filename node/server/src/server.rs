@@ -20,6 +20,7 @@ mod operations;
 mod outbox;
 mod peers;
 mod piggyback;
+mod placement;
 mod polling;
 mod position;
 mod rebalancer;

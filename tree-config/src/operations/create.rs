@@ -87,7 +87,8 @@ pub async fn try_create_color(
     }
     // Concurrent creators write the same key, whichever Unicode form they use.
     let name = name.composed();
-    if cluster.transfers().iter().any(|transfer| transfer.from.is_none() && transfer.name == name) {
+    let is_reserved = cluster.reservations().iter().any(|names| names.contains(name.as_str()));
+    if is_reserved || cluster.transfers().iter().any(|transfer| transfer.from.is_none() && transfer.name == name) {
         let why = "it is being restored: wait for that. If the restore was interrupted, run it again, or cancel it \
                    with `flexlog color move --cancel`";
         return Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });

@@ -9,7 +9,8 @@ use super::{
 use crate::fields::{Stage, Transfer};
 use crate::key::{Key, Kind};
 use crate::metadata::Metadata;
-use crate::record::{ClusterRecord, PositionRecord, ShardRecord};
+use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
+use crate::transaction::Transaction;
 
 async fn transfers(store: &dyn Metadata) -> Result<Vec<Transfer>, OperationError> {
     Ok(read::<ClusterRecord>(store, &Key::Cluster).await?.1.transfers())
@@ -32,9 +33,44 @@ pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool,
             "shard {shard} is the only one that accepts new colors: first add another with `flexlog cluster apply`"
         )));
     }
-    update(store, Key::Shard(shard), |record: ShardRecord| Ok(record.with_given_up(true))).await?;
     set_shard_stage(store, shard, Stage::Leaving).await?;
+    update(store, Key::Shard(shard), |record: ShardRecord| Ok(record.with_times_given_up(1))).await?;
     allow_other_files(store).await?;
+    delete_colors_on(store, shard).await?;
+    match set_shard_stage(store, shard, Stage::Removed).await {
+        Err(OperationError::Shape(_)) => Ok(false),
+        removed => removed.map(|()| true),
+    }
+}
+
+/// Gives up a shard of a stopped single-process cluster, which cannot shrink: deletes every color that has a part on
+/// it, then replaces all its replicas with empty ones.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn reset_shard(store: &dyn Metadata, shard: ShardId) -> Result<(), OperationError> {
+    delete_colors_on(store, shard).await?;
+    let (version, mut cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+    let mut record = super::shard(store, shard).await?;
+    // Clients that outlive the restart accept only a later view.
+    record.view.number.0 += 1;
+    record.view.members.clear();
+    let mut transaction = Transaction::new();
+    for lost in tree(store).await?.replicas_of(shard) {
+        let new = cluster.next_replica;
+        cluster.next_replica.0 += 1;
+        record.view.members.push(new);
+        transaction = transaction.delete(Key::Replica(lost.replica));
+        transaction = transaction.put(Key::Replica(new), ReplicaRecord::new(new, shard, Vec::new()));
+    }
+    let times = record.times_given_up() + 1;
+    transaction = transaction.put(Key::Shard(shard), record.with_times_given_up(times));
+    store.commit(transaction.replace(Key::Cluster, version, cluster)).await?;
+    Ok(())
+}
+
+/// Deletes a shard's colors, and aborts the transfers from and to it.
+async fn delete_colors_on(store: &dyn Metadata, shard: ShardId) -> Result<(), OperationError> {
     for Transfer { from, to, .. } in transfers(store).await? {
         let loses_source = match from {
             Some(from) => is_on(store, from, &[shard]).await?,
@@ -50,18 +86,16 @@ pub async fn give_up_shard(store: &dyn Metadata, shard: ShardId) -> Result<bool,
     for record in colors_on(store, shard).await? {
         delete_color(store, record.color).await?;
     }
-    match set_shard_stage(store, shard, Stage::Removed).await {
-        Err(OperationError::Shape(_)) => Ok(false),
-        removed => removed.map(|()| true),
-    }
+    Ok(())
 }
 
-/// The shards on which [`give_up_shard`] has started.
+/// The shards on which [`give_up_shard`] has started, and one entry for each [`reset_shard`].
 ///
 /// # Errors
 /// Read errors.
 pub async fn given_up_shards(store: &dyn Metadata) -> Result<Vec<ShardId>, OperationError> {
-    Ok(list(store, Kind::Shard, ShardRecord::is_given_up).await?.into_iter().map(|record| record.shard).collect())
+    let shards = list(store, Kind::Shard, |_: &ShardRecord| true).await?;
+    Ok(shards.iter().flat_map(|record| (0..record.times_given_up()).map(|_| record.shard)).collect())
 }
 
 /// Records that everything below a position has sealed to this incarnation, except the `missing` shards.

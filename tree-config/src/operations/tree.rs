@@ -163,7 +163,7 @@ fn weight(color: Color, shard: ShardId) -> u64 {
 }
 
 /// The SplitMix64 finalizer (Steele, Lea, Flood, OOPSLA 2014).
-fn mix(n: u64) -> u64 {
+pub(super) fn mix(n: u64) -> u64 {
     let n = n.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -13,6 +13,7 @@ use super::base::Base;
 use super::manifest::{Chunk, Entry};
 use crate::Cluster;
 use crate::cut::{Cut, Gaps};
+use crate::operation::{Operation, Survey};
 
 /// What a manifest records about lost shards.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -56,10 +57,12 @@ impl LostColor {
 pub(super) async fn find(cluster: &Cluster, base: &Base, cut: &Cut, gaps: &Gaps) -> Result<Losses, Error> {
     let shards = cluster.client().find_shards().await.map_err(crate::Error::from)?;
     let mut given_up = crate::lost::given_up(cluster).await?;
+    let active = cluster.operate::<Survey>(&Operation::Survey).await?.shards;
+    let times = |all: &[ShardId], shard: &ShardId| all.iter().filter(|other| *other == shard).count();
     // A color may have moved since its backup, so any that has vanished may have been on a newly given-up shard.
-    let has_new_loss = given_up.iter().any(|shard| !base.lost.given_up.contains(shard));
-    // One that is still in the tree has further colors to lose.
-    given_up.retain(|shard| !shards.contains(shard));
+    let has_new_loss = given_up.iter().any(|shard| times(&given_up, shard) > times(&base.lost.given_up, shard));
+    // One that is still leaving the tree has further colors to lose.
+    given_up.retain(|shard| !shards.contains(shard) || active.iter().any(|(other, _)| other == shard));
     let present: BTreeSet<Color> = cut.colors.iter().map(|color| color.info.color).collect();
     let mut candidates: Vec<&LostColor> = base.lost.colors.iter().collect();
     for color in base.backed_up.iter().filter(|color| !present.contains(&color.color)) {

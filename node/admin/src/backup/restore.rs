@@ -1,6 +1,6 @@
 //! Restores the colors of a backup. Each gets its name only when all of its records are verified and stored.
 //!
-//! A restore keeps no state: it recognizes a color that was already restored by its records.
+//! A restore does not record its progress: it recognizes a color that was already restored by its records.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,16 +12,17 @@ use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
 use flexlog_protocol::transfer::Scope;
 use flexlog_protocol::{Record, SeqNum};
 use flexlog_tree_config::access::composed;
-use flexlog_tree_config::operations::MAX_TRANSFERS;
+use flexlog_tree_config::operations::{MAX_TRANSFERS, Reservation};
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use tokio::time::sleep;
 
+use super::epoch::{self, Choice};
 use super::manifest::Entry;
 use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, select};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::import::Import;
-use crate::operation::{Operation, Survey, Target, Transfer};
+use crate::operation::{NameOperation, Operation, Survey, Target, Transfer};
 use crate::snapshot::{Records, Snapshot, shows};
 
 /// Colors restored concurrently. Each occasionally needs one of a replica's 8 snapshots.
@@ -93,6 +94,10 @@ pub async fn restore_with(
     };
     let manifest = repository.chosen(Some(id)).await?;
     let is_origin = manifest.summary.cluster == cluster.client().cluster();
+    let choice = Choice::make(repository, id, epoch::latest_in(&manifest)).await?;
+    let mut cluster = cluster.clone();
+    cluster.restore_epoch.checked = Some(choice.epoch);
+    let cluster = &cluster;
     let mut entries = select::entries(repository, manifest, options, remark).await?;
     let twins = select::remove_twins(&mut entries);
     let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
@@ -142,30 +147,22 @@ pub async fn restore_with(
         }
     }
 
-    // After a failure the restores in flight still finish, so that no color is left half filled.
-    let has_failed = Cell::new(false);
-    let mut failure = None;
     let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
-    let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
-    let mut restores = wanted.map(async |entry| (entry, run.restore(entry).await)).buffer_unordered(COLORS);
-    while let Some((entry, outcome)) = restores.next().await {
-        match outcome.map_err(|error| Error::NotRestored { name: entry.name.clone(), source: Box::new(error) }) {
-            Ok(records) => {
-                done.colors += 1;
-                done.records += records;
-            }
-            Err(error) if has_failed.replace(true) => remark(&error.to_string()),
-            Err(error) => failure = Some(error),
-        }
+    let outcome = run.restore_all(missing, choice, &mut done).await;
+    // This includes the reservation of an interrupted run.
+    let is_own = |names: &Reservation| entries.iter().any(|entry| entry.name == names.name());
+    if let Err(why) = cluster.release_names(is_own).await {
+        remark(&format!("the names of the colors stay reserved until the restore is run again: {why}"));
     }
-    if failure.is_none() && !twins.is_empty() {
+    outcome?;
+    if !twins.is_empty() {
         return Err(Error::Impossible(format!(
             "all colors were restored except '{}': another name differs only in how its accents are encoded. Restore \
              each with --color NAME --rename NEW",
             twins.join("', '")
         )));
     }
-    failure.map_or(Ok(done), Err)
+    Ok(done)
 }
 
 /// Retries after transient errors, as long as `progress` has advanced recently.
@@ -199,6 +196,35 @@ impl Run<'_> {
             records.retain(|(number, record)| shows(&entry.image, *number, record));
             records
         })
+    }
+
+    /// Reserves all names, then restores the colors and counts them in `done`.
+    async fn restore_all(&self, missing: Vec<&Entry>, choice: Choice, done: &mut Restored) -> Result<(), Error> {
+        let names = Vec::from_iter(missing.iter().map(|entry| entry.name.as_str()));
+        let Some(names) = Reservation::of(&names) else { return Ok(()) };
+        let reserve = NameOperation::Reserve(names, choice.epoch);
+        if retry(&Cell::default(), async || Ok(self.cluster.send_if_supported::<()>(&reserve).await?)).await?.is_none()
+        {
+            (self.remark)("the node is of an earlier release, and reserves no names: start clients after the restore");
+        }
+        choice.record(self.repository, self.remark).await?;
+
+        // After a failure the restores in flight still finish, so that no color is left half filled.
+        let has_failed = Cell::new(false);
+        let mut failure = None;
+        let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
+        let mut restores = wanted.map(async |entry| (entry, self.restore(entry).await)).buffer_unordered(COLORS);
+        while let Some((entry, outcome)) = restores.next().await {
+            match outcome.map_err(|error| Error::NotRestored { name: entry.name.clone(), source: Box::new(error) }) {
+                Ok(records) => {
+                    done.colors += 1;
+                    done.records += records;
+                }
+                Err(error) if has_failed.replace(true) => (self.remark)(&error.to_string()),
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(()), Err)
     }
 
     /// Restores one color, and returns its number of records.

@@ -135,6 +135,18 @@ def test_a_cluster_of_processes_shows_who_holds_what(page: Page, tmp_path: Path)
         expect(figure(page, "Replicas serving")).to_have_text("5 of 6")
         check_looks(page, "cluster")
 
+        # A shard that has lost all replicas hides neither itself nor any color.
+        with Client(nodes["replica-1"].url) as client:
+            for owner in "east", "west":
+                client.color(f"of-{owner}").create(owner=owner)
+        nodes["replica-4"].kill()
+        nodes["replica-6"].kill()
+        expect(figure(page, "Replicas serving")).to_have_text("3 of 6")
+        page.get_by_role("link", name="Colors", exact=True).click()
+        expect(page.locator("tr", has_text="of-east")).to_contain_text("0 B")
+        expect(page.locator("tr", has_text="of-west")).not_to_contain_text("0 B")
+        expect(page.get_by_role("alert")).to_be_hidden()
+
 
 def test_colors_are_paged_and_filtered(page: Page, node: Node, client: Client) -> None:
     names = ["user", *(f"user/{index:02}" for index in range(60))]

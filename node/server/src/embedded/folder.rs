@@ -276,7 +276,11 @@ async fn restore_shards(directory: &Path, metadata: &dyn Metadata, cluster: Clus
 }
 
 /// Checks that the metadata and the replicas belong to the same cluster. Runs before any store is written.
-async fn check_cluster(directory: &Path, metadata: &dyn Metadata, found: ClusterId) -> Result<(), StartError> {
+pub(super) async fn check_cluster(
+    directory: &Path,
+    metadata: &dyn Metadata,
+    found: ClusterId,
+) -> Result<(), StartError> {
     for record in operations::tree(metadata).await?.replicas {
         let path = replica_folder(directory, record.replica);
         if let Ok(Some(Owner { cluster: wanted, .. })) = inspect::owner_of(&path)
@@ -337,7 +341,13 @@ async fn replace_lost(directory: &Path, metadata: &dyn Metadata, tree: &Tree) ->
     if let Some(gone) = tree.shards.iter().find(|shard| !shard.view.members.iter().any(is_present)) {
         let shard_suffix = if tree.shards.len() > 1 { format!(" of shard {}", gone.shard) } else { String::new() };
         let first = folder(gone.view.members[0]);
-        let why = format!("the folders of all its replicas{shard_suffix} are gone, such as {}", first.display());
+        let why = format!(
+            "the folders of all its replicas{shard_suffix} are gone, such as {}. Put them back, or if they are lost \
+             for good, run `flexlog cluster give-up {} --dir {}`",
+            first.display(),
+            gone.shard,
+            directory.display()
+        );
         return Err(StartError::Shard { path: directory.to_owned(), why });
     }
     for (old, new) in lost.into_iter().zip(next_replicas(metadata).await?) {

@@ -11,6 +11,7 @@ use flexlog_tree_config::{ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 
+use super::placement::Probes;
 use super::tombstones::Tombstones;
 use crate::logging;
 
@@ -69,6 +70,7 @@ pub(super) struct Catalog {
     /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
     /// but one would retry.
     pub(super) changing: tokio::sync::Mutex<()>,
+    pub(super) probes: Probes,
 }
 
 impl Catalog {
@@ -83,6 +85,7 @@ impl Catalog {
             is_prepared: Cell::default(),
             first_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
+            probes: Probes::default(),
         }
     }
 

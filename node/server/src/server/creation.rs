@@ -35,6 +35,7 @@ impl Server {
         };
         let name = color_name(name)?;
         let placement = place(&self.catalog.tree(), &name, &requested)?;
+        let placement = self.avoid_lost_shards(placement, |tree| place(tree, &name, &requested)).await;
         let failure = |error| match error {
             // Clients retry until the restore has ended.
             OperationError::Transfer { .. } => Failure::NotReady(error.to_string()),

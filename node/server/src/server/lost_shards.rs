@@ -71,7 +71,7 @@ impl Server {
         Ok(())
     }
 
-    async fn reaches(&self, replica: &ReplicaRecord) -> bool {
+    pub(super) async fn reaches(&self, replica: &ReplicaRecord) -> bool {
         // A replica without an address is in this process.
         let (Some(peers), Some(address)) = (&self.peers, replica.addresses.first()) else { return true };
         let own = hello(self.cluster, Role::Client);

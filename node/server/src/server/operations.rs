@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flexlog_admin::operation::{Operation, Outcome, ShardOperation, Survey, Target, Transfer};
+use flexlog_admin::operation::{NameOperation, Operation, Outcome, ShardOperation, Survey, Target, Transfer};
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::{self, ColorInfo, Failure, Hello, Role};
 use flexlog_protocol::net::ClientConnection;
@@ -73,12 +73,26 @@ impl Server {
             Ok(ShardOperation::Drained) => return reply(self.drained()),
             _ => {}
         }
+        let metadata = &*self.metadata;
+        match serde_json::from_slice(json) {
+            Ok(NameOperation::Reserve(names, above)) => {
+                self.prepare().await?;
+                return reply(operations::reserve_names(metadata, &names, above).await.map_err(failure)?);
+            }
+            Ok(NameOperation::Reservations) => {
+                let cluster = operations::cluster(metadata).await.map_err(failure)?;
+                return reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default());
+            }
+            Ok(NameOperation::Release(name)) => {
+                return reply(operations::release_names(metadata, &name).await.map_err(failure)?);
+            }
+            _ => {}
+        }
         if json == super::forgetting::PROBE {
             return reply(true);
         }
         let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
         let operation = serde_json::from_slice(json).map_err(unknown)?;
-        let metadata = &*self.metadata;
         if let Operation::Move { .. } | Operation::Restore { .. } | Operation::Balance(_) | Operation::Renew { .. } =
             operation
         {
@@ -166,7 +180,7 @@ impl Server {
         Ok(positions.map(str::to_owned).chain(others.cloned()).collect())
     }
 
-    async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
+    async fn begin_move(self: &Rc<Self>, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
         let record = self.catalog.lookup(name).await?;
         let metadata = &*self.metadata;
         let tree = operations::tree(metadata).await.map_err(failure)?;
@@ -174,6 +188,8 @@ impl Server {
         if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
             return Ok(None);
         }
+        let placement =
+            self.avoid_lost_shards(placement, |tree| resolve(tree, &record.name, target, Some(&record))).await;
         let from = Some(record.color);
         operations::try_begin_transfer(metadata, &record.name, from, &placement, self.deletions())
             .await
@@ -185,6 +201,11 @@ impl Server {
         let name = color_name(name)?;
         let metadata = &*self.metadata;
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
+        // The backup's owner may have no other shard than the lost one.
+        let anywhere = Target { owner: None, ..target.clone() };
+        let choose =
+            |tree: &Tree| resolve(tree, &name, target, None).or_else(|_| resolve(tree, &name, &anywhere, None));
+        let placement = self.avoid_lost_shards(placement, choose).await;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
         let begin =
             async |deletions| operations::try_begin_transfer(metadata, &name, None, &placement, deletions).await;

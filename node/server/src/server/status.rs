@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flexlog_protocol::api::{PositionInfo, PositionStatus, ReplicaInfo, ShardPlace, Status, TreeInfo};
 use flexlog_tree_config::fields::Transfer;
-use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::operations::{self, OperationError, Reservation, Tree};
 use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
 
@@ -24,6 +24,14 @@ fn transfer_warning(Transfer { name, from, failure, .. }: &Transfer) -> String {
         (Some(_), None) => format!("color '{name}' is being moved"),
         (Some(_), Some(why)) => format!("the move of color '{name}' is being abandoned, which needs its shards: {why}"),
     }
+}
+
+fn reservation_warning(names: &Reservation) -> String {
+    format!(
+        "a restore has reserved the names of its colors. If it was interrupted, run it again or run `flexlog color move \
+         --cancel '{}'`",
+        names.name()
+    )
 }
 
 impl Server {
@@ -55,6 +63,7 @@ impl Server {
         let tag_warning = self.tag_warning().await;
         let engine = self.engine.borrow();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
+        let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();
         let unnamed = self.catalog.deleted() + transfers.len() as u64;
         Status {
             process: self.name.clone(),
@@ -75,6 +84,7 @@ impl Server {
                 .chain(tag_warning)
                 .chain(self.drain_warnings())
                 .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
+                .chain(reservations.iter().filter(|_| self.holds_root()).map(reservation_warning))
                 .chain(engine.archive_warnings())
                 .collect(),
         }

@@ -1,8 +1,11 @@
 //! `flexlog cluster give-up`: removes a shard that has lost all replicas.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use flexlog_admin::lost;
-use flexlog_protocol::ShardId;
+use flexlog_protocol::{ClusterId, ShardId};
+use flexlog_server::embedded::LostShard;
 use serde_json::json;
 
 use crate::cli::color::delete::confirm;
@@ -14,6 +17,9 @@ pub(crate) struct GiveUpArgs {
     /// The shard's id.
     #[arg(value_parser = amount::within::<u32>(1, u32::MAX.into()))]
     shard: u32,
+    /// The folder of a stopped `flexlog up`, instead of a running cluster. The shard starts again empty.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
     /// Confirm that its colors are deleted. Without this, a terminal asks first.
     #[arg(long, short)]
     yes: bool,
@@ -21,22 +27,37 @@ pub(crate) struct GiveUpArgs {
     common: Common,
 }
 
+impl GiveUpArgs {
+    async fn confirm(&self, cluster: ClusterId, colors: &[String]) -> Result<(), Stop> {
+        let shard = self.shard;
+        // Listed first, because a second run after an interruption no longer finds the deleted ones.
+        for color in colors {
+            note(&format!("color '{color}' is on shard {shard}"));
+        }
+        if self.yes {
+            return Ok(());
+        }
+        confirm(&format!("shard {shard} of cluster {cluster} has {}", count(colors.len(), "color"))).await
+    }
+}
+
 pub(super) async fn run(args: GiveUpArgs) -> Result<(), Stop> {
-    let cluster = args.common.operator().await?;
     let shard = ShardId(args.shard);
-    let colors = lost::check(&cluster, shard).await?;
-    // Listed first, because a second run after an interruption no longer finds the deleted ones.
-    for color in &colors {
-        note(&format!("color '{color}' is on shard {shard}"));
-    }
-    let counted = count(colors.len(), "color");
-    if !args.yes {
-        confirm(&format!("shard {shard} of cluster {} has {counted}", cluster.client().cluster())).await?;
-    }
-    lost::give_up(&cluster, shard).await?;
+    let (colors, next) = if let Some(directory) = &args.dir {
+        let lost = LostShard::open(directory, shard).await?;
+        args.confirm(lost.cluster, &lost.colors).await?;
+        lost.give_up().await?;
+        (lost.colors, "Start the cluster")
+    } else {
+        let cluster = args.common.operator().await?;
+        let colors = lost::check(&cluster, shard).await?;
+        args.confirm(cluster.client().cluster(), &colors).await?;
+        lost::give_up(&cluster, shard).await?;
+        (colors, "Remove the shard from the topology file, run `flexlog cluster apply`")
+    };
     let line = format!(
-        "gave up shard {shard} and deleted {counted}. Remove the shard from the topology file, run `flexlog cluster \
-         apply`, and bring the colors back with `flexlog restore SRC --missing`"
+        "gave up shard {shard} and deleted {}. {next}, and bring the colors back with `flexlog restore SRC --missing`",
+        count(colors.len(), "color")
     );
     args.common.output().result(&json!({ "shard": shard, "deleted": colors }), [line])
 }

@@ -50,8 +50,14 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
 async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
     let transfers = cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
     let found = transfers.into_iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
-    let transfer = found.ok_or_else(|| Stop::Failed(format!("color '{color}' is neither being moved nor restored")))?;
-    if transfer.from.is_none() {
+    let is_move = found.as_ref().is_some_and(|transfer| transfer.from.is_some());
+    let was_reserved = !is_move && cluster.release_names(|names| names.contains(color)).await?;
+    let transfer = match found {
+        Some(transfer) => transfer,
+        None if was_reserved => return Ok(()),
+        None => return Err(Stop::Failed(format!("color '{color}' is neither being moved nor restored"))),
+    };
+    if !is_move {
         return Ok(cluster.operate(&Operation::Abandon(transfer.to)).await?);
     }
     let fail = Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled that".to_owned() };

@@ -1,6 +1,8 @@
 //! Backups and restores: what comes back, the cut under load, damage, kills, and where it all works.
 
 mod destination;
+mod https;
+mod recovery;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
 //! A cluster that lacks a shard, voters or space.
 
-use flexlog_testkit::turn;
+use std::process::Command;
+
+use flexlog_testkit::{binary, free_port, http, text, turn};
 
 use super::load::Load;
 use super::rig::{Rig, block_on, outcome, until};
@@ -139,4 +141,52 @@ fn a_move_that_does_not_fit_is_refused_before_it_fills_the_shard() {
     assert!(refused.contains("shard 2 has") && refused.contains("space to spare"), "{refused}");
     rig.run(&["color", "move", "small", "--shard", "2"]).unwrap();
     append(&rig, "resident", &"x".repeat(100_000), 100);
+}
+
+#[test]
+fn new_and_restored_colors_avoid_a_lost_shard_and_http_lists_all() {
+    let _turn = turn();
+    let Some(mut rig) = Rig::new(false) else { return };
+    rig.add_second_leaf();
+    rig.shards = [(1, "leaf-1"), (2, "leaf-1"), (3, "leaf-2")].map(|(id, leaf)| (id, (leaf, vec![id]))).into();
+    rig.start_all();
+    create(&rig, "doomed", &["--shard", "3"]);
+    append(&rig, "doomed", "saved", 1);
+    let backups = rig.path("backups").display().to_string();
+    rig.run(&["backup", &backups]).unwrap();
+    rig.run(&["cluster", "balance", "colors", "--every", "1s"]).unwrap();
+    rig.kill("replica-3");
+
+    rig.run(&["restore", &backups, "--color", "doomed", "--rename", "rescued"]).unwrap();
+    assert_eq!(rig.run(&["read", "rescued"]).unwrap(), "saved\n");
+    for nth in 0..8 {
+        let name = format!("new-{nth}");
+        rig.run(&["color", "create", &name, "--width", ["1", "2"][nth % 2]]).unwrap();
+        assert!(!rig.place(&name).1.contains(&3), "{name}");
+        append(&rig, &name, "one", 1);
+    }
+    rig.run(&["color", "move", "rescued", "--width", "2"]).unwrap();
+    assert_eq!(rig.place("rescued").1, [1, 2]);
+
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut command = Command::new(binary());
+    command.args(["run", "replica-1", "--http", &address, "--config"]).arg(rig.path("cluster.toml"));
+    rig.stop("replica-1");
+    rig.spawn_as("replica-1", command);
+    until(|| {
+        let body = http::request(&address, "GET /v1/colors?stats=true", "", b"").map_err(|it| it.to_string())?.body;
+        let listed = text(&body);
+        let counts = ["\"name\"", "\"stats\""].map(|key| listed.matches(key).count());
+        if counts == [10, 9] { Ok(()) } else { Err(listed) }
+    });
+}
+
+#[test]
+fn a_drain_counts_no_dead_member_of_an_idle_shard() {
+    let _turn = turn();
+    let Some(mut rig) = Rig::new(false) else { return };
+    rig.start_all();
+    rig.kill("replica-2");
+    let refused = rig.run(&["drain", "replica-1"]).unwrap_err();
+    assert!(refused.contains("shard 1 needs 2 members"), "{refused}");
 }

@@ -10,6 +10,9 @@ use flexlog_protocol::api::{
 };
 use flexlog_protocol::net::{ClientConnection, tcp};
 use flexlog_protocol::{Append, ClusterId, Color, Condition, Note, Record, SeqNum, SessionId, Tag, Token};
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::{On, folder, text, until};
+use rustix::process::{Signal, kill_process};
 use uuid::Uuid;
 
 use super::{DENIED, PATIENCE, UNAUTHENTICATED, Up, User, next};
@@ -172,4 +175,34 @@ async fn sessions_and_decisions_are_their_principals() {
         Answer::Noted { id: 1, commit: true }
     );
     assert_eq!(next(&mut client.log(&far).unwrap().subscribe(SeqNum::MIN)).await.unwrap(), "raw");
+}
+
+#[tokio::test]
+async fn a_lost_shards_decision_is_missed_by_backups_and_aborted_for_readers() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let sequencers = &[("root", None), ("leaf-a", Some("root")), ("leaf-b", Some("root"))];
+    let file = Plan { sequencers, with_standby: &[], replicas: 1, ..super::cluster::PLAN }.write(folder.path());
+    let cluster = Cluster::start(file.up());
+    let admin = User::at(file.address("replica-1"), &[]).with_token_of("rights enable");
+    let reader = admin.principal("reader", &["read safe"]);
+    let client = admin.client().await;
+    let safe = color(&client, "safe", "leaf-a").await;
+    let doomed = color(&client, "doomed", "leaf-b").await;
+    let at_doomed = User { address: file.address("replica-2").to_owned(), ..admin.clone() };
+    let decision = Raw::of(&at_doomed).await.open(&doomed).await;
+    kill_process(cluster.pid("replica-2"), Signal::KILL).unwrap();
+    let mut writer = Raw::of(&admin).await;
+    let part = writer.open(&safe).await;
+    writer.append(&safe, part, Some(Condition::Decided(decision))).await.unwrap();
+    admin.run_with("append safe", "after\n");
+
+    let backups = folder.path().join("backups").display().to_string();
+    until("the intact shard is backed up", || {
+        admin.run(&format!("backup {backups} --wait 2s --allow-partial")).contains(": 1 color")
+    });
+    admin.run("cluster give-up 2 --yes");
+    assert_eq!(reader.run("read safe"), "after\n");
+    let restored = admin.output(&format!("restore {backups} --color safe --rename copy"), "");
+    assert!(text(&restored.stderr).contains("'safe' may lack atomic appends"), "{restored:?}");
+    assert_eq!(admin.run("read copy"), "after\n");
 }

@@ -35,6 +35,11 @@ fn clusters_that_share_a_destination_are_told_apart() {
     let mut offline = Command::new(binary());
     offline.args(["backup", backups, "--keep", "1"]).env_remove("FLEXLOG_CLUSTER");
     assert!(text(&run(offline, b"").stderr).contains("nothing is dropped"));
+    let mut unanswered = Command::new(binary());
+    let nowhere = format!("127.0.0.1:{}", flexlog_testkit::free_port());
+    unanswered.args(["backup", backups, "--keep", "1", "--cluster", &nowhere]);
+    let message = text(&run(unanswered, b"").stderr);
+    assert!(message.contains("identity is not checked") && message.contains("nothing is dropped"), "{message}");
     assert_eq!(said(&staging, &["backup", backups, "--keep", "1"])["dropped"], json!([3]));
     assert!(staging.fails(&["backup", backups, "--keep", "1", "--of", "typo"], b"", 1).contains("typo"));
     assert_eq!(said(&staging, &["backup", backups, "--keep", "1", "--of", prod_id])["kept"], json!([4, 5]));
