@@ -39,7 +39,8 @@ impl fmt::Display for Wait {
             ),
             Self::Session => write!(
                 f,
-                "all {MAX_SESSIONS} sessions are in use, so new clients are refused. Close or share clients, or add shards"
+                "all {MAX_SESSIONS} sessions are in use, so new clients are refused. Close or share clients, or add \
+                 shards"
             ),
             Self::Commit(_) => f.write_str("its log does not commit. Check the members' processes, disks and network"),
             Self::Append(_) => f.write_str(

@@ -28,8 +28,8 @@ fn transfer_warning(Transfer { name, from, failure, .. }: &Transfer) -> String {
 
 fn reservation_warning(names: &Reservation) -> String {
     format!(
-        "a restore has reserved the names of its colors. If it was interrupted, run it again or run `flexlog color move \
-         --cancel '{}'`",
+        "a restore has reserved the names of its colors. If it was interrupted, run it again or run `flexlog color \
+         move --cancel '{}'`",
         names.name()
     )
 }
