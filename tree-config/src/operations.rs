@@ -11,6 +11,7 @@ mod file_revision;
 mod grow;
 mod layout;
 mod lost_shard;
+mod naming;
 mod rebuild;
 mod replace;
 mod reservation;
@@ -30,11 +31,14 @@ use uuid::Uuid;
 
 pub use self::adopt::{adopt, adopt_as, agree};
 pub use self::create::{Deletions, create_color, is_created_since_forgetting, try_create_color};
-pub use self::delete::{allow_forgetting, delete_color, deleted_colors, forget_colors, forgettable, tombstones};
+pub use self::delete::{
+    allow_forgetting, delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones,
+};
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, reset_shard, served_for_transfers};
+pub use self::naming::{DeletionBound, epoch_to_pass};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
 pub use self::reservation::{Reservation, release_names, reserve_names};

@@ -104,6 +104,23 @@ pub async fn forgettable(store: &dyn Metadata) -> Result<Vec<ColorRecord>, Opera
     Ok(forgettable)
 }
 
+/// Turns the [`forgettable`] tombstones of moved colors into those of deleted ones, and returns them. Safe to repeat.
+///
+/// Servers leave it to the shard to refuse a moved color, so this must precede the shard's forgetting it.
+///
+/// # Errors
+/// A read or a commit failed.
+pub async fn end_forwarding(
+    store: &dyn Metadata,
+    tombstones: &[ColorRecord],
+) -> Result<Vec<ColorRecord>, OperationError> {
+    let mut ended = Vec::new();
+    for moved in tombstones.iter().filter(|record| record.moved_to().is_some()) {
+        ended.push(update(store, Key::Color(moved.color), |record: ColorRecord| Ok(record.with_moved_to(None))).await?);
+    }
+    Ok(ended)
+}
+
 /// Bars programs that cannot forget colors from the cluster. All of its processes must be updated.
 ///
 /// # Errors

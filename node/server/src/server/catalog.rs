@@ -61,6 +61,8 @@ pub(super) struct Catalog {
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
     pub(super) tombstones: RefCell<Tombstones>,
+    /// The bound that the last restore used.
+    pub(super) deletion_bound: Cell<operations::DeletionBound>,
     /// The revision up to which the metadata watch has applied all changes.
     pub(super) applied: watch::Sender<Revision>,
     /// All processes of the cluster are known to support shard commands.
@@ -81,6 +83,7 @@ impl Catalog {
             shard,
             served: RefCell::default(),
             tombstones: RefCell::default(),
+            deletion_bound: Cell::default(),
             applied: watch::Sender::default(),
             is_prepared: Cell::default(),
             first_shards: RefCell::default(),

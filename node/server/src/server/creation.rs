@@ -2,7 +2,7 @@
 //!
 //! | the name may have belonged to | the new color |
 //! |---|---|
-//! | a deleted color of the same owner | is a successor, which that owner starts above all its numbers |
+//! | a deleted color of the same owner | is a successor, which that owner starts above all its numbers; if restored, it waits for a later epoch |
 //! | a deleted color of another owner | waits until its owner serves in a later epoch than that one |
 //! | a forgotten color, or one of a backup's cluster | waits until its owner serves above the epoch recorded for those |
 
@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
-use flexlog_protocol::{Epoch, Position};
+use flexlog_protocol::{Color, Epoch, Position};
 use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
@@ -79,7 +79,8 @@ impl Server {
             let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
             self.wait_for_watch(version).await?;
             let earlier_owners = self.catalog.tombstones.borrow().owners_of(name);
-            let floor = self.epoch_to_pass(&cluster, owner, &earlier_owners).await.map_err(&failure)?;
+            let floor =
+                operations::epoch_to_pass(&*self.metadata, &cluster, owner, &earlier_owners).await.map_err(&failure)?;
             if let Some(floor) = floor.filter(|floor| *floor > passed) {
                 // An owner that is down must not block the colors of others.
                 drop(guard);
@@ -117,20 +118,17 @@ impl Server {
         timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
     }
 
-    /// The latest epoch in which the name may have numbers unknown to `owner`, unless `owner` has served above it.
-    async fn epoch_to_pass(
-        &self,
-        cluster: &ClusterRecord,
-        owner: Position,
-        earlier_owners: &[Position],
-    ) -> Result<Option<Epoch>, OperationError> {
-        let mut floor = cluster.forgotten_epoch().max(cluster.restored_epoch());
-        for other in earlier_owners.iter().filter(|other| **other != owner) {
-            let holder = operations::position(&*self.metadata, *other).await?.holder;
-            floor = floor.max(holder.map_or(Epoch(0), |holder| holder.epoch));
+    /// Moves the owner of a color that is being restored past the epochs of the deleted colors of its name.
+    pub(super) async fn pass_deletions(self: &Rc<Self>, name: &ColorName, color: Color) -> Result<(), Failure> {
+        // `take_name` has dealt with those of other owners.
+        if !color.is_successor() {
+            return Ok(());
         }
-        let is_passed = floor == Epoch(0) || operations::position(&*self.metadata, owner).await?.served_epoch() > floor;
-        Ok((!is_passed).then_some(floor))
+        let deleted: Vec<Color> = self.catalog.tombstones.borrow().named(name).collect();
+        let known = self.catalog.deletion_bound.get();
+        let bound = known.covering(&*self.metadata, &deleted).await.map_err(metadata_failure)?;
+        self.catalog.deletion_bound.set(bound);
+        self.renew(color.owner(), bound.epoch()).await.map(drop)
     }
 
     async fn pass_epoch(self: &Rc<Self>, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {

@@ -68,10 +68,11 @@ impl Server {
     async fn forget_batch(self: &Rc<Self>) -> Result<u64, Box<dyn Error>> {
         let metadata = &*self.metadata;
         let tombstones = operations::forgettable(metadata).await?;
-        sleep(GRACE).await;
         let (builder, connector) = self.node_connector();
         let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
         self.allow_forgetting(&cluster).await?;
+        operations::end_forwarding(metadata, &tombstones).await?.iter().for_each(|ended| self.color_deleted(ended));
+        sleep(GRACE).await;
         let colors = forget_on_shards(&cluster, &tombstones).await?;
         if colors.is_empty() {
             return Ok(0);

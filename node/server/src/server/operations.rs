@@ -213,6 +213,7 @@ impl Server {
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
             self.free_if_abandoned(earlier.to).await?;
         }
+        self.pass_deletions(&name, transfer.to).await?;
         Ok(transfer)
     }
 

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_engine::ShardConfig;
+use flexlog_engine::Duty;
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
-use flexlog_sequencer::{Sequencer, ShardLeader};
+use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::operations;
 use tokio::task::spawn_local;
 
@@ -22,27 +22,14 @@ impl Server {
     /// Claims the position again if a child or shard was added or removed, or a later epoch is requested. A new
     /// incarnation starts from the metadata, so the cores need no other way to reconfigure.
     pub(super) fn check_position(self: &Rc<Self>) {
-        let tree = self.catalog.tree();
-        let engine = self.engine.borrow();
-        let Some((me, config)) = engine.holding() else { return };
-        let Some(record) = tree.position(me.position) else { return };
-        let shards = |all: &[ShardConfig]| all.iter().map(|led| (led.shard, led.min_view)).collect::<Vec<_>>();
-        let is_same = tree.children(me.position).map(|child| child.position).eq(config.children.iter().copied())
-            && shards(&ShardConfig::by(&tree, me.position)) == shards(&config.shards);
-        let wanted = record.wanted_epoch();
-        let is_serving = engine.position().is_some_and(|status| status.serving);
-        let is_awaited = record.served_epoch() < wanted;
-        let missing = engine.sequencer().and_then(Sequencer::serves_without);
-        let unrecorded = missing.filter(|missing| record.served_without() != (me.epoch, missing.clone()));
-        // A tree from before this incarnation's claim is older than the one that its cores were built from.
-        let is_current = self.peers.is_none() || record.holder.as_ref().is_some_and(|holder| holder.epoch == me.epoch);
-        drop((tree, engine));
-        if is_current && (!is_same || me.epoch < wanted) {
-            self.drive_standby(Input::Renew(me.epoch));
-        } else if is_serving && is_awaited && me.epoch >= wanted {
-            spawn_local(Rc::clone(self).note_served(me));
-        } else if let Some(missing) = unrecorded.filter(|_| is_current && is_awaited) {
-            spawn_local(Rc::clone(self).note_served_without(me, missing));
+        let duty = self.engine.borrow().duty(&self.catalog.tree(), self.peers.is_none());
+        match duty {
+            Some(Duty::Renew(epoch)) => self.drive_standby(Input::Renew(epoch)),
+            Some(Duty::NoteServed(me)) => drop(spawn_local(Rc::clone(self).note_served(me))),
+            Some(Duty::NoteServedWithout(me, missing)) => {
+                spawn_local(Rc::clone(self).note_served_without(me, missing));
+            }
+            None => {}
         }
     }
 

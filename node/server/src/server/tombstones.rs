@@ -1,7 +1,6 @@
 //! A server's index of the tombstones in the metadata, by id and by name.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 
 use flexlog_protocol::{Color, Position};
@@ -21,8 +20,8 @@ enum Tombstone {
 #[derive(Default)]
 pub(super) struct Tombstones {
     by_id: FxHashMap<Color, Tombstone>,
-    /// The number of deleted colors, by the hash of their name and their owner.
-    by_name: BTreeMap<(u64, Position), usize>,
+    /// The deleted colors, by the hash of their name.
+    by_name: BTreeSet<(u64, Color)>,
     hasher: RandomState,
 }
 
@@ -44,35 +43,35 @@ impl Tombstones {
         matches!(self.by_id.get(&color), Some(Tombstone::Moved))
     }
 
-    /// The owners of the deleted colors of this name.
-    pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
+    /// The deleted colors of this name.
+    pub(super) fn named(&self, name: &ColorName) -> impl Iterator<Item = Color> {
         let hash = self.hash(name);
-        self.by_name.range((hash, Position(0))..=(hash, Color::MAX_OWNER)).map(|((_, owner), _)| *owner).collect()
+        self.by_name.range((hash, Color(0))..=(hash, Color(u64::MAX))).map(|(_, color)| *color)
     }
 
-    /// Returns whether the tombstone is new.
+    /// The owners of the deleted colors of this name.
+    pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
+        Vec::from_iter(self.named(name).map(Color::owner).collect::<BTreeSet<_>>())
+    }
+
+    /// Returns whether the tombstone is new, or turns a moved color into a deleted one.
     pub(super) fn insert(&mut self, record: &ColorRecord) -> bool {
-        if self.by_id.contains_key(&record.color) {
+        if self.is_deleted(record.color) || record.moved_to().is_some() && self.by_id.contains_key(&record.color) {
             return false;
         }
         if record.moved_to().is_some() {
             self.by_id.insert(record.color, Tombstone::Moved);
         } else {
             let name_hash = self.hash(&record.name);
-            *self.by_name.entry((name_hash, record.color.owner())).or_default() += 1;
+            self.by_name.insert((name_hash, record.color));
             self.by_id.insert(record.color, Tombstone::Deleted { name_hash });
         }
         true
     }
 
     pub(super) fn remove(&mut self, color: Color) {
-        if let Some(Tombstone::Deleted { name_hash }) = self.by_id.remove(&color)
-            && let Entry::Occupied(mut count) = self.by_name.entry((name_hash, color.owner()))
-        {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
+        if let Some(Tombstone::Deleted { name_hash }) = self.by_id.remove(&color) {
+            self.by_name.remove(&(name_hash, color));
         }
     }
 }
