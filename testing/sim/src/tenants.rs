@@ -1,8 +1,10 @@
 //! Rights and limits under a seeded scheduler: the server's decision code in front of two abstract shards.
 //!
 //! Tenants read, append and append atomically, while an operator changes their roles and frees tags. A shard is only a
-//! count of tags, and a reader that aborts an atomic append one second after its first part. Replication, and the
-//! faults of [`crate::run`], are not part of this simulation.
+//! count of tags, and a reader that aborts an atomic append one second after its first part. Connections break, and
+//! servers crash, pause and lose the metadata. Replication is not part of this simulation.
+
+mod faults;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -34,6 +36,8 @@ const TAG_SLOTS: usize = 40_000;
 pub(crate) const MAX_BATCH: u64 = 40;
 /// The most requests that a tenant has open.
 const WINDOW: usize = 4;
+/// The multiples of this are the seeds with faults.
+const FAULTY_SEEDS: u64 = 5;
 const TICK: Duration = Duration::from_millis(200);
 const ABORT_AFTER: Duration = Duration::from_secs(1);
 /// How long tenants send requests, and by when all must be answered.
@@ -61,6 +65,12 @@ pub enum TenantBug {
     RestartRenewsShares,
     /// Lanes are polled only while requests arrive.
     NoTimer,
+    /// A restarted server has no limits.
+    RestartLosesLimits,
+    /// A broken connection refills the buckets.
+    ReconnectRefillsBuckets,
+    /// A server does not reload the roles after it has missed changes.
+    MissedRolesNotReloaded,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,6 +135,8 @@ struct Attempt {
     /// When each part was admitted.
     staged: Vec<Duration>,
     is_second: bool,
+    /// One of its servers has crashed or paused, so a reader may rightly abort it.
+    is_disturbed: bool,
 }
 
 #[derive(Default)]
@@ -159,10 +171,16 @@ struct Shard {
     shares: TagShares,
     slots: Slots,
     connections: BTreeMap<&'static str, Connection>,
+    /// The server's copy.
+    policy: Policy,
+    outages: faults::Outages,
 }
 
 struct World {
     chooser: Chooser,
+    /// Draws the faults.
+    adversary: Chooser,
+    limits: Vec<(Subject, Limit)>,
     bug: Option<TenantBug>,
     now: Duration,
     serial: u64,
@@ -182,6 +200,8 @@ struct World {
 pub fn run(seed: u64, bug: Option<TenantBug>) -> Result<(), Violation> {
     let mut world = World {
         chooser: Chooser::new(seed),
+        adversary: Chooser::new(!seed),
+        limits: Vec::new(),
         bug,
         now: Duration::ZERO,
         serial: 0,
@@ -192,9 +212,14 @@ pub fn run(seed: u64, bug: Option<TenantBug>) -> Result<(), Violation> {
         observer: Observer::default(),
     };
     world.configure();
+    let fault_every = world.adversary.pick(&[8, 30, 100]);
     while world.now < LOAD_TIME || world.now < END_TIME && !world.open.is_empty() {
         world.now += TICK;
+        world.recover()?;
         if world.now < LOAD_TIME {
+            if seed.is_multiple_of(FAULTY_SEEDS) && world.adversary.one_in(fault_every) {
+                world.inject_fault()?;
+            }
             world.operate();
             world.generate()?;
         } else if bug == Some(TenantBug::NoTimer) {
@@ -222,6 +247,7 @@ impl World {
             }
         }
         self.shards.iter_mut().for_each(|shard| shard.buckets.set_limits(&limits));
+        self.limits = limits;
     }
 
     /// Grants a role, or revokes it if it is granted.
@@ -237,6 +263,9 @@ impl World {
         // A change that fails shows as a violation of rights.
         if !is_lost && let Ok(policy) = self.policy.clone().changed(&change, 0) {
             self.policy = policy;
+        }
+        for shard in self.shards.iter_mut().filter(|shard| shard.outages.has_metadata()) {
+            shard.policy = self.policy.clone();
         }
     }
 
@@ -256,6 +285,7 @@ impl World {
         if self.chooser.one_in(150) {
             let color = self.chooser.index(COLORS.len());
             self.shards[color % SHARDS].slots.by_color.remove(&Color(color as u64));
+            self.observer.tags_freed(self.now, COLORS[color]);
         }
     }
 
@@ -282,7 +312,8 @@ impl World {
 
     fn authorize(&self, sent: &Sent) -> Checked<bool> {
         // There are no sessions, so no fingerprint is needed.
-        let caller = Caller::new(&self.policy, &Credential::Certificate(sent.principal.into()), 0, |_| 0);
+        let caller =
+            Caller::new(&self.shards[sent.shard()].policy, &Credential::Certificate(sent.principal.into()), 0, |_| 0);
         let (role, is_allowed) = match (sent.operation, Requirement::of(&sent.read())) {
             (Operation::Read, Requirement::ById(action, _)) => (Role::Read, caller.may(action, sent.name())),
             (Operation::Read, _) => (Role::Read, true),
@@ -297,14 +328,20 @@ impl World {
     }
 
     fn attempt(&mut self, parts: [Sent; 2], decision: Token, is_second: bool) -> Checked {
-        self.attempts.insert(parts[0].principal, Attempt { parts, staged: Vec::new(), is_second });
+        let is_disturbed = parts.iter().any(|part| self.shards[part.shard()].outages.is_down());
+        self.attempts.insert(parts[0].principal, Attempt { parts, staged: Vec::new(), is_second, is_disturbed });
         parts.into_iter().try_for_each(|part| self.send(Sent { operation: Operation::Part(decision), ..part }))
     }
 
     fn send(&mut self, sent: Sent) -> Checked {
         self.serial += 1;
         let sent = Sent { serial: self.serial, at: self.now, ..sent };
-        let Shard { buckets, connections, .. } = &mut self.shards[sent.shard()];
+        let Shard { buckets, connections, outages, .. } = &mut self.shards[sent.shard()];
+        if outages.is_down() {
+            outages.unread.push(sent.serial);
+            self.open.insert(sent.serial, sent);
+            return Ok(());
+        }
         let Connection { lanes, poll_at } = connections.entry(sent.principal).or_default();
         let mut demand = sent.demand();
         match self.bug {
@@ -328,7 +365,7 @@ impl World {
     /// Polls one of the connections that are due. Returns false if there is none.
     fn poll(&mut self) -> Checked<bool> {
         let now = self.now;
-        for Shard { buckets, connections, .. } in &mut self.shards {
+        for Shard { buckets, connections, .. } in self.shards.iter_mut().filter(|shard| !shard.outages.is_down()) {
             let mut due: Vec<_> =
                 connections.values_mut().filter(|it| it.poll_at.is_some_and(|at| at <= now)).collect();
             if due.is_empty() {
@@ -374,7 +411,7 @@ impl World {
         let mut new = if sent.principal == MODEST { 1 } else { 100 * sent.records as usize };
         // A tenant that is refused tries fewer tags, and so takes all that it can get.
         while new > 0 && !shares.admit(self.now, slots, &owner.into(), sent.color(), new) {
-            Observer::tags_refused(sent)?;
+            self.observer.tags_refused(self.now, sent)?;
             new /= 2;
         }
         *slots.by_color.entry(sent.color()).or_default() += new;
@@ -391,6 +428,9 @@ impl World {
     fn on_decided(&mut self, sent: &Sent, decision: Token) -> Checked {
         let attempt = self.attempts.remove(sent.principal);
         let Some(aborted) = attempt.filter(|it| self.now >= it.staged[0] + ABORT_AFTER) else { return Ok(()) };
+        if aborted.is_disturbed {
+            return self.attempt(aborted.parts, self.new_decision(), false);
+        }
         Observer::aborted(sent, aborted.is_second)?;
         let is_unmarked = self.bug == Some(TenantBug::SecondAttemptUnmarked);
         let decision = if is_unmarked { self.new_decision() } else { second_attempt(decision) };

@@ -14,16 +14,26 @@ use crate::tenants::{MAX_BATCH, MODEST, Sent};
 const SECONDS_AHEAD: u64 = 2;
 /// Records that may be admitted ahead of a rate: both attempts of an atomic append, and the appends before them.
 const RECORDS_AHEAD: u64 = 10 * MAX_BATCH;
+/// The time within which a server notices that tags were freed.
+const NOTICE_FREED: Duration = Duration::from_secs(2);
 
 fn rule(holds: bool, name: &str, sent: &Sent, what: &str) -> Checked {
     check(holds, Invariant::TenantsAreIsolated, || format!("{name}: {sent:?} {what}"))
 }
 
+/// Principal, role and prefix.
+type Grants = BTreeSet<(&'static str, Role, &'static str)>;
+
 /// What the operator has configured, and what was admitted.
 #[derive(Default)]
 pub(crate) struct Observer {
-    /// Principal, role and prefix.
-    pub(crate) grants: BTreeSet<(&'static str, Role, &'static str)>,
+    pub(crate) grants: Grants,
+    /// By shard: the grants when its server lost the metadata. They apply there until it is back.
+    last_known: BTreeMap<usize, Grants>,
+    /// By shard: when its server last lost its buckets. Rates count from then.
+    restarts: BTreeMap<usize, Duration>,
+    /// The colors with tags from before a restart, which count for all who append to them, and until when.
+    pub(crate) unattributed: BTreeMap<&'static str, Duration>,
     pub(crate) rates: Vec<(Subject, u64)>,
     /// Records by index in `rates`, shard and principal.
     records: BTreeMap<(usize, usize, &'static str), u64>,
@@ -32,9 +42,22 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
+    pub(crate) fn lost_metadata(&mut self, shard: usize) {
+        self.last_known.entry(shard).or_insert_with(|| self.grants.clone());
+    }
+
+    pub(crate) fn regained_metadata(&mut self, shard: usize) {
+        self.last_known.remove(&shard);
+    }
+
+    pub(crate) fn restarted(&mut self, shard: usize, now: Duration) {
+        self.restarts.insert(shard, now);
+        self.records.retain(|(_, of, _), _| *of != shard);
+    }
+
     pub(crate) fn authorized(&self, sent: &Sent, needs: Role, is_allowed: bool) -> Checked {
-        let mut grants =
-            self.grants.iter().filter(|(principal, role, _)| *principal == sent.principal && *role == needs);
+        let known = self.last_known.get(&sent.shard()).unwrap_or(&self.grants);
+        let mut grants = known.iter().filter(|(principal, role, _)| *principal == sent.principal && *role == needs);
         let has_role = grants.any(|(.., prefix)| sent.name().starts_with(prefix));
         rule(has_role == is_allowed, "rights", sent, "was not decided by its roles")
     }
@@ -58,17 +81,24 @@ impl Observer {
         }
         let last = self.last.insert((sent.principal, sent.name()), sent.serial);
         rule(last < Some(sent.serial), "order", sent, "was overtaken in its color")?;
+        let uptime = now - self.restarts.get(&sent.shard()).copied().unwrap_or_default();
         for (index, (_, rate)) in self.rates.iter().enumerate().filter(|(_, (of, _))| Self::limits(of, sent)) {
             let records = self.records.entry((index, sent.shard(), sent.principal)).or_default();
             *records += sent.records;
-            let allowed = rate * (now.as_secs() + 1 + SECONDS_AHEAD) + RECORDS_AHEAD;
+            let allowed = rate * (uptime.as_secs() + 1 + SECONDS_AHEAD) + RECORDS_AHEAD;
             rule(*records <= allowed, "rate", sent, "exceeds a limit")?;
         }
         Ok(())
     }
 
-    pub(crate) fn tags_refused(sent: &Sent) -> Checked {
-        rule(sent.principal != MODEST, "tags", sent, "found no slot, although its principal has few tags")
+    pub(crate) fn tags_freed(&mut self, now: Duration, color: &'static str) {
+        self.unattributed.entry(color).and_modify(|until| *until = (now + NOTICE_FREED).min(*until));
+    }
+
+    pub(crate) fn tags_refused(&self, now: Duration, sent: &Sent) -> Checked {
+        let may_have_many =
+            sent.principal != MODEST || self.unattributed.get(sent.name()).is_some_and(|until| now < *until);
+        rule(may_have_many, "tags", sent, "found no slot, although its principal has few tags")
     }
 
     pub(crate) fn aborted(sent: &Sent, is_second_attempt: bool) -> Checked {

@@ -23,6 +23,9 @@ fn planted_bugs_in_rights_and_limits_are_caught() {
         (TenantBug::OneTagShare, "tags"),
         (TenantBug::RestartRenewsShares, "tags"),
         (TenantBug::NoTimer, "liveness"),
+        (TenantBug::RestartLosesLimits, "rate"),
+        (TenantBug::ReconnectRefillsBuckets, "rate"),
+        (TenantBug::MissedRolesNotReloaded, "rights"),
     ] {
         let violation = (1..=SEEDS).find_map(|seed| run(seed, Some(bug)).err());
         assert!(violation.as_ref().is_some_and(|it| it.what.starts_with(rule)), "{bug:?}: {violation:?}");
