@@ -146,4 +146,16 @@ pub enum Bug {
     RecreatedFromZero,
     /// A recreated color of another owner does not wait for a later epoch.
     RecreatedInOlderEpoch,
+    /// The creation of a color ignores the epoch of the forgotten ones.
+    ForgottenEpochIgnored,
+    /// A wide color's tombstone is removed when its first shard has forgotten it.
+    ForgottenByOneShard,
+    /// Servers still pass on requests for a moved color when its shard forgets it.
+    ForgottenWhileForwarded,
+    /// A restored color continues above its backup, but not above the deleted color of its name.
+    RestoredInOldEpoch,
+    /// A leaf keeps leading a shard that was given up.
+    GivenUpShardStillLed,
+    /// A leader that lacks members is not told that a recalled replica is connected.
+    RecalledReplicaNotAnnounced,
 }

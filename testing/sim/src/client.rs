@@ -117,12 +117,19 @@ pub(crate) struct Client {
     pub(crate) refusals: u64,
     /// It does only what it is told.
     pub(crate) is_led: bool,
+    /// All its sessions are at the same shard.
+    is_pinned: bool,
 }
 
 impl Client {
     /// One that appends at a shard what it is told.
     pub(crate) fn led(shard: usize) -> Self {
         Self { shard, is_led: true, ..Self::new(0, false) }
+    }
+
+    /// One that stays at a shard.
+    pub(crate) fn pinned(shard: usize) -> Self {
+        Self { shard, is_pinned: true, ..Self::new(4, false) }
     }
 
     pub(crate) fn new(most_open: usize, liar: bool) -> Self {
@@ -205,7 +212,7 @@ impl Client {
     /// Does one thing of its choice.
     pub(crate) fn act(&mut self, world: &mut Outside<'_>) -> Wish {
         let Some(conn) = self.conn else { return Wish::Connect };
-        if matches!(self.session, Session::None) && world.shape.shards.len() > 1 {
+        if matches!(self.session, Session::None) && world.shape.shards.len() > 1 && !self.is_pinned {
             self.shard = world.chooser.index(world.shape.shards.len());
             self.members.clear();
         }
@@ -443,8 +450,9 @@ impl Client {
                 None => {}
             },
             AppendRefusal::NoSuchColor => {
-                let sent = history.sent.get(&token).and_then(|sent| sent.variants.first());
-                if sent.is_none_or(|append| !history.is_dropped(self.shard, append.color())) {
+                // Probes of the window may share a token.
+                let mut sent = history.sent.get(&token).into_iter().flat_map(|sent| &sent.variants);
+                if !sent.any(|append| history.may_refuse(self.shard, append.color())) {
                     return wrong();
                 }
                 self.open.remove(&token.seq);

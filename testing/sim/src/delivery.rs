@@ -69,6 +69,7 @@ impl World {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
         }
+        let Some(request) = self.admit(conn, member, request)? else { return Ok(()) };
         self.trims_in_spite_of_snapshots(member);
         // Some clients take nothing for a while after they have asked for more.
         let is_full = request.awaited().is_some_and(|id| id % 13 == 5);

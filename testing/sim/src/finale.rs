@@ -9,7 +9,8 @@ use crate::initiator::Initiator;
 use crate::invariants::i17_positions_are_not_reused as i17;
 use crate::invariants::{
     Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
-    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, i18_space_is_reclaimed as i18, liveness,
+    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, i18_space_is_reclaimed as i18,
+    i21_forgotten_stays_gone as i21, liveness,
 };
 use crate::machine::{Machine, replica_id};
 use crate::positions::Sequencer;
@@ -35,11 +36,7 @@ impl World {
         self.record(|| "no more faults".to_owned());
         let faults = std::mem::take(&mut self.config.faults);
         let rots = faults && faults::rots(&self.kind.faults);
-        self.net.end_stalls();
-        for machine in &mut self.machines {
-            (machine.down_until, machine.still_until) = (0, 0);
-        }
-        self.sequencers.iter_mut().for_each(|process| (process.down_until, process.still_until) = (0, 0));
+        self.heal();
         // A folder that failed in the background may not have been noticed yet.
         if self.machines.iter().any(|machine| machine.armed) {
             self.power_cut();
@@ -66,8 +63,18 @@ impl World {
         }
         self.transfers.moves.iter().try_for_each(|done| i15::goes_on_above(&self.history, done))?;
         i17::skips_nothing(&self.history, &self.transfers.recreated)?;
+        self.transfers.forgotten.iter().try_for_each(|color| i21::nothing_remains(&self.machines, *color))?;
         self.judge_applications()?;
         self.history.judge()
+    }
+
+    /// Ends all partitions, pauses and outages.
+    pub(crate) fn heal(&mut self) {
+        self.net.end_stalls();
+        for machine in &mut self.machines {
+            (machine.down_until, machine.still_until) = (0, 0);
+        }
+        self.sequencers.iter_mut().for_each(|process| (process.down_until, process.still_until) = (0, 0));
     }
 
     /// Looks at everything, and has mended what rotted, by readers or by the scrub, whichever comes first.

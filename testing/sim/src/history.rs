@@ -72,6 +72,10 @@ pub(crate) struct ColorTruth {
     pub(crate) given: BTreeMap<SeqNum, SeqNum>,
     /// The color that is moved into this one.
     pub(crate) source: Option<Color>,
+    /// The metadata has deleted it, so servers may refuse it.
+    pub(crate) is_deleted: bool,
+    /// It was deleted with one of its shards. Its owner can no longer learn where its last epoch ended.
+    pub(crate) has_lost_shard: bool,
 }
 
 /// What is settled of one color in one shard's log.
@@ -84,6 +88,8 @@ pub(crate) struct ColorPart {
     /// The trim point.
     pub(crate) trim: Option<SeqNum>,
     pub(crate) phase: Phase,
+    /// The shard has discarded its state of the color.
+    pub(crate) is_forgotten: bool,
 }
 
 impl ColorTruth {
@@ -298,6 +304,11 @@ impl History {
         self.phase(shard, color) == Phase::Dropped
     }
 
+    /// Whether a shard or its servers may answer that a color does not exist.
+    pub(crate) fn may_refuse(&self, shard: usize, color: Color) -> bool {
+        self.is_dropped(shard, color) || self.colors.get(&color).is_some_and(|truth| truth.is_deleted)
+    }
+
     /// Its client does not wait for it any more.
     pub(crate) fn gives_up(&mut self, token: Token) {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
@@ -505,7 +516,12 @@ impl History {
             }
             Body::Command(command) => {
                 if let Some(change) = command.phase_change() {
-                    self.color(change.color).parts_of.entry(shard).or_default().phase = change.phase;
+                    let part = self.color(change.color).parts_of.entry(shard).or_default();
+                    part.phase = change.phase;
+                    if change.is_forget() {
+                        part.is_forgotten = true;
+                        part.trim = Some(SeqNum::MAX);
+                    }
                 }
             }
             Body::Trim { color, upto } => {
@@ -523,6 +539,7 @@ impl History {
     /// An append gets `count` numbers from `first` on, for good.
     fn settles(&mut self, shard: usize, token: Token, color: Color, first: SeqNum, count: u32) -> Checked {
         invariants::i01_one_number_one_record::settles(self, token, color, first, count)?;
+        invariants::i21_forgotten_stays_gone::numbered(self, shard, token, color)?;
         let phase = self.phase(shard, color);
         invariants::i15_moves_keep_everything::numbered(token, color, phase)?;
         invariants::i04_acknowledged_before_sent::numbered(self, token, color, first)?;

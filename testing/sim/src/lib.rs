@@ -13,6 +13,7 @@
 
 mod application;
 mod bug;
+mod catalog;
 mod client;
 mod delivery;
 mod faults;

@@ -20,7 +20,7 @@ use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
 use crate::store::{Engine, Observed, Store};
 
-const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
+pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// Events of a medium after which nothing is broken any more.
 const NEVER: u64 = 1 << 60;
 /// Segments that a medium has beyond the limit of its area.

@@ -7,6 +7,9 @@ use std::time::Instant;
 use clap::Parser;
 use flexlog_sim::{Bug, Config, Counts, Report, Scenario, run, shrink};
 
+/// A plain series also plays the scenarios that draw their faults, with each seed that is a multiple of this.
+const SCENARIOS_EVERY: u64 = 1000;
+
 /// Runs the whole cluster under a seeded scheduler, one seed after another, and checks the invariants.
 #[derive(Parser)]
 #[command(name = "flexlog-sim")]
@@ -130,14 +133,23 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         left_out: arguments.without.iter().fold(0, |left_out, number| left_out | 1 << number),
         ..Config::default()
     };
+    let is_plain = config == Config::default();
     let started = Instant::now();
     let (mut events, mut appends, mut failed, mut done) = (0, 0, 0, 0);
     let mut counts = Counts::default();
     for seed in arguments.from..arguments.from.saturating_add(arguments.seeds) {
         done += 1;
-        if let Err(violation) = flexlog_sim::tenants::run(seed, None) {
+        if is_plain && let Err(violation) = flexlog_sim::tenants::run(seed, None) {
             writeln!(out, "seed {seed}, rights and limits: {violation}")?;
             return Ok(failed + 1);
+        }
+        for scenario in Scenario::drawn().iter().filter(|_| is_plain && seed.is_multiple_of(SCENARIOS_EVERY)) {
+            let report = run(seed, Config { scenario: Some(scenario), ..config });
+            if let Some(violation) = &report.violation {
+                writeln!(out, "seed {seed}, {scenario:?}: {violation}")?;
+                again(&report, &format!("--scenario {scenario:?} --seeds 1 --from {seed}"), out)?;
+                return Ok(failed + 1);
+            }
         }
         let report = run(seed, config);
         events += report.events;

@@ -26,7 +26,7 @@ struct Wanted {
 
 impl Wanted {
     fn is_dropped(&self, history: &History) -> bool {
-        matches!(self.note, Note::TrimTag { color, .. } if history.is_dropped(self.shard, color))
+        matches!(self.note, Note::TrimTag { color, .. } if history.may_refuse(self.shard, color))
     }
 }
 

@@ -234,7 +234,17 @@ impl World {
         let lives = self.sequencers[at].incarnation.uuid == uuid;
         let answer = match asked {
             Output::Lead(epoch) => return if lives { self.lead(at, epoch) } else { Ok(()) },
-            Output::Claim(from) => self.metadata.claim(at, from, uuid).map_or(Input::Lost, Input::Claimed),
+            Output::Claim(from) => {
+                let epoch = self.metadata.claim(at, from, uuid);
+                if let Some(catalog) = self.catalog.as_ref().filter(|_| epoch.is_some()) {
+                    assert_eq!(
+                        catalog.claim(place, from, uuid)?,
+                        epoch,
+                        "the model and the records give the same epochs"
+                    );
+                }
+                epoch.map_or(Input::Lost, Input::Claimed)
+            }
             _ => Input::Read(self.metadata.holder(place)),
         };
         if lives {
@@ -254,7 +264,7 @@ impl World {
         };
         let holders = self.shape.next_to(place).filter_map(|other| self.metadata.holders[other]);
         Claimed {
-            shards: self.shape.places[place].shards.iter().map(shard).collect(),
+            shards: self.shape.places[place].shards.iter().filter(|at| self.has_shard(**at)).map(shard).collect(),
             neighbours: holders.map(|holder| (holder.position, holder.epoch)).collect(),
         }
     }

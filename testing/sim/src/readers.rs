@@ -240,7 +240,7 @@ impl Reader {
         };
         let scope = self.subscriptions.get(&id).map(|it| &it.scope).or(self.asked.get(&id).map(|it| &it.scope));
         if let Answer::Failed { why: Failure::NoSuchColor(_), .. } = answer
-            && scope.is_some_and(|scope| history.is_dropped(scope.shard, scope.color))
+            && scope.is_some_and(|scope| history.may_refuse(scope.shard, scope.color))
         {
             self.subscriptions.remove(&id);
             self.asked.remove(&id);

@@ -6,7 +6,7 @@ use std::mem;
 use flexlog_engine::{Event, Message, standby};
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
 use flexlog_protocol::{Color, Epoch, SeqNum};
-use flexlog_sequencer::{Input, Sequencer, tree};
+use flexlog_sequencer::{Input, Sequencer, ShardLeader, tree};
 
 use crate::bug::Bug;
 use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09, liveness};
@@ -32,6 +32,9 @@ impl World {
                     self.sequencer_answers(at, shard_of(shard), message)?;
                 }
                 Some(Message::Leader(_, Input::Present(_))) if self.is_bug(Bug::ReachNotTold) => {}
+                Some(Message::Leader(shard, Input::Present(_)))
+                    if self.is_bug(Bug::RecalledReplicaNotAnnounced)
+                        && self.sequencers[at].engine.leader(shard).is_some_and(ShardLeader::lacks_members) => {}
                 Some(message) => self.sequencers[at].engine.step(self.now, message),
                 None if self.answer_lookups(at) => {}
                 None => break,
@@ -64,6 +67,9 @@ impl World {
         }
         let most = if self.is_bug(Bug::LookupOmitsShards) { 1 } else { usize::MAX };
         let place = |color: Color| {
+            if let Some(catalog) = &self.catalog {
+                return (color, catalog.color(color).map(|record| record.shards).unwrap_or_default());
+            }
             let known = self.shape.colors.iter().chain(&self.shape.retired).filter(|(other, _)| *other == color);
             (color, known.flat_map(|(_, shards)| shards).copied().map(shard_id).take(most).collect())
         };

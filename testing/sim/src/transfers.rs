@@ -1,9 +1,9 @@
 //! Moves and cuts, in a share of the runs: when a [`mover`] or a [`cutter`] starts and dies, and what the metadata keeps of moves.
 
 mod cutter;
-mod mover;
+pub(crate) mod mover;
 mod recreator;
-mod tool;
+pub(crate) mod tool;
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::{Color, Epoch};
@@ -52,12 +52,20 @@ pub(crate) struct Move {
     pub(crate) next: Option<Epoch>,
 }
 
+impl Move {
+    pub(crate) fn new(source: Color, from: Vec<usize>, target: Color, onto: Vec<usize>) -> Self {
+        Self { source, from, target, onto, attempt: 0, stage: Stage::Copying, next: None }
+    }
+}
+
 /// See the module.
 #[derive(Default)]
 pub(crate) struct Transfers {
     /// All but the last are over.
     pub(crate) moves: Vec<Move>,
     pub(crate) recreated: Vec<Recreated>,
+    /// The colors whose tombstones were removed.
+    pub(crate) forgotten: Vec<Color>,
     pub(crate) tools: [Option<Tool>; CUTTER + 1],
     /// Attempts, and names of requests and snapshots.
     last_id: u64,
@@ -71,7 +79,7 @@ impl Transfers {
         self.last_id
     }
 
-    fn running(&mut self) -> Option<&mut Move> {
+    pub(crate) fn running(&mut self) -> Option<&mut Move> {
         self.moves.last_mut().filter(|it| it.stage != Stage::Over)
     }
 }
@@ -117,7 +125,7 @@ impl World {
     }
 
     /// All shards below a position, or one of them.
-    fn any_shards_below(&mut self, owner: usize) -> Vec<usize> {
+    pub(crate) fn any_shards_below(&mut self, owner: usize) -> Vec<usize> {
         let mut onto: Vec<usize> = (0..self.shape.shards.len()).filter(|at| self.shape.is_below(*at, owner)).collect();
         if self.chooser.one_in(2) {
             onto = vec![self.chooser.pick(&onto)];
@@ -134,10 +142,10 @@ impl World {
         let Some(target) = Color::new(position_of(owner), onto.len() > 1, serial) else { return };
         self.transfers.refusals = 0;
         self.history.color(target).source = Some(source);
-        self.transfers.moves.push(Move { source, from, target, onto, attempt: 0, stage: Stage::Copying, next: None });
+        self.transfers.moves.push(Move::new(source, from, target, onto));
     }
 
-    fn start_mover(&mut self, at: usize, cancels: bool) {
+    pub(crate) fn start_mover(&mut self, at: usize, cancels: bool) {
         let cancels = cancels || self.transfers.refusals >= MAX_REFUSALS;
         let attempt = self.transfers.fresh_id();
         let Some(running) = self.transfers.running() else { return };

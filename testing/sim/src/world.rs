@@ -16,6 +16,7 @@ use flexlog_tree_config::StoreState;
 
 use crate::application::Application;
 use crate::bug::Bug;
+use crate::catalog::Catalog;
 use crate::client::{Client, Outside, Wish};
 use crate::faults::{Fault, Kind};
 use crate::history::History;
@@ -105,6 +106,7 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) machines: Vec<Machine>,
     pub(crate) metadata: Metadata,
+    pub(crate) catalog: Option<Catalog>,
     pub(crate) sequencers: Vec<Sequencer>,
     /// Of the processes that run.
     pub(crate) links: BTreeMap<Node, Links>,
@@ -205,6 +207,7 @@ impl World {
             net: Net::default(),
             machines,
             metadata,
+            catalog: None,
             sequencers: (0..2 * shape.places.len()).map(|at| Sequencer::new(at / 2)).collect(),
             links: BTreeMap::new(),
             clients,

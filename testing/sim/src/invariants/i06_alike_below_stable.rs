@@ -43,7 +43,7 @@ pub(crate) fn goes_on(history: &mut History, shard: usize, color: Color, first: 
 pub(crate) fn epoch_ends(history: &mut History, shard: usize, color: Color, end: SeqNum, next: Epoch) -> Checked {
     let truth = history.color(color);
     let before = truth.ends.get(&end.epoch());
-    check(before.is_none_or(|before| *before == end), I6, || {
+    check(truth.has_lost_shard || before.is_none_or(|before| *before == end), I6, || {
         format!("an epoch of color {color} ends at {end}, and did end at {before:?}")
     })?;
     let part = truth.parts_of.entry(shard).or_default();
@@ -53,7 +53,9 @@ pub(crate) fn epoch_ends(history: &mut History, shard: usize, color: Color, end:
     })?;
     (part.end, part.closed) = (Some(end), true);
     let behind = truth.records.range(end..SeqNum::new(end.epoch(), u32::MAX)).next();
-    check(behind.is_none(), I6, || format!("an epoch of color {color} ends at {end}, and has the record {behind:?}"))?;
+    check(truth.has_lost_shard || behind.is_none(), I6, || {
+        format!("an epoch of color {color} ends at {end}, and has the record {behind:?}")
+    })?;
     truth.ends.insert(end.epoch(), end);
     truth.end = truth.end.max(Some(end));
     Ok(())

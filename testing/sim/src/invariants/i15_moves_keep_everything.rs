@@ -13,6 +13,7 @@ use crate::client::nth_tag;
 use crate::history::History;
 use crate::ledger::numbers;
 use crate::transfers::Move;
+use crate::transfers::mover::Contents;
 
 const I15: Invariant = Invariant::MovesKeepEverything;
 
@@ -65,6 +66,13 @@ pub(crate) fn switched(history: &History, done: &Move) -> Checked {
         check(was == is, I15, || format!("{done:?}: the last number of {tag:?} was {was:?}, and is {is:?}"))?;
     }
     goes_on_above(history, done)
+}
+
+/// A restored color gets its name.
+pub(crate) fn restored(history: &History, backup: &Contents, color: Color) -> Checked {
+    let mut kept = backup.records.iter().filter(|(number, _)| Some(**number) > backup.trim);
+    let missing = kept.find(|(number, record)| !is_same(history.record(color, **number), Some(record)));
+    check(missing.is_none(), I15, || format!("the restored color {color} lacks {missing:?}"))
 }
 
 /// Nobody was told a number, a tail or a stable of the source that lies in the epochs of the target.

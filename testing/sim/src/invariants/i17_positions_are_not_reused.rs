@@ -1,5 +1,6 @@
 //! I17: under one name, a saved position is never reused. Every record of a recreated color is at or above every
 //! position that a reader could have saved before the deletion, so a reader that resumes there skips nothing.
+//! A restore may only put back what a number has named before, which I15 checks.
 
 use flexlog_protocol::{Color, SeqNum};
 
@@ -23,7 +24,10 @@ pub(crate) fn highest_position(history: &History, all: &[Recreated], color: Colo
 
 pub(crate) fn skips_nothing(history: &History, all: &[Recreated]) -> Checked {
     all.iter().try_for_each(|Recreated { color, saved }| {
-        let skipped = history.colors.get(color).and_then(|truth| truth.records.range(..saved).next());
+        let skipped = history
+            .colors
+            .get(color)
+            .and_then(|truth| truth.records.range(..saved).find(|(_, (token, _))| !history.sent[token].is_import));
         check(skipped.is_none(), Invariant::PositionsAreNotReused, || {
             format!("a reader that resumes at {saved} skips {skipped:?} of the recreated color {color}")
         })

@@ -23,6 +23,8 @@ pub(crate) mod i16_cuts_are_consistent;
 pub(crate) mod i17_positions_are_not_reused;
 pub(crate) mod i18_space_is_reclaimed;
 pub(crate) mod i19_tenants_are_isolated;
+pub(crate) mod i20_lost_shard_stops_no_other;
+pub(crate) mod i21_forgotten_stays_gone;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -72,6 +74,8 @@ pub enum Invariant {
     TenantsAreIsolated,
     /// I20: a lost shard stops only the colors that have a part on it.
     LostShardStopsNoOther,
+    /// I21: a forgotten color gets no records, and leaves nothing behind.
+    ForgottenStaysGone,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -113,6 +117,7 @@ impl fmt::Display for Invariant {
             Self::TenantsAreIsolated => "I19 (tenants are isolated)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::LostShardStopsNoOther => "I20 (a lost shard stops no other)",
+            Self::ForgottenStaysGone => "I21 (forgotten stays gone)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",

@@ -2,7 +2,7 @@
 
 use flexlog_sequencer::ShardLeader;
 
-use super::{Checked, Cluster, Invariant, Play, Scenario, Violation};
+use super::{Checked, Cluster, Invariant, Play, Scenario, promised_by};
 use crate::faults::Kind;
 use crate::machine::replica_id;
 use crate::shape::{Shape, place_of, shard_id};
@@ -61,10 +61,7 @@ fn failovers_beside_a_lost_shard(play: &mut Play<'_>) -> Checked {
     replicas.clone().try_for_each(|replica| play.world.loses(replica))?;
     for place in [LEAF, ROOT, INNER] {
         play.position_dies(place);
-        other_colors_are_served(play).map_err(|violation| match violation.invariant {
-            Invariant::Scenario => Violation { invariant: Invariant::LostShardStopsNoOther, ..violation },
-            _ => violation,
-        })?;
+        promised_by(Invariant::LostShardStopsNoOther, other_colors_are_served(play))?;
     }
     replicas.for_each(|replica| play.returns(replica));
     play.until("the root numbers all colors again", |w| w.counts_at(ROOT))?;
@@ -104,7 +101,8 @@ fn drained_replica_is_recalled(play: &mut Play<'_>) -> Checked {
     play.world.loses(1)?;
     play.until("the leader lacks members", |w| w.leader(0).is_some_and(ShardLeader::lacks_members))?;
     assign(play, 3)?;
-    play.until("the recalled replica replaces the lost one", |w| w.view(0) == [0, 2])?;
+    let recalled = play.until("the recalled replica replaces the lost one", |w| w.view(0) == [0, 2]);
+    promised_by(Invariant::Liveness, recalled)?;
     play.appends()?;
     play.returns(1);
     play.all_serve()

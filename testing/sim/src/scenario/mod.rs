@@ -2,7 +2,7 @@
 //!
 //! A scenario brings its own cluster and a script. The script keeps some things from happening ([`Play::hold`]), lets the
 //! scheduler draw everything else until something is so ([`Play::until`]), has processes die or be cut off, and lets go
-//! ([`Play::release`]). No fault is drawn: only what the script does goes wrong. All invariants are checked on the way as
+//! ([`Play::release`]). Unless it has a [`pace`], no fault is drawn: only what the script does goes wrong. All invariants are checked on the way as
 //! in any run, and the final phase comes behind the script.
 //!
 //! It promises that a run that goes well has been through every step: where a step's condition is not reached within
@@ -10,6 +10,9 @@
 
 mod deciding;
 mod lost;
+mod names;
+mod operator;
+mod pace;
 mod shard;
 mod store;
 mod tree;
@@ -83,9 +86,15 @@ impl Scenario {
     /// All scenarios, by their executions.
     pub fn all() -> Vec<&'static Self> {
         let mut all: Vec<&Self> =
-            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL].into_iter().flatten().collect();
+            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL].into_iter().flatten().collect();
         all.sort_by_key(|scenario| scenario.execution);
         all
+    }
+
+    /// Those that draw faults and operations, so that each seed is another execution.
+    #[must_use]
+    pub fn drawn() -> &'static [Self] {
+        names::ALL
     }
 
     /// The one of this name.
@@ -124,6 +133,14 @@ impl Scenario {
         play.release();
         Ok(())
     }
+}
+
+/// Blames a step that was not reached on an invariant that promises it.
+fn promised_by(invariant: Invariant, step: Checked) -> Checked {
+    step.map_err(|violation| match violation.invariant {
+        Invariant::Scenario => Violation { invariant, ..violation },
+        _ => violation,
+    })
 }
 
 /// A script under way.

@@ -1,5 +1,5 @@
 //! One attempt at a move: it copies, closes the source, copies the rest, opens the target, switches the name and drops the source.
-//! It keeps nothing: the target's snapshots say what is left to do.
+//! It keeps nothing: the target's snapshots say what is left to do. A restore takes the same steps from a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,14 +46,65 @@ pub(super) async fn run(port: Port, plan: Move) -> Step {
     Ok(())
 }
 
+/// What the snapshots of a color have.
+#[derive(Clone)]
+pub(crate) struct Contents {
+    pub(crate) color: Color,
+    images: Vec<ColorImage>,
+    pub(crate) records: BTreeMap<SeqNum, Record>,
+    end: SeqNum,
+    pub(crate) trim: Option<SeqNum>,
+}
+
+impl Contents {
+    /// The latest epoch that they mention.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.end.max(self.trim.unwrap_or_default()).epoch()
+    }
+}
+
+async fn take_snapshots(port: &Port, color: Color, shards: &[usize]) -> Step<Vec<Taken>> {
+    let (members, id) = (port.members(shards).await, port.fresh_id().await);
+    port.snapshots(&members, id, Scope::Color(color), false).await
+}
+
+/// Reads snapshots: to their ends if they are the last to be copied, else as far as all shards have settled.
+async fn read(port: &Port, source: Color, snapshots: &[Taken], is_last: bool) -> Step<Contents> {
+    let open_from = |image: ColorImage| image.undecided.first().map_or(image.stable, |(range, _)| range.first);
+    let upto = snapshots.iter().map(|taken| open_from(taken.of(source))).min().filter(|_| !is_last);
+    let mut records = BTreeMap::new();
+    for taken in snapshots {
+        let image = taken.of(source);
+        let read = port.read(taken, source, SeqNum::MIN..image.end.min(upto.unwrap_or(SeqNum::MAX))).await?;
+        records.extend(read.into_iter().filter(|(number, record)| has_record(&image, *number, record)));
+    }
+    let images: Vec<ColorImage> = snapshots.iter().map(|taken| taken.of(source)).collect();
+    let trim = images.iter().filter_map(|image| image.trim).max();
+    let end = images.iter().map(|image| image.end).max().unwrap_or_default();
+    Ok(Contents { color: source, images, records, end, trim })
+}
+
+/// Reads a color that stays in use.
+pub(crate) async fn back_up(port: Port, color: Color, shards: Vec<usize>) -> Step<Contents> {
+    let snapshots = take_snapshots(&port, color, &shards).await?;
+    let contents = read(&port, color, &snapshots, true).await?;
+    port.release(&snapshots).await;
+    Ok(contents)
+}
+
+/// One attempt to fill and open the target of a restore, whose owner serves in `next`.
+pub(crate) async fn restore(port: Port, mut plan: Move, backup: Contents, next: Epoch) -> Step {
+    plan.attempt = port.fresh_id().await;
+    let mover = Mover { port, plan };
+    let Mover { port, plan } = &mover;
+    port.try_command(&port.members(&plan.onto).await, mover.enter(plan.target, Phase::Importing)).await?;
+    let copies = mover.fill_with_tags(&backup).await?;
+    mover.finish(&backup, copies, next).await
+}
+
 impl Mover {
     fn enter(&self, color: Color, phase: Phase) -> Command {
         Command::Enter(PhaseChange { color, attempt: self.plan.attempt, phase })
-    }
-
-    async fn snapshots(&self, color: Color, shards: &[usize]) -> Step<Vec<Taken>> {
-        let (members, id) = (self.port.members(shards).await, self.port.fresh_id().await);
-        self.port.snapshots(&members, id, Scope::Color(color), false).await
     }
 
     /// All up to the switch.
@@ -61,28 +112,39 @@ impl Mover {
         let (port, &Move { source, ref from, target, ref onto, attempt, .. }) = (&self.port, &self.plan);
         port.try_command(&port.members(onto).await, self.enter(target, Phase::Importing)).await?;
         if port.one_in(2).await {
-            let snapshots = self.snapshots(source, from).await?;
-            self.copy(&snapshots, false).await?;
+            let snapshots = take_snapshots(&self.port, source, from).await?;
+            self.fill(&read(port, source, &snapshots, false).await?).await?;
             port.release(&snapshots).await;
         }
         port.command(&port.members(from).await, self.enter(source, Phase::Closed)).await?;
         let snapshots = self.settle().await?;
-        let images: Vec<ColorImage> = snapshots.iter().map(|taken| taken.of(source)).collect();
-        let copies = self.copy(&snapshots, true).await?;
-        if let ([image], [copy]) = (&images[..], &copies[..]) {
+        let contents = read(port, source, &snapshots, true).await?;
+        let copies = self.fill_with_tags(&contents).await?;
+        let next = later_epoch(port, source, target, contents.epoch()).await?;
+        self.finish(&contents, copies, next).await?;
+        pause().await;
+        if port.with(move |world| world.switch(attempt, next)).await? { Ok(()) } else { Err(Stop::GivesUp) }
+    }
+
+    async fn fill_with_tags(&self, contents: &Contents) -> Step<Vec<ColorImage>> {
+        let copies = self.fill(contents).await?;
+        if let ([image], [copy]) = (&contents.images[..], &copies[..]) {
             self.set_tags(image, copy).await?;
         }
-        let trim = images.iter().filter_map(|image| image.trim).max();
-        let end = images.iter().map(|image| image.end).max().unwrap_or_default();
-        let next = later_epoch(port, source, target, end.max(trim.unwrap_or_default()).epoch()).await?;
+        Ok(copies)
+    }
+
+    /// Opens the target, which continues in the epoch `next`.
+    async fn finish(&self, contents: &Contents, copies: Vec<ColorImage>, next: Epoch) -> Step {
+        let (port, &Move { target, ref onto, attempt, .. }) = (&self.port, &self.plan);
+        let Contents { end, trim, .. } = *contents;
         for (shard, copy) in onto.iter().zip(copies).filter(|(_, copy)| copy.phase == Phase::Importing) {
             // Every attempt must tell all shards of a wide color the same end, whatever an older one still adds.
             let end = if target.is_wide() { end } else { copy.end };
             let finish = Finish { color: target, attempt, own_end: copy.end, end, next, trim };
             port.command(&port.members(&[*shard]).await, Command::Finish(finish)).await?;
         }
-        pause().await;
-        if port.with(move |world| world.switch(attempt, next)).await? { Ok(()) } else { Err(Stop::GivesUp) }
+        Ok(())
     }
 
     /// Ends the decisions that records of the closed source wait for. Returns its last snapshots.
@@ -94,7 +156,7 @@ impl Mover {
             Step::Ok(matches!(answers[..], [Answer::Noted { commit: true, .. }]))
         };
         loop {
-            let snapshots = self.snapshots(color, &self.plan.from).await?;
+            let snapshots = take_snapshots(&self.port, color, &self.plan.from).await?;
             let waiting = snapshots.iter().flat_map(|taken| taken.of(color).undecided);
             let decisions: BTreeSet<Token> = waiting.map(|(_, decision)| decision).collect();
             if decisions.is_empty() {
@@ -108,19 +170,11 @@ impl Mover {
         }
     }
 
-    /// Brings the target up to these snapshots of the source, and returns its images.
-    async fn copy(&self, snapshots: &[Taken], is_closed: bool) -> Step<Vec<ColorImage>> {
-        let Move { source, target, ref onto, .. } = self.plan;
-        let open_from = |image: ColorImage| image.undecided.first().map_or(image.stable, |(range, _)| range.first);
-        let upto = snapshots.iter().map(|taken| open_from(taken.of(source))).min().filter(|_| !is_closed);
-        let mut records = BTreeMap::new();
-        for taken in snapshots {
-            let image = taken.of(source);
-            let read = self.port.read(taken, source, SeqNum::MIN..image.end.min(upto.unwrap_or(SeqNum::MAX))).await?;
-            records.extend(read.into_iter().filter(|(number, record)| has_record(&image, *number, record)));
-        }
+    /// Imports the records that the target lacks, and returns its images.
+    async fn fill(&self, Contents { records, .. }: &Contents) -> Step<Vec<ColorImage>> {
+        let Move { target, ref onto, .. } = self.plan;
         loop {
-            let copies = self.snapshots(target, onto).await?;
+            let copies = take_snapshots(&self.port, target, onto).await?;
             self.port.release(&copies).await;
             let copies: Vec<ColorImage> = copies.iter().map(|taken| taken.of(target)).collect();
             let mut is_done = true;

@@ -21,7 +21,7 @@ use crate::world::{Owner, World};
 const PATIENCE: u32 = 40;
 
 /// Why a tool ends early.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     GivesUp,
     Broken(Violation),
 }
@@ -32,12 +32,12 @@ impl From<Violation> for Stop {
     }
 }
 
-pub(super) type Step<T = ()> = Result<T, Stop>;
+pub(crate) type Step<T = ()> = Result<T, Stop>;
 type Deed = Box<dyn FnOnce(&mut World)>;
 
 /// A tool's way to the world.
 #[derive(Clone)]
-pub(super) struct Port {
+pub(crate) struct Port {
     pub(super) conn: ConnId,
     deed: Rc<Cell<Option<Deed>>>,
     answers: Rc<RefCell<Vec<Answer>>>,
@@ -57,13 +57,13 @@ impl Tool {
         self.port.answers.borrow_mut().push(answer);
     }
 
-    pub(super) fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         !self.is_stirred
     }
 }
 
 impl World {
-    pub(super) fn start_tool<F: Future<Output = Step> + 'static>(&mut self, at: usize, run: impl FnOnce(Port) -> F) {
+    pub(crate) fn start_tool<F: Future<Output = Step> + 'static>(&mut self, at: usize, run: impl FnOnce(Port) -> F) {
         let port = Port { conn: self.connect(Owner::Tool(at)), deed: Rc::default(), answers: Rc::default() };
         self.transfers.tools[at] = Some(Tool { procedure: Box::pin(run(port.clone())), port, is_stirred: true });
     }
@@ -73,7 +73,7 @@ impl World {
     }
 
     /// It goes on until it has to wait.
-    pub(super) fn run_tool(&mut self, at: usize) -> Checked {
+    pub(crate) fn run_tool(&mut self, at: usize) -> Checked {
         let Some(mut tool) = self.transfers.tools[at].take() else { return Ok(()) };
         tool.is_stirred = false;
         loop {
@@ -131,7 +131,7 @@ impl Port {
     }
 
     /// Any member of each of these shards.
-    pub(super) async fn members(&self, shards: &[usize]) -> Vec<usize> {
+    pub(crate) async fn members(&self, shards: &[usize]) -> Vec<usize> {
         let shards = shards.to_vec();
         self.with(move |world| shards.iter().map(|at| world.chooser.pick(&world.history.shards[*at].view)).collect())
             .await
@@ -176,13 +176,13 @@ impl Port {
     }
 
     /// Returns for each member whether its shard carried the command out.
-    pub(super) async fn try_command(&self, members: &[usize], command: Command) -> Step<Vec<bool>> {
+    pub(crate) async fn try_command(&self, members: &[usize], command: Command) -> Step<Vec<bool>> {
         let answers = self.ask(members, Ask::Command(command)).await?;
         Ok(answers.iter().map(|answer| matches!(answer, Answer::Noted { commit: true, .. })).collect())
     }
 
     /// Gives up if a shard refuses.
-    pub(super) async fn command(&self, members: &[usize], command: Command) -> Step {
+    pub(crate) async fn command(&self, members: &[usize], command: Command) -> Step {
         if self.try_command(members, command).await?.contains(&false) { Err(Stop::GivesUp) } else { Ok(()) }
     }
 

@@ -82,6 +82,13 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
         Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],
         Bug::RecreatedFromZero | Bug::RecreatedInOlderEpoch => &[I::PositionsAreNotReused],
+        // Only scenarios take the steps that these are planted in.
+        Bug::ForgottenEpochIgnored
+        | Bug::ForgottenByOneShard
+        | Bug::ForgottenWhileForwarded
+        | Bug::RestoredInOldEpoch
+        | Bug::GivenUpShardStillLed
+        | Bug::RecalledReplicaNotAnnounced => &[],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
@@ -119,7 +126,8 @@ fn planted_bugs_are_caught() {
     // tags, or to a shard whose only member gave up what it does not know to be trimmed: `scenarios.rs` does.
     let by_script = [Bug::ConfirmedByOne, Bug::LastsNotTakenBack, Bug::CommitForgotten];
     let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 8 };
-    let drawn = Bug::value_variants().iter().copied().filter(|bug| !by_script.contains(bug));
+    let drawn =
+        Bug::value_variants().iter().copied().filter(|bug| !by_script.contains(bug) && !broken_by(*bug).is_empty());
     // These need failovers while a whole shard is down.
     let drawn =
         drawn.filter(|bug| !matches!(bug, Bug::MissingShardNotNamed | Bug::LookupOmitsShards | Bug::LookupsDropped));

@@ -1,6 +1,6 @@
 //! Every scenario comes to its end with every seed, and the rule that it is about is caught where it is broken.
 
-use flexlog_sim::{Bug, Config, Invariant, Scenario, run};
+use flexlog_sim::{Bug, Config, Invariant, Scenario, Violation, run};
 
 /// Seeds of each scenario, and seeds within which it finds a planted mistake.
 const BUG_SEEDS: u64 = 400;
@@ -48,9 +48,13 @@ fn names_are_told_apart_and_executions_come_in_order() {
     assert_eq!(Scenario::named("no such thing"), None);
 }
 
+fn first_violation(name: &str, bug: Bug) -> Option<Violation> {
+    (1..=BUG_SEEDS).find_map(|seed| run(seed, played(name, Some(bug))).violation)
+}
+
 /// Where the rule is broken, the scenario finds it, and not because its script gets stuck.
 fn finds(name: &str, bug: Bug) {
-    let violation = (1..=BUG_SEEDS).find_map(|seed| run(seed, played(name, Some(bug))).violation);
+    let violation = first_violation(name, bug);
     let found = violation.as_ref().map(|violation| violation.invariant);
     assert!(found.is_some_and(|found| found != Invariant::Scenario), "{name} with {bug:?}: {violation:?}");
 }
@@ -90,4 +94,19 @@ const FOUND: &[(&str, Bug)] = &[
 #[test]
 fn scenarios_find_what_breaks_their_rules() {
     FOUND.iter().for_each(|(name, bug)| finds(name, *bug));
+}
+
+#[test]
+fn bugs_of_forgetting_restoring_and_recalling_break_their_own_invariants() {
+    for (name, bug, invariant) in [
+        ("forgotten-and-created-again", Bug::ForgottenEpochIgnored, Invariant::PositionsAreNotReused),
+        ("forgotten-and-created-again", Bug::ForgottenByOneShard, Invariant::ForgottenStaysGone),
+        ("forgotten-and-created-again", Bug::ForgottenWhileForwarded, Invariant::ForgottenStaysGone),
+        ("restored-into-its-cluster", Bug::RestoredInOldEpoch, Invariant::PositionsAreNotReused),
+        ("shard-is-given-up", Bug::GivenUpShardStillLed, Invariant::LostShardStopsNoOther),
+        ("drained-replica-is-recalled", Bug::RecalledReplicaNotAnnounced, Invariant::Liveness),
+    ] {
+        let violation = first_violation(name, bug);
+        assert_eq!(violation.as_ref().map(|it| it.invariant), Some(invariant), "{bug:?}: {violation:?}");
+    }
 }

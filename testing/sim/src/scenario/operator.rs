@@ -1,0 +1,249 @@
+//! Creates, moves, deletes, forgets and restores colors. The decisions are the product's metadata operations, called
+//! in the server's order. Clients keep using a color after its deletion, and for a while after it is forgotten.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
+use flexlog_protocol::{Color, Epoch, Position, SeqNum};
+use flexlog_tree_config::operations::{self, DeletionBound, Deletions, Placement};
+use flexlog_tree_config::{ColorName, ColorRecord};
+
+use super::Checked;
+use super::pace::Pace;
+use crate::bug::Bug;
+use crate::catalog::{Memory, done, is_deleted};
+use crate::invariants::i17_positions_are_not_reused::{Recreated, highest_position};
+use crate::invariants::{i15_moves_keep_everything as i15, liveness};
+use crate::shape::{place_of, position_of, shard_id, shard_of};
+use crate::transfers::Move;
+use crate::transfers::mover::{self, Contents};
+use crate::transfers::tool::{Port, Step};
+use crate::world::World;
+
+pub(super) struct Operator<'a, 'w> {
+    pub(super) pace: Pace<'a, 'w>,
+    store: Memory,
+    /// The highest position that a reader has reached under each name, as of its last deletion.
+    saved: BTreeMap<ColorName, SeqNum>,
+    bound: DeletionBound,
+}
+
+pub(super) fn placement(owner: usize, shards: &[usize]) -> Placement {
+    Placement { owner: position_of(owner), shards: shards.iter().copied().map(shard_id).collect() }
+}
+
+fn shards_of(record: &ColorRecord) -> Vec<usize> {
+    record.shards.iter().copied().map(shard_of).collect()
+}
+
+fn present<T>(found: Option<T>) -> Checked<T> {
+    found.ok_or_else(|| liveness::stuck("the metadata lacks a record, or refuses its only writer"))
+}
+
+impl<'a, 'w> Operator<'a, 'w> {
+    pub(super) fn new(pace: Pace<'a, 'w>) -> Self {
+        Self { store: pace.store.clone(), pace, saved: BTreeMap::new(), bound: DeletionBound::default() }
+    }
+
+    pub(super) fn world(&mut self) -> &mut World {
+        self.pace.play.world
+    }
+
+    /// Any shards that the cluster still has, mostly under the owner of `earlier`.
+    pub(super) fn any_placement(&mut self, earlier: &ColorRecord) -> Checked<Placement> {
+        let tree = done(operations::tree(&self.store))?;
+        let world = self.world();
+        loop {
+            let owner = if world.chooser.one_in(2) { place_of(earlier.owner) } else { world.any_place() };
+            let mut shards = world.any_shards_below(owner);
+            shards.retain(|shard| tree.shard(shard_id(*shard)).is_some());
+            if !shards.is_empty() {
+                return Ok(placement(owner, &shards));
+            }
+        }
+    }
+
+    fn record(&self, color: Color) -> Checked<ColorRecord> {
+        present(done(operations::color(&self.store, color))?)
+    }
+
+    fn deleted(&self, name: &ColorName) -> Checked<Vec<Color>> {
+        let all = done(operations::tombstones(&self.store))?;
+        Ok(all.iter().filter(|record| record.name == *name && is_deleted(record)).map(|record| record.color).collect())
+    }
+
+    fn renew(&mut self, position: Position, above: Epoch) -> Checked<Epoch> {
+        done(operations::want_epoch(&self.store, position, above))?;
+        self.pace.until("a position serves in a later epoch", |_| {
+            Ok(Some(done(operations::served_for_transfers(&self.store, position))?).filter(|served| *served > above))
+        })
+    }
+
+    fn take_name(&mut self, name: &ColorName, owner: Position) -> Checked<Deletions> {
+        let mut cluster = present(done(operations::cluster(&self.store))?)?;
+        if self.world().is_bug(Bug::ForgottenEpochIgnored) {
+            cluster.more.remove("forgotten_epoch");
+        }
+        let owners: Vec<_> = self.deleted(name)?.into_iter().map(Color::owner).collect();
+        if let Some(floor) = done(operations::epoch_to_pass(&self.store, &cluster, owner, &owners))? {
+            self.renew(owner, floor)?;
+        }
+        let mut deletions = Deletions::default();
+        deletions.has_name = owners.contains(&owner);
+        Ok(deletions)
+    }
+
+    /// Clients begin to use a color that has got its name.
+    fn publish(&mut self, record: ColorRecord) -> ColorRecord {
+        let saved = self.saved.get(&record.name).copied().unwrap_or_default();
+        self.world().transfers.recreated.push(Recreated { color: record.color, saved });
+        self.world().shape.put_color(record.color, shards_of(&record));
+        record
+    }
+
+    pub(super) fn create(&mut self, name: &str, placement: &Placement) -> Checked<ColorRecord> {
+        let name = present(ColorName::new(name).ok())?;
+        let deletions = self.take_name(&name, placement.owner)?;
+        let record = present(done(operations::try_create_color(&self.store, &name, placement, deletions))?)?;
+        Ok(self.publish(record))
+    }
+
+    /// Waits until a client has seen a new record of a color.
+    pub(super) fn await_append(&mut self, color: Color) -> Checked {
+        let end = self.world().history.color(color).end.unwrap_or_default();
+        self.pace.until("a color gets another record", |world| {
+            Ok(world.history.color(color).shown.range(end..).next().map(|_| ()))
+        })
+    }
+
+    pub(super) fn delete(&mut self, color: Color) -> Checked {
+        done(operations::delete_color(&self.store, color))?;
+        self.announce_tombstones()
+    }
+
+    /// Notes how far the readers of newly deleted colors have come, and tells the servers.
+    fn announce_tombstones(&mut self) -> Checked {
+        let world = &mut *self.pace.play.world;
+        for record in done(operations::tombstones(&self.store))? {
+            if !world.history.color(record.color).is_deleted {
+                let saved = self.saved.entry(record.name.clone()).or_default();
+                *saved = highest_position(&world.history, &[], record.color).max(*saved);
+                if is_deleted(&record) {
+                    world.color_deleted(record.color)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn give_up(&mut self, shard: usize) -> Checked {
+        present(done(operations::give_up_shard(&self.store, shard_id(shard)))?.then_some(()))?;
+        for record in done(operations::tombstones(&self.store))? {
+            self.world().history.color(record.color).has_lost_shard = record.shards.contains(&shard_id(shard));
+        }
+        self.announce_tombstones()
+    }
+
+    pub(super) fn relocate(&mut self, source: &ColorRecord) -> Checked<ColorRecord> {
+        let placement = self.any_placement(source)?;
+        let transfer = done(operations::begin_transfer(&self.store, &source.name, Some(source.color), &placement))?;
+        let target = self.record(transfer.to)?;
+        let world = self.world();
+        world.history.color(target.color).source = Some(source.color);
+        world.transfers.moves.push(Move::new(source.color, shards_of(source), target.color, shards_of(&target)));
+        self.pace.until("a color is moved", |world| {
+            if world.transfers.tools[0].is_none() {
+                world.start_mover(0, false);
+            }
+            world.run_tool(0)?;
+            Ok(world.transfers.running().is_none().then_some(()))
+        })?;
+        done(operations::finish_transfer(&self.store, transfer.to, transfer.attempt))?;
+        self.world().shape.put_color(source.color, shards_of(source));
+        Ok(target)
+    }
+
+    pub(super) fn back_up(&mut self, record: &ColorRecord) -> Checked<Contents> {
+        self.pace.perform("a color is backed up", |port| mover::back_up(port, record.color, shards_of(record)))
+    }
+
+    /// Restores the name of a deleted color. The clock is no help: it is behind the cluster's epochs.
+    pub(super) fn restore(&mut self, deleted: &ColorRecord, backup: &Contents) -> Checked<ColorRecord> {
+        let name = &deleted.name;
+        let placement = self.any_placement(deleted)?;
+        let is_planted = self.world().is_bug(Bug::RestoredInOldEpoch);
+        let deletions = if is_planted { Deletions::default() } else { self.take_name(name, placement.owner)? };
+        let transfer = present(done(operations::try_begin_transfer(&self.store, name, None, &placement, deletions))?)?;
+        let target = self.record(transfer.to)?;
+        if target.color.is_successor() {
+            self.bound = done(self.bound.covering(&self.store, &self.deleted(name)?))?;
+            self.renew(target.owner, self.bound.epoch())?;
+        }
+        let next = self.renew(target.owner, backup.epoch())?;
+        self.world().history.color(target.color).source = Some(backup.color);
+        let plan = Move::new(backup.color, Vec::new(), target.color, shards_of(&target));
+        self.pace.perform("a color is restored", |port| mover::restore(port, plan.clone(), backup.clone(), next))?;
+        done(operations::finish_transfer(&self.store, transfer.to, transfer.attempt))?;
+        i15::restored(&self.world().history, backup, target.color)?;
+        Ok(self.publish(target))
+    }
+
+    /// Forgets a batch, if there are at least `threshold` tombstones for it.
+    pub(super) fn forget(&mut self, threshold: usize) -> Checked {
+        let tombstones = done(operations::forgettable(&self.store))?;
+        if tombstones.len() < threshold {
+            return Ok(());
+        }
+        done(operations::allow_forgetting(&self.store))?;
+        if !self.world().is_bug(Bug::ForgottenWhileForwarded) {
+            done(operations::end_forwarding(&self.store, &tombstones))?;
+            self.announce_tombstones()?;
+        }
+        let tree = done(operations::tree(&self.store))?;
+        for record in &tombstones {
+            let mut shards = shards_of(record);
+            shards.retain(|shard| tree.shard(shard_id(*shard)).is_some());
+            if self.world().is_bug(Bug::ForgottenByOneShard) {
+                shards.truncate(1);
+            }
+            self.pace.perform("shards forget a color", |port| forget_on(port, record.color, shards.clone()))?;
+        }
+        self.pace.pass("clients use colors that only have tombstones", 2)?;
+        let colors: Vec<_> = tombstones.iter().map(|record| record.color).collect();
+        let latest = done(operations::forget_colors(&self.store, &colors))?;
+        self.world().transfers.forgotten.extend(&colors);
+        // The root's holder may crash before this last step.
+        if self.world().chooser.one_in(2) {
+            for record in &tree.positions {
+                done(operations::want_epoch(&self.store, record.position, latest))?;
+            }
+        }
+        self.pace.pass("clients use forgotten colors", 3)?;
+        self.retire(&colors);
+        Ok(())
+    }
+
+    /// Clients stop using these colors.
+    fn retire(&mut self, colors: &[Color]) {
+        let shape = &mut self.world().shape;
+        shape.colors.retain(|(color, _)| !colors.contains(color));
+        // The client of a shard that was given up has no others.
+        for shard in shape.shards.iter_mut().filter(|shard| shard.colors.iter().any(|color| !colors.contains(color))) {
+            shard.colors.retain(|color| !colors.contains(color));
+        }
+    }
+
+    /// Leaves only live colors to the final audit.
+    pub(super) fn finish(&mut self) -> Checked {
+        self.forget(1)?;
+        self.retire(&done(operations::deleted_colors(&self.store))?);
+        Ok(())
+    }
+}
+
+async fn forget_on(port: Port, color: Color, shards: Vec<usize>) -> Step {
+    let enter = |phase| Command::Enter(PhaseChange { color, attempt: u64::MAX - 1, phase });
+    port.try_command(&port.members(&shards).await, enter(Phase::Closed)).await?;
+    port.command(&port.members(&shards).await, enter(Phase::Dropped)).await?;
+    port.try_command(&port.members(&shards).await, Command::Enter(PhaseChange::forget(color))).await.map(drop)
+}
