@@ -67,8 +67,8 @@ pub enum TenantBug {
     NoTimer,
     /// A restarted server has no limits.
     RestartLosesLimits,
-    /// A broken connection refills the buckets.
-    ReconnectRefillsBuckets,
+    /// The requests that waited on a broken connection are neither answered nor resent.
+    DropsWaitingRequests,
     /// A server does not reload the roles after it has missed changes.
     MissedRolesNotReloaded,
 }
@@ -285,7 +285,6 @@ impl World {
         if self.chooser.one_in(150) {
             let color = self.chooser.index(COLORS.len());
             self.shards[color % SHARDS].slots.by_color.remove(&Color(color as u64));
-            self.observer.tags_freed(self.now, COLORS[color]);
         }
     }
 
@@ -411,7 +410,7 @@ impl World {
         let mut new = if sent.principal == MODEST { 1 } else { 100 * sent.records as usize };
         // A tenant that is refused tries fewer tags, and so takes all that it can get.
         while new > 0 && !shares.admit(self.now, slots, &owner.into(), sent.color(), new) {
-            self.observer.tags_refused(self.now, sent)?;
+            Observer::tags_refused(sent)?;
             new /= 2;
         }
         *slots.by_color.entry(sent.color()).or_default() += new;

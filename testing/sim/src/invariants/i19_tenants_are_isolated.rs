@@ -14,8 +14,6 @@ use crate::tenants::{MAX_BATCH, MODEST, Sent};
 const SECONDS_AHEAD: u64 = 2;
 /// Records that may be admitted ahead of a rate: both attempts of an atomic append, and the appends before them.
 const RECORDS_AHEAD: u64 = 10 * MAX_BATCH;
-/// The time within which a server notices that tags were freed.
-const NOTICE_FREED: Duration = Duration::from_secs(2);
 
 fn rule(holds: bool, name: &str, sent: &Sent, what: &str) -> Checked {
     check(holds, Invariant::TenantsAreIsolated, || format!("{name}: {sent:?} {what}"))
@@ -32,8 +30,6 @@ pub(crate) struct Observer {
     last_known: BTreeMap<usize, Grants>,
     /// By shard: when its server last lost its buckets. Rates count from then.
     restarts: BTreeMap<usize, Duration>,
-    /// The colors with tags from before a restart, which count for all who append to them, and until when.
-    pub(crate) unattributed: BTreeMap<&'static str, Duration>,
     pub(crate) rates: Vec<(Subject, u64)>,
     /// Records by index in `rates`, shard and principal.
     records: BTreeMap<(usize, usize, &'static str), u64>,
@@ -91,14 +87,8 @@ impl Observer {
         Ok(())
     }
 
-    pub(crate) fn tags_freed(&mut self, now: Duration, color: &'static str) {
-        self.unattributed.entry(color).and_modify(|until| *until = (now + NOTICE_FREED).min(*until));
-    }
-
-    pub(crate) fn tags_refused(&self, now: Duration, sent: &Sent) -> Checked {
-        let may_have_many =
-            sent.principal != MODEST || self.unattributed.get(sent.name()).is_some_and(|until| now < *until);
-        rule(may_have_many, "tags", sent, "found no slot, although its principal has few tags")
+    pub(crate) fn tags_refused(sent: &Sent) -> Checked {
+        rule(sent.principal != MODEST, "tags", sent, "found no slot, although its principal has few tags")
     }
 
     pub(crate) fn aborted(sent: &Sent, is_second_attempt: bool) -> Checked {

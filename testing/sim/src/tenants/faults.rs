@@ -4,9 +4,8 @@ use std::mem;
 use std::time::Duration;
 
 use flexlog_engine::access::buckets::Buckets;
-use flexlog_engine::access::tag_shares::TagShares;
 
-use super::{COLORS, SHARDS, Sent, TENANTS, TICK, TenantBug, World};
+use super::{SHARDS, Sent, TENANTS, TICK, TenantBug, World};
 use crate::invariants::Checked;
 
 /// The longest outage.
@@ -56,27 +55,23 @@ impl World {
         }
     }
 
-    /// Only the shard's tags survive.
+    /// The server loses its connections and buckets.
     fn crash(&mut self, at: usize) {
         self.shards[at].outages.unread = self.serials(|sent| sent.shard() == at);
         let shard = &mut self.shards[at];
         shard.connections.clear();
-        shard.shares = TagShares::default();
         shard.buckets = Buckets::default();
         if self.bug != Some(TenantBug::RestartLosesLimits) {
             shard.buckets.set_limits(&self.limits);
         }
         self.observer.restarted(at, self.now);
-        self.observer.unattributed.extend(shard.slots.0.keys().map(|color| (COLORS[color.0 as usize], Duration::MAX)));
     }
 
     fn break_connection(&mut self, at: usize) -> Checked {
         let principal = self.adversary.pick(&TENANTS);
-        let shard = &mut self.shards[at];
-        shard.connections.remove(principal);
-        if self.bug == Some(TenantBug::ReconnectRefillsBuckets) && self.attempts.is_empty() {
-            shard.buckets = Buckets::default();
-            shard.buckets.set_limits(&self.limits);
+        self.shards[at].connections.remove(principal);
+        if self.bug == Some(TenantBug::DropsWaitingRequests) {
+            return Ok(());
         }
         self.resend(self.serials(|sent| sent.shard() == at && sent.principal == principal))
     }

@@ -24,7 +24,7 @@ fn planted_bugs_in_rights_and_limits_are_caught() {
         (TenantBug::RestartRenewsShares, "tags"),
         (TenantBug::NoTimer, "liveness"),
         (TenantBug::RestartLosesLimits, "rate"),
-        (TenantBug::ReconnectRefillsBuckets, "rate"),
+        (TenantBug::DropsWaitingRequests, "liveness"),
         (TenantBug::MissedRolesNotReloaded, "rights"),
     ] {
         let violation = (1..=SEEDS).find_map(|seed| run(seed, Some(bug)).err());
