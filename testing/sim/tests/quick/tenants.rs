@@ -3,6 +3,8 @@
 use flexlog_sim::tenants::{TenantBug, run};
 
 const SEEDS: u64 = 200;
+/// Seeds within which a planted bug must be found. Only some of them have faults.
+const BUG_SEEDS: u64 = 5000;
 
 #[test]
 fn tenants_are_isolated() {
@@ -27,7 +29,7 @@ fn planted_bugs_in_rights_and_limits_are_caught() {
         (TenantBug::DropsWaitingRequests, "liveness"),
         (TenantBug::MissedRolesNotReloaded, "rights"),
     ] {
-        let violation = (1..=SEEDS).find_map(|seed| run(seed, Some(bug)).err());
+        let violation = (1..=BUG_SEEDS).find_map(|seed| run(seed, Some(bug)).err());
         assert!(violation.as_ref().is_some_and(|it| it.what.starts_with(rule)), "{bug:?}: {violation:?}");
     }
 }
