@@ -301,6 +301,10 @@ impl State {
     /// The records of `color` that wait for this decision count from here on, or are void.
     fn resolve(&mut self, color: Color, decision: Token, commit: bool, io: &mut Io) {
         let numbers = self.undecided.resolve(color, decision);
+        // A late note must not bring back a forgotten color.
+        if numbers.is_empty() {
+            return;
+        }
         self.colors.count_holes(numbers.len());
         if let (ColorState::Narrow(state), false) = (self.colors.entry(color), commit) {
             for (first, count) in numbers {

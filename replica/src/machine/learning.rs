@@ -22,6 +22,8 @@ impl Replica {
         }
         self.puller.drop_blocked();
         self.leave();
+        // The leader begins to watch no color for a learner.
+        self.io.watched.clear();
         let (log, commit) = (&self.state.log, self.commit());
         if !self.is_learning() && commit >= behind && log.last().1 == commit {
             // It lacks nothing. When it is told to learn twice, the leader may take it in on its first answer, and it would drop

@@ -235,6 +235,16 @@ impl Leading {
             },
             ToLeader::OpenSession { nonce } => self.open_session(cx, slot, nonce),
             ToLeader::CloseSession { session } => self.close_session(session),
+            // A learner may know a color that the shard has forgotten, which these would bring back. It fails the
+            // requests behind them when it begins to copy.
+            ToLeader::Trim { color, .. } | ToLeader::Note(Note::TrimTag { color, .. })
+                if is_learner && self.numbering.is_untouched(color) =>
+            {
+                cx.ignored.stale += 1;
+            }
+            ToLeader::TailAsk { color, .. } if is_learner && color.is_wide() && self.numbering.is_untouched(color) => {
+                cx.ignored.stale += 1;
+            }
             ToLeader::Trim { color, upto } => self.numbering.trim(color, upto),
             ToLeader::Note(note) => {
                 if let Note::Decide { decision, .. } = &note {
