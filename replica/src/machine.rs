@@ -219,6 +219,13 @@ impl Replica {
         if let Some(id) = request.awaited().filter(|_| !is_hint && !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
         }
+        // It passed the server's check before the color was forgotten, and would find an empty one.
+        if let Some((id, color)) = request.awaited().zip(request.color())
+            && !is_hint
+            && self.appenders.forgotten.contains(color)
+        {
+            return self.io.fail((from, id), Failure::deleted(color));
+        }
         match request {
             DecodedRequest::Append(request) => self.on_append(from, &request),
             DecodedRequest::OpenSession { id, shard, .. } if shard != self.io.shard => {
