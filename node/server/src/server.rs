@@ -23,6 +23,7 @@ mod piggyback;
 mod placement;
 mod polling;
 mod position;
+mod predecessor;
 mod rebalancer;
 mod reconcile;
 mod relay;

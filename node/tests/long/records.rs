@@ -7,6 +7,7 @@ mod deletion;
 mod forgetting;
 mod moves;
 mod positions;
+mod recreation;
 mod stats;
 mod times;
 

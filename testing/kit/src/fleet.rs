@@ -382,6 +382,12 @@ impl Fleet {
         }
     }
 
+    /// [`Net::block`] for two slots.
+    pub fn block(&self, from: usize, to: usize, is_blocked: bool) {
+        let slots = self.slots.borrow();
+        self.net.as_ref().unwrap().block(&slots[from].namespace, &slots[to].namespace, is_blocked);
+    }
+
     /// Deletes a killed replica's store, and starts a replica with a new id in its slot. The command may have to wait
     /// for the metadata, so it runs concurrently with other tasks. The caller holds [`Fleet::changing`].
     pub async fn replace(&self, at: usize) {

@@ -88,6 +88,12 @@ impl Net {
         ip(&["-n", &self.name("hub"), "link", "set", &format!("port{}", self.index(process)), state]).unwrap();
     }
 
+    /// Drops all packets from one process to another, or delivers them again.
+    pub fn block(&self, from: &str, to: &str, is_blocked: bool) {
+        let verb = if is_blocked { "add" } else { "delete" };
+        ip(&["-n", &self.name(from), "route", verb, "blackhole", &self.host(to)]).unwrap();
+    }
+
     /// A command that runs a program in a process's namespace.
     pub fn command(&self, process: &str, program: &str) -> Command {
         let mut command = Command::new("ip");

@@ -40,6 +40,12 @@ impl Deletions {
 }
 
 impl ClusterRecord {
+    /// The number of ids that were issued since this one, modulo the limit of colors.
+    #[must_use]
+    pub fn age_of(&self, color: Color) -> u64 {
+        self.next_color.0.wrapping_sub(color.serial()) % (1 << MARK_SHIFT)
+    }
+
     /// The number of colors that are neither deleted nor moved away, given the number of tombstones.
     #[must_use]
     pub fn live_colors(&self, tombstones: u64) -> u64 {

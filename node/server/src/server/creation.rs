@@ -74,10 +74,19 @@ impl Server {
         attempt: impl AsyncFn(Deletions) -> Result<Option<T>, OperationError>,
     ) -> Result<T, Failure> {
         let mut passed = Epoch(0);
+        let mut checked = None;
         loop {
             let guard = self.catalog.changing.lock().await;
             let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
             self.wait_for_watch(version).await?;
+            // Older ones were checked when the next was created.
+            let newest = self.catalog.tombstones.borrow().named(name).min_by_key(|color| cluster.age_of(*color));
+            if let Some(color) = newest.filter(|_| newest != checked && !self.is_single_process()) {
+                drop(guard);
+                self.check_deletion_is_known(color).await?;
+                checked = newest;
+                continue;
+            }
             let earlier_owners = self.catalog.tombstones.borrow().owners_of(name);
             let floor =
                 operations::epoch_to_pass(&*self.metadata, &cluster, owner, &earlier_owners).await.map_err(&failure)?;

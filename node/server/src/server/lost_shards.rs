@@ -20,7 +20,7 @@ use crate::logging;
 /// Delay before a metadata read is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Timeout for connecting to a replica.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most colors of one batch that are read concurrently.
 const MAX_LOOKUPS: usize = 32;
 
@@ -73,9 +73,12 @@ impl Server {
 
     pub(super) async fn reaches(&self, replica: &ReplicaRecord) -> bool {
         // A replica without an address is in this process.
-        let (Some(peers), Some(address)) = (&self.peers, replica.addresses.first()) else { return true };
+        let Some(address) = replica.addresses.first().filter(|_| self.peers.is_some()) else { return true };
+        self.dial_as_client(address).await.is_some()
+    }
+
+    pub(super) async fn dial_as_client(&self, address: &str) -> Option<ClientConnection> {
         let own = hello(self.cluster, Role::Client);
-        let dialed = timeout(DIAL_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
-        dialed.is_ok_and(|connection: Result<ClientConnection, _>| connection.is_ok())
+        timeout(DIAL_TIMEOUT, self.peers.as_ref()?.transport.dial(address, &own, &self.access.key)).await.ok()?.ok()
     }
 }

@@ -1,0 +1,46 @@
+//! A name is reused only once the shard of its deleted color has stopped serving that.
+
+use std::time::Duration;
+
+use flexlog_client::ColorSpec;
+use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS};
+use flexlog_testkit::turn;
+
+use super::PATIENCE;
+
+#[test]
+fn a_shard_without_the_metadata_holds_back_the_name_of_its_deleted_color() {
+    let _turn = turn();
+    let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false, has_small_areas: false };
+    // A thread of its own: it stays in the client's namespace.
+    let test = std::thread::spawn(move || {
+        let Some(fleet) = Fleet::start(plan) else { return };
+        let Some(net) = &fleet.net else { return };
+        net.enter_client();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(recreate(&fleet));
+    });
+    test.join().unwrap();
+}
+
+async fn recreate(fleet: &Fleet) {
+    let spec = || ColorSpec::new("c").owner("leaf-1");
+    let writer = fleet.client(0, PATIENCE).await;
+    let old = writer.log(&writer.ensure_color(spec()).await.unwrap()).unwrap();
+    old.append("before").await.unwrap();
+    // These two ask a replica of the other shard.
+    let operator = fleet.client(REPLICAS, PATIENCE).await;
+    let hasty = fleet.client(REPLICAS, Duration::from_secs(2)).await;
+
+    let block = |is_blocked| {
+        fleet.replicas_of(0).into_iter().for_each(|at| fleet.block(fleet.slot("root"), at, is_blocked));
+    };
+    block(true);
+    assert_eq!(operator.delete_color("c").await, Ok(true));
+    hasty.ensure_color(spec()).await.unwrap_err();
+    operator.ensure_color(ColorSpec::new("other").owner("leaf-2")).await.unwrap();
+    let last = old.append("after the deletion").await.unwrap();
+
+    block(false);
+    let new = operator.log(&operator.ensure_color(spec()).await.unwrap()).unwrap();
+    assert!(new.append("first").await.unwrap() > last);
+}
