@@ -645,6 +645,10 @@ impl Sequencer {
             }
         } else if self.parent.add_seal(from, by, nth) {
             self.children.seal_all(by, out);
+            // If every child is skipped, no report will follow.
+            if !self.missing.is_empty() {
+                self.answer_seals(out);
+            }
         } else {
             self.answer_seals(out);
         }

@@ -21,7 +21,14 @@ pub(super) const ALL: &[Scenario] = &[
         name: "failovers-beside-a-lost-shard",
         execution: 28,
         says: "a shard loses all replicas, every position above it is replaced, and then the replicas return",
-        cluster: Cluster { shape: three_shards, members: 2, outside: 0, min_view: 2, slow: false, initiators: 0 },
+        cluster: Cluster { shape: one_leaf, members: 2, outside: 0, min_view: 2, slow: false, initiators: 0 },
+        script: failovers_beside_a_lost_shard,
+    },
+    Scenario {
+        name: "failovers-above-a-leaf-without-shards",
+        execution: 28,
+        says: "a leaf's only shard loses all replicas, and the leaf is replaced before the positions above it",
+        cluster: Cluster { shape: two_leaves, members: 2, outside: 0, min_view: 2, slow: false, initiators: 0 },
         script: failovers_beside_a_lost_shard,
     },
     Scenario {
@@ -40,14 +47,25 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-/// One leaf with three shards. It and the root own narrow and wide colors, with and without the lost shard.
-fn three_shards(cluster: &Cluster, kind: &Kind) -> Shape {
+fn one_leaf(cluster: &Cluster, kind: &Kind) -> Shape {
+    three_shards(cluster, kind, LEAF, LEAF)
+}
+
+fn two_leaves(cluster: &Cluster, kind: &Kind) -> Shape {
+    three_shards(cluster, kind, LEAF + 1, INNER)
+}
+
+/// The lost shard is under [`LEAF`], and two others under `other_leaf`. The root and `owner` own narrow and wide
+/// colors, with and without the lost shard.
+fn three_shards(cluster: &Cluster, kind: &Kind, other_leaf: usize, owner: usize) -> Shape {
     let mut shape = Shape::default();
-    for parent in [None, Some(ROOT), Some(INNER)] {
+    for parent in [None, Some(ROOT), Some(INNER), Some(INNER)].into_iter().take(other_leaf + 1) {
         shape.add_place(parent);
     }
-    (0..3).for_each(|_| shape.add_shard(LEAF, cluster.members, 0, kind));
-    for owner in [ROOT, LEAF] {
+    for leaf in [other_leaf, other_leaf, LEAF] {
+        shape.add_shard(leaf, cluster.members, 0, kind);
+    }
+    for owner in [ROOT, owner] {
         for shards in [vec![0, LOST], vec![0], vec![0, 1], vec![LOST]] {
             shape.add_color(owner, shards.len() > 1, shape.colors.len() as u64 + 1, shards);
         }
