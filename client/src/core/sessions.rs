@@ -83,8 +83,8 @@ impl<A> Sessions<A> {
     /// The session for the decision of an atomic append to `color`. It is one that is in use, because only appends
     /// reveal that a session has expired.
     pub(super) fn for_decision(&self, shard: ShardId, color: Color) -> SessionKey {
-        let is_first_in_use = self.at(shard).first().is_some_and(|first| first.open() > 0);
-        if is_first_in_use { SessionKey::first(shard) } else { self.of_color(shard, color) }
+        let in_use = self.at(shard).iter().position(|session| session.open() > 0);
+        in_use.map_or_else(|| self.of_color(shard, color), |index| SessionKey { shard, index })
     }
 
     /// The session that can take an append now. It may not exist yet.
