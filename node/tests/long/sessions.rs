@@ -72,5 +72,5 @@ async fn a_shard_without_a_free_session_is_not_healthy() {
     closes.pop();
     connection.sender.send(&mut closes).await.unwrap();
     until("the shard is ready", || ready().status == 200 && open_sessions(&server) == 1);
-    assert!(server.run(&["status", "--check"]).contains(" 1 session\n"));
+    assert!(server.run(&["status", "--check"]).contains(" 1 sessions\n"));
 }

@@ -25,6 +25,10 @@ struct Reuse {
     permit: Option<SemaphorePermit<'static>>,
 }
 
+// With tokio's feature `parking_lot`, the permit would take these traits from the public reader and writer.
+impl std::panic::UnwindSafe for Reuse {}
+impl std::panic::RefUnwindSafe for Reuse {}
+
 impl Reuse {
     fn on_filled(&mut self, buffer: &BytesMut) {
         self.is_large |= buffer.len() > LARGE_BYTES;

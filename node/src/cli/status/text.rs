@@ -54,14 +54,8 @@ fn one_process(report: &Report) -> Lines {
     warnings(report, &mut lines);
     for shard in &status.shards {
         let line = format!(
-            "shard {}    {}: epoch {}, view {}, log at {} (committed {}), {}",
-            shard.shard,
-            shard.state,
-            shard.epoch,
-            shard.view,
-            shard.last,
-            shard.commit,
-            count(shard.sessions, "session")
+            "shard {}    {}: epoch {}, view {}, log at {} (committed {}), {} sessions",
+            shard.shard, shard.state, shard.epoch, shard.view, shard.last, shard.commit, shard.sessions
         );
         lines.push((style_of(shard.is_serving()), line));
         if let Some(low) = report.tags_low(shard.shard) {
