@@ -100,7 +100,7 @@ impl Cluster {
         let mut all: Vec<Reservation> = self.send_if_supported(&NameOperation::Reservations).await?.unwrap_or_default();
         all.retain(is_selected);
         for reservation in &all {
-            self.send::<()>(&NameOperation::Release(reservation.name().to_owned())).await?;
+            self.send::<()>(&NameOperation::Release(reservation.clone())).await?;
         }
         Ok(!all.is_empty())
     }

@@ -106,8 +106,8 @@ pub enum NameOperation {
     Reserve(Reservation, Epoch),
     /// Replies with all reservations.
     Reservations,
-    /// Removes the reservation with this name.
-    Release(String),
+    /// Removes a reservation.
+    Release(Reservation),
 }
 
 /// The cluster's transfers, balancing settings, active shards and voters.

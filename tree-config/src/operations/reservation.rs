@@ -40,10 +40,20 @@ impl Reservation {
         Some(Self { name: (*names.last()?).to_owned(), words })
     }
 
-    /// The last of its names, which identifies it.
+    /// The last of its names, by which an operator refers to it.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether all its names are among these.
+    #[must_use]
+    pub fn is_within<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> bool {
+        let mut rest = self.words.clone();
+        for (index, mask) in names.into_iter().flat_map(|name| bits(name, self.words.len())) {
+            rest.get_mut(index).into_iter().for_each(|word| *word &= !mask);
+        }
+        rest.iter().all(|word| *word == 0)
     }
 
     /// Whether it has this name, in any Unicode normalization form.
@@ -60,15 +70,14 @@ fn bits(name: &str, words: usize) -> impl Iterator<Item = (usize, u64)> + use<> 
     (seed..seed + HASHES).map(mix).map(move |hash| ((hash >> 32) as usize % words.max(1), 1 << (hash % 64)))
 }
 
-/// Reserves names, and makes every color that is created from now on continue above the epoch `above`. Replaces a
-/// reservation with the same [name](Reservation::name).
+/// Reserves names, and makes every color that is created from now on continue above the epoch `above`.
 ///
 /// # Errors
 /// [`OperationError::Transfer`] if there are too many reservations; read and commit errors.
 pub async fn reserve_names(store: &dyn Metadata, names: &Reservation, above: Epoch) -> Result<(), OperationError> {
     let reserved = |cluster: ClusterRecord| {
         let mut all = cluster.reservations();
-        all.retain(|known| known.name != names.name);
+        all.retain(|known| known != names);
         all.push(names.clone());
         if all.len() > MAX_TRANSFERS || all.iter().map(|known| known.words.len()).sum::<usize>() > 4 * MAX_WORDS {
             let why = "too many restores are unfinished: wait for them, or cancel those that `flexlog status` names";
@@ -80,14 +89,14 @@ pub async fn reserve_names(store: &dyn Metadata, names: &Reservation, above: Epo
     update(store, Key::Cluster, reserved).await.map(drop)
 }
 
-/// Removes the reservation with this [name](Reservation::name).
+/// Removes a reservation.
 ///
 /// # Errors
 /// A read or the commit failed.
-pub async fn release_names(store: &dyn Metadata, name: &str) -> Result<(), OperationError> {
+pub async fn release_names(store: &dyn Metadata, names: &Reservation) -> Result<(), OperationError> {
     let released = |cluster: ClusterRecord| {
         let mut all = cluster.reservations();
-        all.retain(|known| known.name != name);
+        all.retain(|known| known != names);
         Ok(cluster.with_reservations(all))
     };
     update(store, Key::Cluster, released).await.map(drop)
@@ -96,6 +105,12 @@ pub async fn release_names(store: &dyn Metadata, name: &str) -> Result<(), Opera
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_of_some_names_does_not_own_the_reservation_of_all() {
+        let all = Reservation::of(&["a", "z"]).unwrap();
+        assert!(all.is_within(["a", "b", "z"]) && !all.is_within(["z"]));
+    }
 
     #[test]
     fn a_reservation_has_all_its_names_and_few_others() {

@@ -27,7 +27,7 @@ pub(super) fn latest_in(manifest: &Manifest) -> Epoch {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Choice {
     pub epoch: Epoch,
-    is_clock_behind: bool,
+    pub is_clock_behind: bool,
 }
 
 impl Choice {

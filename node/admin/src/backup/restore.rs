@@ -148,13 +148,13 @@ pub async fn restore_with(
     }
 
     let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
-    let outcome = run.restore_all(missing, choice, &mut done).await;
+    // After a failure the names stay reserved, or waiting clients would create the remaining colors.
+    run.restore_all(missing, choice, &mut done).await?;
     // This includes the reservation of an interrupted run.
-    let is_own = |names: &Reservation| entries.iter().any(|entry| entry.name == names.name());
+    let is_own = |names: &Reservation| names.is_within(entries.iter().map(|entry| entry.name.as_str()));
     if let Err(why) = cluster.release_names(is_own).await {
         remark(&format!("the names of the colors stay reserved until the restore is run again: {why}"));
     }
-    outcome?;
     if !twins.is_empty() {
         return Err(Error::Impossible(format!(
             "all colors were restored except '{}': another name differs only in how its accents are encoded. Restore \
@@ -202,12 +202,18 @@ impl Run<'_> {
     async fn restore_all(&self, missing: Vec<&Entry>, choice: Choice, done: &mut Restored) -> Result<(), Error> {
         let names = Vec::from_iter(missing.iter().map(|entry| entry.name.as_str()));
         let Some(names) = Reservation::of(&names) else { return Ok(()) };
+        // This may refuse the restore, so it precedes any change.
+        if choice.is_clock_behind {
+            choice.record(self.repository, self.remark).await?;
+        }
         let reserve = NameOperation::Reserve(names, choice.epoch);
         if retry(&Cell::default(), async || Ok(self.cluster.send_if_supported::<()>(&reserve).await?)).await?.is_none()
         {
             (self.remark)("the node is of an earlier release, and reserves no names: start clients after the restore");
         }
-        choice.record(self.repository, self.remark).await?;
+        if !choice.is_clock_behind {
+            choice.record(self.repository, self.remark).await?;
+        }
 
         // After a failure the restores in flight still finish, so that no color is left half filled.
         let has_failed = Cell::new(false);

@@ -83,8 +83,8 @@ impl Server {
                 let cluster = operations::cluster(metadata).await.map_err(failure)?;
                 return reply(cluster.map(|cluster| cluster.reservations()).unwrap_or_default());
             }
-            Ok(NameOperation::Release(name)) => {
-                return reply(operations::release_names(metadata, &name).await.map_err(failure)?);
+            Ok(NameOperation::Release(names)) => {
+                return reply(operations::release_names(metadata, &names).await.map_err(failure)?);
             }
             _ => {}
         }

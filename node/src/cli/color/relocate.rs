@@ -51,7 +51,12 @@ async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
     let transfers = cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
     let found = transfers.into_iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
     let is_move = found.as_ref().is_some_and(|transfer| transfer.from.is_some());
-    let was_reserved = !is_move && cluster.release_names(|names| names.contains(color)).await?;
+    let was_reserved = !is_move
+        && cluster
+            .release_names(|names| {
+                composed(names.name()) == composed(color) || found.is_some() && names.contains(color)
+            })
+            .await?;
     let transfer = match found {
         Some(transfer) => transfer,
         None if was_reserved => return Ok(()),

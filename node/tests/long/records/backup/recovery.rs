@@ -34,7 +34,7 @@ async fn queued_names_are_reserved_until_the_restore_is_cancelled_or_complete() 
     assert!(refused.contains("being restored"), "{refused}");
     let saved: SeqNum = "9.0".parse().unwrap();
     resume(&client.color("not in the backup").await.unwrap(), saved).await;
-    new.run(&["color", "move", "c7", "--cancel"]);
+    new.run(&["color", "move", "c8", "--cancel"]);
     resume(&client.color("c7").await.unwrap(), saved).await;
 
     kill_when(new.command(&["restore", backups, "--missing"]), &is_reserved).await;
