@@ -89,7 +89,8 @@ impl Access {
             let lost = if is_lost { ", as before the metadata was lost" } else { "" };
             let key = &setup.key;
             logging::warn!(
-                "rights are on{lost}, and there is no token: `flexlog token create admin --token-file {key}`"
+                "rights are on{lost}, and there is no token: `flexlog token create admin --token-file {key}`, with \
+                 --cluster and --ca as for any client"
             );
         }
         let access = Self {

@@ -365,7 +365,8 @@ pub async fn accept_shown(
         Kind::Tcp(stream) => {
             let words = |_: &Hello| {
                 Some(
-                    "it came by plain TCP, and this port is for QUIC: connect with certificates (--certs DIR)"
+                    "it came by plain TCP, and this port is for QUIC: connect with certificates (--certs DIR), or with \
+                     --ca FILE and a token"
                         .to_owned(),
                 )
             };

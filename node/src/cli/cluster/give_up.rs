@@ -53,7 +53,10 @@ pub(super) async fn run(args: GiveUpArgs) -> Result<(), Stop> {
         let colors = lost::check(&cluster, shard).await?;
         args.confirm(cluster.client().cluster(), &colors).await?;
         lost::give_up(&cluster, shard).await?;
-        (colors, "Remove the shard from the topology file, run `flexlog cluster apply`")
+        (
+            colors,
+            "Remove the shard from the topology file, raise its `revision` if it has one, run `flexlog cluster apply`",
+        )
     };
     let line = format!(
         "gave up shard {shard} and deleted {}. {next}, and bring the colors back with `flexlog restore SRC --missing`",
