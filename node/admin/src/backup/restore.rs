@@ -148,13 +148,13 @@ pub async fn restore_with(
     }
 
     let mut done = Restored { id, skipped: (entries.len() - missing.len()) as u64, ..Restored::default() };
-    // After a failure the names stay reserved, or waiting clients would create the remaining colors.
-    run.restore_all(missing, choice, &mut done).await?;
+    let outcome = run.restore_all(missing, choice, &mut done).await;
     // This includes the reservation of an interrupted run.
     let is_own = |names: &Reservation| names.is_within(entries.iter().map(|entry| entry.name.as_str()));
     if let Err(why) = cluster.release_names(is_own).await {
         remark(&format!("the names of the colors stay reserved until the restore is run again: {why}"));
     }
+    outcome?;
     if !twins.is_empty() {
         return Err(Error::Impossible(format!(
             "all colors were restored except '{}': another name differs only in how its accents are encoded. Restore \
