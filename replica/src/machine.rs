@@ -391,6 +391,9 @@ impl Replica {
             let damage = self.exports.on_fetched(fetch, result, &mut self.io);
             return damage.into_iter().for_each(|damage| self.repair().on_read_damaged(damage, None));
         }
+        let Some(result) = result.map(|records| self.donor.collect(fetch, records, &mut self.io)).transpose() else {
+            return;
+        };
         match (self.donor.finish_fetch(fetch), result) {
             (Some(PeerFetch::Copy(request)), result) => self.repair().on_fetched(fetch, Read::Peer(request), result),
             (Some(PeerFetch::Pull(request)), Ok(records)) => request.answer(Some(records), &mut self.io),

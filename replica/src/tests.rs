@@ -596,6 +596,20 @@ fn a_missing_record_is_pulled_from_a_member_that_has_it() {
 }
 
 #[test]
+fn an_append_is_pulled_whole_though_it_takes_two_reads() {
+    let (mut bench, session) = Bench::serving();
+    let append = make(session, 1, &["a", "b"]);
+    bench.append_with(session, 1, 1, &["a", "b"]);
+    bench.fence();
+    bench.commit(Body::Assign(vec![Assign::one(append.token(), COLOR, n(1, 0), 2)]));
+    let from = ReplicaId(1);
+    bench.step(Input::Peer { from, message: PeerMessage::Pull { token: append.token() } });
+    let fetch = bench.fetches.pop().unwrap().id;
+    bench.step(Input::Fetched { fetch, result: Ok(vec![(n(1, 0), append.records()[0].clone())]) });
+    assert_eq!(bench.fetch(), [Output::ToPeer { to: from, message: PeerMessage::Pulled(Arc::new(append)) }]);
+}
+
+#[test]
 fn a_nonce_names_one_session_which_is_told_once_committed() {
     let mut bench = Bench::fresh();
     bench.seal(1);

@@ -9,13 +9,15 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
 use crate::checkpoint;
-use crate::io::Io;
+use crate::io::{Io, Limit};
 use crate::message::{CopyPurpose, FetchId, Output, Records};
 use crate::session::{Slot, SlotState};
 use crate::state::State;
 
 /// Bytes of a snapshot in one message.
 const PIECE_BYTES: usize = 1 << 20;
+/// A pulled append is of use only as a whole.
+const APPEND_LIMIT: Limit = (COPY_LIMIT.0, usize::MAX);
 
 /// A learner wants a snapshot at or above `behind`; `runs` describe its log.
 #[derive(Debug)]
@@ -59,6 +61,8 @@ pub(crate) struct Donor {
     /// They wait until enough is known to be committed here.
     snapshot_requests: Vec<SnapshotRequest>,
     fetches: FxHashMap<FetchId, PeerFetch>,
+    /// The first records of the appends whose rest these fetches read.
+    prefixes: FxHashMap<FetchId, Records>,
     /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so they are told from here
     /// when the numbers are settled.
     pub(crate) pulled: FxHashSet<Token>,
@@ -95,8 +99,7 @@ impl Donor {
             let why = format!("replica {} does not know what is settled of {color}/{from}", io.id);
             return request.refuse(why, false, io);
         }
-        // An append is of use only as a whole.
-        let limit = if request.purpose() == CopyPurpose::Pull { (COPY_LIMIT.0, usize::MAX) } else { COPY_LIMIT };
+        let limit = if request.purpose() == CopyPurpose::Pull { APPEND_LIMIT } else { COPY_LIMIT };
         self.fetches.insert(io.fetch(color, None, from..upto, limit), PeerFetch::Copy(request));
     }
 
@@ -126,8 +129,44 @@ impl Donor {
         }
     }
 
+    /// Returns all records of a fetch, or `None` if it goes on: a read stops at the end of an SSD file, even within an
+    /// append that a peer pulls.
+    pub(crate) fn collect(&mut self, fetch: FetchId, records: Records, io: &mut Io) -> Option<Records> {
+        let Some((color, first, upto)) = self.fetches.get(&fetch).and_then(PeerFetch::pulled_numbers) else {
+            return Some(records);
+        };
+        let next = records.last().map(|(number, _)| number.above());
+        let mut all = self.prefixes.remove(&fetch).unwrap_or_default();
+        all.extend(records);
+        let Some(next) = next.filter(|next| *next < upto && first.plus(all.len() as u32) == Some(*next)) else {
+            return Some(all);
+        };
+        let request = self.fetches.remove(&fetch)?;
+        let rest = io.fetch(color, None, next..upto, APPEND_LIMIT);
+        self.fetches.insert(rest, request);
+        self.prefixes.insert(rest, all);
+        None
+    }
+
     pub(crate) fn finish_fetch(&mut self, fetch: FetchId) -> Option<PeerFetch> {
+        self.prefixes.remove(&fetch);
         self.fetches.remove(&fetch)
+    }
+}
+
+impl PeerFetch {
+    /// If it reads one append: its color, its first number and the end of its numbers.
+    fn pulled_numbers(&self) -> Option<(Color, SeqNum, SeqNum)> {
+        match self {
+            Self::Copy(request) if request.purpose() == CopyPurpose::Pull => {
+                let most = request.from.plus(APPEND_LIMIT.0 as u32).unwrap_or(SeqNum::MAX);
+                Some((request.color, request.from, request.upto.min(most)))
+            }
+            Self::Pull(PullRequest { slot: slot @ Slot { state: SlotState::Assigned(first, _), .. }, .. }) => {
+                Some((slot.color, *first, first.plus(slot.records)?))
+            }
+            _ => None,
+        }
     }
 }
 
