@@ -42,6 +42,8 @@ pub(crate) struct Rot {
     /// Which write staged a token last, and which wrote a record by its number.
     staged: BTreeMap<Token, u64>,
     numbered: BTreeMap<(Color, SeqNum), u64>,
+    /// The write of the last checkpoint.
+    checkpoint: u64,
     /// A repair had no room.
     pub(crate) was_full: bool,
 }
@@ -72,7 +74,8 @@ impl Rot {
                 }
             }
             Write::Nothing => says = 0,
-            Write::Entry(_) | Write::Fence(_) | Write::Checkpoint(..) | Write::Truncate(_) | Write::Commit(_) => {}
+            Write::Checkpoint(..) => self.checkpoint = self.writes,
+            Write::Entry(_) | Write::Fence(_) | Write::Truncate(_) | Write::Commit(_) => {}
         }
         self.pending.push_back(Pending { write: self.writes, says, mends });
     }
@@ -203,6 +206,12 @@ impl World {
         let ssd = self.machines[at].ssd.clone();
         let mut places: Vec<(Option<String>, usize)> = Vec::new();
         places.extend(find(&media.bytes(), &encoded).map(|place| (None, place)));
+        // A checkpoint in a small area relocates staged appends. Damage to the new copy looks like a torn write, until
+        // a later entry says that it was durable.
+        let rot = &self.history.ledgers[at].rot;
+        if self.kind.small_areas && places.len() > 1 && rot.known < rot.checkpoint {
+            return;
+        }
         for name in ssd.iter().flat_map(|ssd| ssd.list().unwrap_or_default()) {
             let bytes = ssd.as_ref().and_then(|ssd| ssd.contents(&name)).unwrap_or_default();
             places.extend(find(&bytes, &encoded).map(|place| (Some(name.clone()), place)));
