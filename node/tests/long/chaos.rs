@@ -270,8 +270,8 @@ impl Chaos {
     async fn frozen(&self, at: usize) {
         self.tell("stopped until readers go on", at, "");
         self.fleet.signal(at, Signal::STOP);
-        self.load.grow(1, WHOLE).await;
-        self.load.until_read(WHOLE).await;
+        self.load.grow(1, self.whole_in()).await;
+        self.load.until_read(self.whole_in()).await;
         self.fleet.signal(at, Signal::CONT);
     }
 

@@ -186,16 +186,21 @@ impl Chaos {
             let (name, _, width) = colors[seeded.below(colors.len() as u64) as usize];
             let shard = (1 + seeded.below(SHARDS as u64)).to_string();
             let owner = ["root", "inner"][seeded.below(2) as usize];
+            // During a change, the default placement could choose the guests' shard just before it is lost.
+            let unchanged = self.fleet.changing.try_lock();
             let target = match seeded.below(2 * u64::from(width)) {
                 0 => vec!["--shard", &shard],
                 1 => vec!["--shard", &shard, "--owner", owner],
-                _ => vec!["--width", "2", "--owner", owner],
+                _ if unchanged.is_ok() => vec!["--width", "2", "--owner", owner],
+                _ => vec!["--shard", "1", "--shard", "2", "--owner", owner],
             };
+            let unchanged = unchanged.ok().filter(|_| target.contains(&"--width"));
             if seeded.below(3) == 0 {
                 let _ = tokio::join!(self.move_color(name, &target), self.kill_root(&mut seeded));
             } else {
                 let _ = self.move_color(name, &target).await;
             }
+            drop(unchanged);
             sleep(between(&mut seeded, 200, 2000)).await;
         }
     }
