@@ -79,8 +79,8 @@ impl Server {
     async fn reaches_min_view(self: &Rc<Self>, shard: ShardId) -> bool {
         let mut needed = self.catalog.tree().shard(shard).map_or(0, |record| record.min_view);
         let mut dials = FuturesUnordered::new();
-        for record in self.catalog.tree().replicas_of(shard).cloned() {
-            let server = Rc::clone(self);
+        for record in self.catalog.tree().replicas_of(shard) {
+            let (server, record) = (Rc::clone(self), record.clone());
             // As a task it completes its handshake even if the result is no longer needed.
             dials.push(spawn_local(async move { server.reaches(&record).await }));
         }
