@@ -26,7 +26,7 @@ pub(super) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "failovers-above-a-leaf-without-shards",
-        execution: 28,
+        execution: 33,
         says: "a leaf's only shard loses all replicas, and the leaf is replaced before the positions above it",
         cluster: Cluster { shape: two_leaves, members: 2, outside: 0, min_view: 2, slow: false, initiators: 0 },
         script: failovers_beside_a_lost_shard,
