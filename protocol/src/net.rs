@@ -1,14 +1,13 @@
 //! Transports: how two sides of a connection exchange messages.
 //!
-//! A [`Connection`] is a [`Sender`] of one kind of message and a [`Receiver`] of the other, so a task can read while
-//! it, or another one, writes. There are four transports: `quic` between machines (behind the feature of that name),
-//! [`tcp`], [`shm`] in its place on one machine, and [`in_process`], which hands the messages over as they are. All begin with the same handshake
-//! ([`Hello`], [`Welcome`](crate::api::Welcome)) and the same checks, and all pass the same conformance tests. They rely
-//! on a tokio runtime with its I/O and time drivers enabled.
+//! A [`Connection`] is a [`Sender`] of one message type and a [`Receiver`] of another, so it can be read and written
+//! concurrently. There are four transports: `quic` between machines (behind the feature of that name), [`tcp`], [`shm`]
+//! in place of TCP on one machine, and [`in_process`], which passes messages without encoding them. All begin with the
+//! same handshake ([`Hello`], [`Welcome`](crate::api::Welcome)) and pass the same conformance tests. They need a tokio
+//! runtime with its I/O and time drivers enabled.
 //!
-//! Messages arrive in the order in which they were sent, each once, or the connection is at its end. Both halves may be
-//! used inside `select!`: what [`Sender::send`] has taken goes out with the next call if this one is dropped, and
-//! [`Receiver::recv`] loses nothing.
+//! Messages arrive once and in order, or the connection ends. Both halves are cancellation safe: the next call sends
+//! the messages that a cancelled [`Sender::send`] had taken, and a cancelled [`Receiver::recv`] loses nothing.
 
 mod accepted;
 mod frame;
@@ -34,10 +33,10 @@ pub use crate::link;
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
 
-/// How long [`close`] waits for the other side to take in the reason and leave.
+/// How long [`close`] waits for the peer to read the reason and disconnect.
 pub const CLOSING_TIME: Duration = Duration::from_secs(1);
 
-/// Why a connection cannot be used any more.
+/// An error that ends an established connection.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The network failed.
@@ -45,18 +44,18 @@ pub enum NetError {
     Io {
         /// The other side's address.
         peer: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The other side does not speak the protocol, or a message does not fit into it.
+    /// The peer violated the protocol, or a message cannot be encoded.
     #[error("{peer}: {source}")]
     Wire {
         /// The other side's address.
         peer: String,
-        /// What is wrong.
+        /// The protocol error.
         source: WireError,
     },
-    /// The other side is gone.
+    /// The peer closed the connection.
     #[error("the connection to {peer} is closed")]
     Closed {
         /// The other side's address.
@@ -64,23 +63,23 @@ pub enum NetError {
     },
 }
 
-/// Why there is no connection.
+/// A failure to establish a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// Nothing listens at the address.
     #[error("cannot reach a node at {address}: {source}. Is it running (`flexlog up`), and is the address right?")]
     Unreachable {
-        /// As given.
+        /// The address that was dialed.
         address: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The other side did not do its part in time.
+    /// The handshake did not complete in time.
     #[error("{address} did not answer within {} ms: is it a FlexLog node, and is it overloaded?", after.as_millis())]
     TimedOut {
-        /// As given.
+        /// The peer's address.
         address: String,
-        /// The time it had.
+        /// The timeout that expired.
         after: Duration,
     },
     /// One side refuses the other.
@@ -88,7 +87,7 @@ pub enum ConnectError {
     Refused {
         /// The other side's address.
         address: String,
-        /// Human-readable.
+        /// The human-readable reason.
         reason: String,
     },
     /// The connection broke before the handshake was done.
@@ -97,7 +96,8 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether a later attempt may succeed: not where one side refuses the other, or does not speak the protocol.
+    /// Returns whether a retry may succeed. Refusals, except for an exceeded limit, and protocol violations are
+    /// permanent.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -107,63 +107,63 @@ impl ConnectError {
         }
     }
 
-    /// Whether it is for rights that there is no connection, and how.
+    /// Returns the kind of refusal, if access control refused the connection.
     #[must_use]
     pub fn access_refusal(&self) -> Option<AccessRefusal> {
         if let Self::Refused { reason, .. } = self { AccessRefusal::of_text(reason) } else { None }
     }
 
-    /// Never: connecting changes nothing.
+    /// Always `false`, since connecting has no side effects.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         false
     }
 }
 
-/// What the side that dials has shown in the handshake, beside its hello.
+/// The credentials that the dialing side presented in the handshake.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Shown<'a> {
-    /// From a node that checks rights: its cluster's node key, or empty.
+    /// Sent by a node that checks rights: its cluster's node key, or an empty slice.
     pub node_key: Option<&'a [u8]>,
     /// The name in its certificate, which TLS has checked.
     pub certificate: Option<&'a str>,
 }
 
-/// The half of a connection that messages go out by.
+/// The sending half of a connection.
 #[async_trait]
 pub trait Sender<M>: Send {
-    /// Sends all of `batch`, in order, and leaves it empty. An empty batch sends what an earlier, dropped call left.
+    /// Sends all of `batch` in order, and leaves it empty. An empty batch flushes the remainder of a cancelled call.
     ///
-    /// Waits while the other side does not take more, after it has taken all of `batch`. When this returns, the messages are with the transport, which
-    /// is not to say that the other side has them.
+    /// Takes the whole batch first, and then waits while the peer applies backpressure. On return the transport has the
+    /// messages, but the peer may not have received them yet.
     ///
     /// # Errors
     /// Every error is final for the connection.
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError>;
 
-    /// Sends what is left, and tells the other side that nothing follows. Its `recv` then returns `false`.
+    /// Flushes pending messages and signals the end of the stream. The peer's `recv` then returns `false`.
     ///
     /// # Errors
     /// As [`Sender::send`].
     async fn finish(&mut self) -> Result<(), NetError>;
 }
 
-/// The half of a connection that messages come in by.
+/// The receiving half of a connection.
 #[async_trait]
 pub trait Receiver<M>: Send {
-    /// Puts what has come, at least one message, at the end of `into`; waits if there is none.
+    /// Waits for at least one message, and appends all received messages to `into`.
     ///
     /// Returns `false`, with nothing added, when the other side has finished.
     ///
     /// # Errors
-    /// Every error is final for the connection. Messages that came before what is wrong may have been added.
+    /// Every error is final for the connection. Messages that preceded the error may have been appended.
     async fn recv(&mut self, into: &mut Vec<M>) -> Result<bool, NetError>;
 
-    /// Takes in and drops whatever comes until the other side has finished, or the connection broke.
+    /// Reads and discards input until the peer finishes or the connection breaks.
     async fn discard(&mut self);
 
-    /// How many bytes have come so far, parts of messages included. 0 where messages come as a whole.
+    /// The number of bytes received so far, including partial messages. 0 for a transport without a byte stream.
     fn received_bytes(&self) -> u64 {
         0
     }
@@ -192,29 +192,29 @@ pub type ClientConnection = Connection<Request, Answer>;
 /// A connection from the node's side.
 pub type NodeConnection = Connection<Answer, Request>;
 
-/// Makes connections to one node, as often as asked.
+/// A factory of connections to one node.
 #[async_trait]
 pub trait Connect: Send + Sync + 'static {
-    /// A new connection, its handshake done.
+    /// Opens a connection and completes its handshake.
     ///
     /// # Errors
-    /// [`ConnectError`]; all but `Refused` may go well later.
+    /// See [`ConnectError::is_retryable`] for the errors that are worth a retry.
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError>;
 
-    /// Where it connects to, human-readable.
+    /// The node's human-readable address.
     fn address(&self) -> String;
 }
 
-/// Ends a connection from the node's side, with a reason: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for
-/// the client to leave. Without that wait a TCP stack may throw away what the client has not read yet.
+/// Closes a connection from the node's side: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for the
+/// client to disconnect. Without that wait, TCP may discard data that the client has not read yet.
 pub async fn close(sender: &mut dyn Sender<Answer>, receiver: &mut dyn Receiver<Request>, reason: String) {
-    let goodbye = async {
+    let shutdown = async {
         if sender.send(&mut vec![Answer::Closing { reason }]).await.is_ok() && sender.finish().await.is_ok() {
             receiver.discard().await;
         }
     };
-    // Whether the client heard it makes no difference: the connection ends here.
-    let _ = tokio::time::timeout(CLOSING_TIME, goodbye).await;
+    // The connection ends whether or not the client received the reason.
+    let _ = tokio::time::timeout(CLOSING_TIME, shutdown).await;
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A connection that was accepted, before the accepting side has settled what is said on it.
+//! An accepted connection whose message types are not chosen yet.
 
 use std::fmt;
 
@@ -9,8 +9,7 @@ use super::tcp::{self, TcpHalves};
 use super::{Connection, Hello, NetError};
 use crate::wire::Message;
 
-/// A connection whose handshake is done, from the side that accepted it. The other side's role says which messages
-/// belong on it; what goes with which role is for the caller to know.
+/// An accepted connection whose handshake is complete. The caller chooses the message types from the peer's role.
 pub struct Accepted {
     pub(super) hello: Hello,
     pub(super) stream: Stream,
@@ -19,7 +18,7 @@ pub struct Accepted {
 pub(super) enum Stream {
     Tcp(TcpHalves),
     SharedMemory(ShmHalves),
-    /// With the name in the peer's certificate, if it has shown one.
+    /// Includes the name in the peer's certificate, if it presented one.
     #[cfg(feature = "quic")]
     Quic(QuicHalves, Option<String>),
 }
@@ -31,7 +30,7 @@ impl Accepted {
         &self.hello
     }
 
-    /// Its address, human-readable.
+    /// The peer's human-readable address.
     #[must_use]
     pub fn peer(&self) -> &str {
         match &self.stream {
@@ -42,8 +41,7 @@ impl Accepted {
         }
     }
 
-    /// The name that the cluster's CA gave to it: the common name of its certificate. `None` by TCP, and of a
-    /// client that has none.
+    /// The common name in the peer's certificate. `None` unless the peer presented a certificate over QUIC.
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         match &self.stream {
@@ -53,7 +51,7 @@ impl Accepted {
         }
     }
 
-    /// Waits for the first message, which stays to be received. `None` where there is none: receiving says why.
+    /// Waits for the first message without consuming it. Returns `None` on failure; the next receive reports the cause.
     pub async fn peek<In: Message>(&mut self) -> Option<In> {
         let frame = match &mut self.stream {
             Stream::Tcp(halves) => halves.peek().await,
@@ -66,11 +64,11 @@ impl Accepted {
         messages.into_iter().next()
     }
 
-    /// The same for the calling thread: its own runtime waits for the socket, and no longer the one that accepted it. By QUIC
-    /// the socket is the listener's, and stays there.
+    /// Moves the socket from the accepting runtime to the calling thread's runtime. A QUIC connection shares the
+    /// listener's socket, and does not move.
     ///
     /// # Errors
-    /// The runtime does not take the socket; the connection is closed then.
+    /// The runtime cannot register the socket. The connection is then closed.
     pub fn register_here(self) -> Result<Self, NetError> {
         match self.stream {
             Stream::Tcp(halves) => Ok(Self { stream: Stream::Tcp(tcp::register_here(halves)?), ..self }),
@@ -82,7 +80,7 @@ impl Accepted {
         }
     }
 
-    /// The connection, for the messages that go with the other side's role.
+    /// Converts this into a connection with the message types of the peer's role.
     #[must_use]
     pub fn into_connection<Out: Message, In: Message>(self) -> Connection<Out, In> {
         match self.stream {

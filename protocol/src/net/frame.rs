@@ -9,10 +9,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::wire::{self, HEADER_BYTES, Message, WireError};
 
-/// Space that a read finds at least, while there is no reason for more: below what allocators map page by page.
+/// The default read size. It is below the size from which allocators map pages directly.
 const READ_BYTES: usize = 64 << 10;
-/// A buffer that a large batch made larger than this is given back.
-const KEEP_BYTES: usize = 1 << 20;
+/// A write buffer that has grown beyond this capacity is freed.
+const MAX_RETAINED_BYTES: usize = 1 << 20;
 /// A buffer that has held more than this is large.
 const LARGE_BYTES: usize = 128 << 10;
 /// The large buffers that a process keeps for reuse. Otherwise every idle connection would keep its largest batch.
@@ -44,18 +44,18 @@ impl Reuse {
     }
 }
 
-/// What can go wrong with frames, before anyone says whose they are.
+/// A framing error, without the peer's address.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The stream failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It is not the protocol.
+    /// The bytes violate the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
-/// Reads frames from a stream, as many at a time as have come.
+/// Reads frames from a stream through a buffer.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     stream: R,
@@ -71,13 +71,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, buffer: BytesMut::new(), reuse: Reuse::default(), limit, received: 0 }
     }
 
-    /// The handshake is done: frames may be as long as any.
+    /// Raises the frame size limit to the protocol's maximum, after the handshake.
     pub fn lift_limit(&mut self) {
         self.limit = MAX_FRAME_BYTES;
     }
 
-    /// The next frame, its header taken off; `None` when the stream ended between two frames. Loses nothing when
-    /// dropped.
+    /// Returns the next frame without its header, or `None` if the stream ended between two frames. Cancellation safe.
     ///
     /// # Errors
     /// Those of the stream, `FrameTooLarge`, and `Truncated` when the stream ended inside a frame.
@@ -92,7 +91,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// A frame that is here already.
+    /// Returns the next frame if it is already buffered.
     ///
     /// # Errors
     /// `FrameTooLarge`.
@@ -100,7 +99,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         wire::split_frame(&mut self.buffer, self.limit)
     }
 
-    /// A copy of the next frame, which stays to be read. `None` where there is none of at most `limit` bytes: reading says why.
+    /// Copies the next frame without consuming it. Returns `None` if no frame of at most `limit` bytes arrives; the
+    /// next read reports the cause.
     pub(super) async fn peek(&mut self, limit: usize) -> Option<Bytes> {
         loop {
             let bytes = wire::announced(&self.buffer).unwrap_or(0);
@@ -110,32 +110,32 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.buffer.get(HEADER_BYTES..HEADER_BYTES + bytes) {
                 return Some(Bytes::copy_from_slice(frame));
             }
-            self.fill().await.ok().filter(|goes_on| *goes_on)?;
+            self.fill().await.ok().filter(|is_open| *is_open)?;
         }
     }
 
-    /// The stream, and what goes on reading from another handle of it.
+    /// Returns the stream, and a function that rebuilds the reader around another handle to it.
     pub(super) fn detach(self) -> (R, impl FnOnce(R) -> Self) {
         let Self { stream, buffer, reuse, limit, received } = self;
         (stream, move |stream| Self { stream, buffer, reuse, limit, received })
     }
 
-    /// Reads once. Returns whether the stream goes on.
+    /// Reads once. Returns `false` at the end of the stream.
     async fn fill(&mut self) -> Result<bool, FrameError> {
         if self.buffer.is_empty() {
             self.reuse.on_emptied(&mut self.buffer);
         }
         let want = HEADER_BYTES + wire::announced(&self.buffer).unwrap_or(0);
         let missing = want.saturating_sub(self.buffer.len());
-        // Memory follows what has come, not what a header promises: at most as much again.
+        // Do not trust the header's length: the buffer grows by at most the bytes already received.
         let space = missing.min(self.buffer.len().max(READ_BYTES));
         if self.buffer.capacity() - self.buffer.len() < space.max(READ_BYTES / 4) {
             self.buffer.reserve(space.max(READ_BYTES));
         }
-        let came = self.stream.read_buf(&mut self.buffer).await?;
+        let read_bytes = self.stream.read_buf(&mut self.buffer).await?;
         self.reuse.on_filled(&self.buffer);
-        self.received += came as u64;
-        if came > 0 {
+        self.received += read_bytes as u64;
+        if read_bytes > 0 {
             return Ok(true);
         }
         if self.buffer.is_empty() {
@@ -144,7 +144,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Err(WireError::Truncated { got: self.buffer.len(), want }.into())
     }
 
-    /// How many bytes have come so far.
+    /// The number of bytes received so far.
     #[must_use]
     pub fn received_bytes(&self) -> u64 {
         self.received
@@ -168,7 +168,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Writes messages to a stream, a batch with one write.
+/// Writes messages to a stream, with one write for each batch.
 #[derive(Debug)]
 pub struct FrameWriter<W> {
     stream: W,
@@ -182,18 +182,18 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { stream, buffer: BytesMut::with_capacity(4096), reuse: Reuse::default() }
     }
 
-    /// The stream, once all is written.
+    /// Returns the stream. The buffer must have been flushed.
     pub(super) fn into_stream(self) -> W {
         self.stream
     }
 
-    /// What is to be written next; for the handshake.
+    /// The buffer of unwritten bytes, into which the handshake is encoded.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Encodes all of `batch`, leaves it empty, and writes. What is not written when this is dropped goes out first
-    /// next time.
+    /// Encodes and writes all of `batch`, and leaves it empty. After a cancellation, the next call writes the remainder
+    /// first.
     ///
     /// # Errors
     /// Those of the stream, and `MessageTooLarge`.
@@ -203,7 +203,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.flush().await
     }
 
-    /// Writes what is left.
+    /// Writes the buffered bytes.
     ///
     /// # Errors
     /// Those of the stream.
@@ -215,16 +215,16 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
             }
         }
         self.reuse.on_emptied(&mut self.buffer);
-        if self.buffer.capacity() > KEEP_BYTES {
+        if self.buffer.capacity() > MAX_RETAINED_BYTES {
             self.buffer = BytesMut::with_capacity(4096);
         } else {
-            // Everything is written: the space is there for the next batch.
+            // Keep the allocation for the next batch.
             self.buffer.clear();
         }
         Ok(())
     }
 
-    /// Writes what is left, then ends the stream.
+    /// Flushes the buffer, then shuts the stream down.
     ///
     /// # Errors
     /// Those of the stream.

@@ -1,4 +1,4 @@
-//! Connections within one process: bounded channels that carry the messages as they are, nothing encoded.
+//! Connections within one process: bounded channels that carry messages without encoding them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +15,7 @@ pub const MESSAGES: usize = 1024;
 /// Connections that may wait to be accepted.
 pub const BACKLOG: usize = 64;
 
-/// A place to connect to in this process: `name` is human-readable, `hello` is the node's.
+/// Creates an in-process endpoint with the human-readable `name` and the node's `hello`.
 #[must_use]
 pub fn listen(name: impl Into<String>, hello: Hello) -> (Connector, Listener) {
     let (incoming, accepted) = mpsc::channel(BACKLOG);
@@ -30,7 +30,7 @@ pub struct Connector {
     incoming: mpsc::Sender<NodeConnection>,
 }
 
-/// Gives out the connections that clients made, as long as there is a [`Connector`].
+/// Accepts client connections for as long as a [`Connector`] exists.
 #[derive(Debug)]
 pub struct Listener {
     accepted: mpsc::Receiver<NodeConnection>,
@@ -72,7 +72,7 @@ fn connection<Out: Send + 'static, In: Send + 'static>(
     peer: String,
 ) -> Connection<Out, In> {
     Connection {
-        sender: Box::new(ChannelSender { out: Some(out), left: VecDeque::new(), peer: peer.clone() }),
+        sender: Box::new(ChannelSender { out: Some(out), pending: VecDeque::new(), peer: peer.clone() }),
         receiver: Box::new(ChannelReceiver { messages }),
         hello,
         peer,
@@ -80,10 +80,10 @@ fn connection<Out: Send + 'static, In: Send + 'static>(
 }
 
 struct ChannelSender<M> {
-    /// Gone when the side has finished.
+    /// `None` after `finish`.
     out: Option<mpsc::Sender<M>>,
-    /// Taken by a call that was dropped while it waited.
-    left: VecDeque<M>,
+    /// Messages that were taken from a batch and are not yet in the channel.
+    pending: VecDeque<M>,
     peer: String,
 }
 
@@ -92,14 +92,14 @@ impl<M: Send + 'static> Sender<M> for ChannelSender<M> {
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
         let closed = || NetError::Closed { peer: self.peer.clone() };
         let out = self.out.as_ref().ok_or_else(closed)?;
-        self.left.extend(batch.drain(..));
-        while let Some(message) = self.left.pop_front() {
+        self.pending.extend(batch.drain(..));
+        while let Some(message) = self.pending.pop_front() {
             match out.try_send(message) {
                 Ok(()) => {}
                 Err(mpsc::error::TrySendError::Closed(_)) => return Err(closed()),
                 Err(mpsc::error::TrySendError::Full(message)) => {
-                    self.left.push_front(message);
-                    // Only now wait: what is taken stays in `left` if this is dropped here.
+                    self.pending.push_front(message);
+                    // If the call is cancelled during this wait, the messages stay in `pending`.
                     drop(out.reserve().await.map_err(|_| closed())?);
                 }
             }

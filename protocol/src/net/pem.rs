@@ -1,9 +1,10 @@
-//! Reads certificates and keys as editors save them.
+//! Reads PEM files, tolerating the changes that text editors make.
 
 use std::path::Path;
 use std::{fs, io};
 
-/// Reads a PEM file, and removes what strict parsers refuse: byte order marks, whitespace around lines, and blank lines.
+/// Reads a PEM file, and removes what strict parsers refuse: byte order marks, whitespace around lines, and blank
+/// lines.
 ///
 /// # Errors
 /// The file is unreadable.

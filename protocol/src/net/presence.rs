@@ -1,9 +1,9 @@
-//! Whether the machine at the other end of a TCP connection is there.
+//! Detects that the machine at the other end of a TCP connection is unreachable.
 //!
-//! One that vanished closes nothing. While nothing is under way the system asks for it ([`watch`] has it do so). While
-//! something is, the system repeats that for a quarter of an hour, and `TCP_USER_TIMEOUT` is no way out: it also ends
-//! connections to machines that answer, but whose process does not read. So [`Watched`] looks itself whether anything was
-//! answered, as long as a task waits to read or to write.
+//! A machine that vanishes does not close its connections. On an idle connection, TCP keepalive detects that
+//! ([`enable_keepalive`]). With data in flight, the kernel retransmits for about 15 minutes instead. `TCP_USER_TIMEOUT`
+//! does not help, since it also ends connections to live machines whose process does not read. So [`Monitored`] polls
+//! `TCP_INFO` for acknowledgements while a task waits to read or write.
 
 use std::io;
 use std::mem;
@@ -17,51 +17,53 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A machine is asked whether it is there after this silence, and as often again at these intervals.
-const IDLE: Duration = Duration::from_secs(4);
-const INTERVAL: Duration = Duration::from_secs(2);
-const TIMES: u32 = 3;
-/// A machine that has answered nothing for so long is gone.
-const SILENCE: Duration = Duration::from_secs(10);
-/// How often it is looked at what was answered.
+/// The idle time before the first keepalive probe, followed by the interval and the number of probes.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+const KEEPALIVE_PROBES: u32 = 3;
+/// A machine that has acknowledged nothing for this long is considered dead.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often `TCP_INFO` is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Has the system ask for the other machine while nothing is under way.
-pub(super) fn watch(socket: impl AsFd) -> io::Result<()> {
+/// Makes the kernel probe the peer while the connection is idle.
+pub(super) fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
     let socket = socket.as_fd();
-    sockopt::set_tcp_keepidle(socket, IDLE)?;
-    sockopt::set_tcp_keepintvl(socket, INTERVAL)?;
-    sockopt::set_tcp_keepcnt(socket, TIMES)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
     sockopt::set_socket_keepalive(socket, true)?;
     Ok(())
 }
 
-/// What the system knows of a connection.
+/// The fields of `TCP_INFO` that show whether the peer is alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Signs {
-    /// Packets under way, and how often the first of them was repeated.
+struct TcpInfo {
+    /// The number of packets in flight, and of retransmissions of the oldest one.
     unacked: u32,
-    repeated: u8,
-    /// Questions in a row that were not answered: for the machine, or for room where it had none.
+    retransmits: u8,
+    /// Consecutive unanswered keepalive or zero-window probes.
     probes: u8,
-    /// Since it answered anything.
+    /// The time since the last acknowledgement.
     silent: Duration,
 }
 
-impl Signs {
-    fn is_gone(self) -> bool {
-        // A machine without room answers each question for it. They may be two minutes apart, so time alone says nothing.
-        let asked = self.unacked > 0 && u32::from(self.repeated) >= TIMES || u32::from(self.probes) >= TIMES;
-        self.silent >= SILENCE && asked
+impl TcpInfo {
+    fn is_dead(self) -> bool {
+        // A live peer answers every zero-window probe, but these may be two minutes apart, so silence alone proves
+        // nothing.
+        let was_probed = self.unacked > 0 && u32::from(self.retransmits) >= KEEPALIVE_PROBES
+            || u32::from(self.probes) >= KEEPALIVE_PROBES;
+        self.silent >= DEAD_PEER_TIMEOUT && was_probed
     }
 
     #[allow(unsafe_code, reason = "no safe crate has TCP_INFO")]
     fn of(socket: BorrowedFd<'_>) -> io::Result<Self> {
-        // SAFETY: it is made of integers, of which all may be zero.
+        // SAFETY: `tcp_info` consists of integers, for which zero is valid.
         let mut info: libc::tcp_info = unsafe { mem::zeroed() };
         let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
-        // SAFETY: the descriptor is open as long as it is borrowed, and the system writes at most `len` bytes to `info`,
-        // which has as many and is not borrowed elsewhere.
+        // SAFETY: the descriptor is open as long as it is borrowed, and the system writes at most `len` bytes to
+        // `info`, which has as many and is not borrowed elsewhere.
         let done = unsafe {
             let into = (&raw mut info).cast();
             libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
@@ -71,56 +73,56 @@ impl Signs {
         }
         Ok(Self {
             unacked: info.tcpi_unacked,
-            repeated: info.tcpi_retransmits,
+            retransmits: info.tcpi_retransmits,
             probes: info.tcpi_probes,
             silent: Duration::from_millis(info.tcpi_last_ack_recv.into()),
         })
     }
 }
 
-/// One direction of a connection, which fails when the other machine is gone.
+/// One direction of a connection, which fails when the peer's machine is dead.
 #[derive(Debug)]
-pub(super) struct Watched<H> {
+pub(super) struct Monitored<H> {
     half: H,
-    look: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<H: AsRef<TcpStream>> Watched<H> {
+impl<H: AsRef<TcpStream>> Monitored<H> {
     pub(super) fn new(half: H) -> Self {
-        Self { half, look: None }
+        Self { half, timer: None }
     }
 
     pub(super) fn into_half(self) -> H {
         self.half
     }
 
-    /// Ready when the machine is gone.
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+    /// Resolves to an error once the peer's machine is considered dead.
+    fn poll_dead(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
-            let look = self.look.get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
-            ready!(look.as_mut().poll(cx));
-            look.as_mut().reset(Instant::now() + POLL_INTERVAL);
-            if Signs::of(self.half.as_ref().as_fd()).is_ok_and(Signs::is_gone) {
-                let why = format!("the machine has answered nothing for {} s", SILENCE.as_secs());
-                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why));
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
+            ready!(timer.as_mut().poll(cx));
+            timer.as_mut().reset(Instant::now() + POLL_INTERVAL);
+            if TcpInfo::of(self.half.as_ref().as_fd()).is_ok_and(TcpInfo::is_dead) {
+                let reason = format!("the machine has answered nothing for {} s", DEAD_PEER_TIMEOUT.as_secs());
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
         }
     }
 }
 
-impl<H: AsyncRead + AsRef<TcpStream> + Unpin> AsyncRead for Watched<H> {
+impl<H: AsyncRead + AsRef<TcpStream> + Unpin> AsyncRead for Monitored<H> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match Pin::new(&mut self.half).poll_read(cx, into) {
-            Poll::Pending => self.poll_gone(cx).map(Err),
+            Poll::Pending => self.poll_dead(cx).map(Err),
             done => done,
         }
     }
 }
 
-impl<H: AsyncWrite + AsRef<TcpStream> + Unpin> AsyncWrite for Watched<H> {
+impl<H: AsyncWrite + AsRef<TcpStream> + Unpin> AsyncWrite for Monitored<H> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.half).poll_write(cx, bytes) {
-            Poll::Pending => self.poll_gone(cx).map(Err),
+            Poll::Pending => self.poll_dead(cx).map(Err),
             done => done,
         }
     }
@@ -139,25 +141,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_gone_when_it_answers_nothing_that_it_was_asked() {
-        let silent = Signs { unacked: 0, repeated: 0, probes: 0, silent: SILENCE };
-        assert!(!silent.is_gone(), "nobody asked");
+    fn peer_is_dead_after_unanswered_probes_or_retransmissions() {
+        let silent = TcpInfo { unacked: 0, retransmits: 0, probes: 0, silent: DEAD_PEER_TIMEOUT };
+        assert!(!silent.is_dead(), "nothing was sent");
         let late = Duration::from_secs(120);
-        assert!(!Signs { probes: 1, silent: late, ..silent }.is_gone(), "the answer may be under way");
-        assert!(Signs { probes: 3, silent: late, ..silent }.is_gone());
-        assert!(!Signs { unacked: 9, repeated: 2, ..silent }.is_gone());
-        assert!(Signs { unacked: 9, repeated: 5, ..silent }.is_gone());
-        assert!(!Signs { unacked: 9, repeated: 5, silent: SILENCE / 2, ..silent }.is_gone());
-        assert!(!Signs { repeated: 5, ..silent }.is_gone(), "all has been answered since");
+        assert!(!TcpInfo { probes: 1, silent: late, ..silent }.is_dead(), "the answer may be in flight");
+        assert!(TcpInfo { probes: 3, silent: late, ..silent }.is_dead());
+        assert!(!TcpInfo { unacked: 9, retransmits: 2, ..silent }.is_dead());
+        assert!(TcpInfo { unacked: 9, retransmits: 5, ..silent }.is_dead());
+        assert!(!TcpInfo { unacked: 9, retransmits: 5, silent: DEAD_PEER_TIMEOUT / 2, ..silent }.is_dead());
+        assert!(!TcpInfo { retransmits: 5, ..silent }.is_dead(), "all has been answered since");
     }
 
     #[tokio::test]
-    async fn the_system_tells_of_a_connection() {
+    async fn tcp_info_of_a_new_connection_shows_a_live_peer() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        watch(&dialed).unwrap();
-        let signs = Signs::of(dialed.as_fd()).unwrap();
-        assert_eq!((signs.repeated, signs.probes, signs.is_gone()), (0, 0, false));
-        assert!(signs.silent < SILENCE);
+        enable_keepalive(&dialed).unwrap();
+        let info = TcpInfo::of(dialed.as_fd()).unwrap();
+        assert_eq!((info.retransmits, info.probes, info.is_dead()), (0, 0, false));
+        assert!(info.silent < DEAD_PEER_TIMEOUT);
     }
 }

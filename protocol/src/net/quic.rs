@@ -1,10 +1,11 @@
-//! Connections over QUIC, for nodes and clients on different machines: TLS 1.3, and both sides show a certificate of
+//! Connections over QUIC, for nodes and clients on different machines. They use mutual TLS 1.3 with certificates from
 //! the cluster's own CA.
 //!
-//! A connection carries one stream in both directions, with the same frames and the same handshake as TCP. A peer without
-//! a valid certificate is refused, and both sides learn why ([`ConnectError`]). A port that listens by QUIC listens by TCP
-//! too, to tell TCP clients so; a side that dials by QUIC and is not answered probes the port by TCP. There is no 0-RTT and
-//! no resumption. A node that checks rights may also let clients in that have no certificate, only an [`Authority`].
+//! A connection carries one bidirectional stream, with the same frames and handshake as TCP. A peer without a valid
+//! certificate is refused, and both sides learn why ([`ConnectError`]). A QUIC listener also binds the TCP port, to
+//! tell TCP clients to use QUIC. A dialer that gets no answer over QUIC probes the TCP port. 0-RTT and session
+//! resumption are disabled. A node that checks rights may also accept clients that have only an [`Authority`] and no
+//! certificate.
 
 mod authority;
 pub mod certificate;
@@ -37,29 +38,31 @@ use self::certificate::Certificate;
 use self::credentials::Side;
 pub use self::credentials::{Credentials, CredentialsError};
 use super::accepted::Stream;
-use super::stream::{Halves, within};
+use super::stream::{Halves, with_timeout};
 use super::{
     Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, tcp,
 };
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
-/// The protocol, as TLS names it. The same for all of its versions: which one is spoken is agreed on in the handshake.
+/// The ALPN identifier. It is the same for all protocol versions, which the handshake negotiates.
 const ALPN: &[u8] = b"flexlog/1";
-/// Bytes that may be on their way in each direction, and that each side keeps for a peer that does not read: 4 MiB.
+/// The flow control window: the most bytes in flight or buffered in each direction.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// A side that has nothing to say says so this often.
+/// The interval between keepalive packets on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// A side that was not heard for this long is gone.
-const IDLE: Duration = Duration::from_secs(10);
+/// A connection is closed after this long without a packet from the peer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two stateless resets. After a restart all peers need one at once.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Connections that may wait to be accepted.
 const BACKLOG: usize = 1024;
-/// Free ports that are tried before one is taken that another process has by TCP.
-const OFFERS: usize = 16;
-/// Addresses that a name is tried at, and the head start of each before the next.
-const ADDRESSES: (usize, Duration) = (4, Duration::from_millis(100));
+/// How many ephemeral UDP ports are tried to find one that is also free for TCP.
+const BIND_ATTEMPTS: usize = 16;
+/// The most resolved addresses of a host name that are dialed.
+const MAX_ADDRESSES: usize = 4;
+/// The delay before the next resolved address is dialed.
+const DIAL_STAGGER: Duration = Duration::from_millis(100);
 
 fn transport() -> Arc<quinn::TransportConfig> {
     let mut transport = quinn::TransportConfig::default();
@@ -72,7 +75,7 @@ fn transport() -> Arc<quinn::TransportConfig> {
         .send_window(WINDOW_BYTES.into())
         .send_fairness(false)
         .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(Some(VarInt::from_u32(IDLE.as_millis() as u32).into()));
+        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT.as_millis() as u32).into()));
     Arc::new(transport)
 }
 
@@ -91,8 +94,8 @@ enum Identity {
 }
 
 impl Connector {
-    /// Connects to `address`, `host:port`, whose host the node's certificate must name; connection and handshake
-    /// together may take `patience`.
+    /// Creates a connector for `address` (`host:port`), whose host the node's certificate must name. `patience` is the
+    /// timeout for connecting plus the handshake.
     pub fn new(address: impl Into<String>, credentials: Credentials, patience: Duration) -> Self {
         Self { address: address.into(), identity: Identity::Certificate(credentials), patience }
     }
@@ -118,11 +121,11 @@ impl Connect for Connector {
     }
 }
 
-/// A connection to the node at `address`, `host:port`, within `patience`. What is said on it goes by the role in
-/// `hello`, and the node has to know it as the same.
+/// Connects to the node at `address` (`host:port`), with the timeout `patience`. The message types must be those that
+/// the node expects for the role in `hello`.
 ///
 /// # Errors
-/// [`ConnectError`]; all but `Refused` may go well later.
+/// See [`ConnectError::is_retryable`] for the errors that are worth a retry.
 pub async fn connect_as<Out: Message, In: Message>(
     address: &str,
     credentials: &Credentials,
@@ -132,7 +135,7 @@ pub async fn connect_as<Out: Message, In: Message>(
     connect_with_key(address, credentials, hello, None, patience).await
 }
 
-/// As [`connect_as`], for a node that shows its [node key](Shown::node_key).
+/// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
 ///
 /// # Errors
 /// As those of [`connect_as`].
@@ -153,28 +156,28 @@ async fn connect<Out: Message, In: Message>(
     node_key: Option<Bytes>,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
-    // The last part is for finding out why there is no answer.
-    let spare = (patience / 4).min(Duration::from_secs(1));
-    let greet = async {
+    // Reserve part of the timeout for diagnosing a missing answer.
+    let probe_timeout = (patience / 4).min(Duration::from_secs(1));
+    let handshake = async {
         let connection = dial(address, side).await?;
-        let spoken = async {
-            let stream = connection.open_bi().await.map_err(|error| trouble(address, side, &error))?;
+        let exchange = async {
+            let stream = connection.open_bi().await.map_err(|error| connect_error(address, side, &error))?;
             let mut halves = halves(stream, address, connection.clone());
             let theirs = halves.dial(hello, node_key).await?;
             Ok(halves.connection(theirs))
         };
-        // This side may be refused only now.
-        spoken.await.map_err(|error| refusal(address, side, connection.close_reason().as_ref()).unwrap_or(error))
+        // In TLS 1.3, the refusal of a client certificate may arrive this late.
+        exchange.await.map_err(|error| refusal(address, side, connection.close_reason().as_ref()).unwrap_or(error))
     };
-    match timeout(patience - spare, greet).await {
+    match timeout(patience - probe_timeout, handshake).await {
         Ok(done) => done,
-        Err(_) => Err(silence(address, patience, spare).await),
+        Err(_) => Err(diagnose_timeout(address, patience, probe_timeout).await),
     }
 }
 
-/// Why there is no answer by QUIC, as far as `spare` is enough to find out.
-async fn silence(address: &str, patience: Duration, spare: Duration) -> ConnectError {
-    match timeout(spare, TcpStream::connect(address)).await {
+/// Probes the TCP port for up to `probe_timeout`, to explain why QUIC got no answer.
+async fn diagnose_timeout(address: &str, patience: Duration, probe_timeout: Duration) -> ConnectError {
+    match timeout(probe_timeout, TcpStream::connect(address)).await {
         Ok(Ok(_)) => ConnectError::Refused {
             address: address.to_owned(),
             reason:
@@ -195,40 +198,40 @@ fn host(address: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// The first of the addresses behind `address` that shows a good certificate.
+/// Connects to the first resolved address that presents a valid certificate.
 async fn dial(address: &str, side: &Side) -> Result<quinn::Connection, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
     let found = tokio::net::lookup_host(address).await.map_err(unreachable)?;
     let mut attempts = JoinSet::new();
-    for (nth, socket) in (0..).zip(found.take(ADDRESSES.0)) {
+    for (nth, socket) in (0..).zip(found.take(MAX_ADDRESSES)) {
         let (peer, host) = (address.to_owned(), host(address).to_owned());
         let side = side.clone();
         attempts.spawn(async move {
-            tokio::time::sleep(ADDRESSES.1 * nth).await;
+            tokio::time::sleep(DIAL_STAGGER * nth).await;
             let unreachable = |source| ConnectError::Unreachable { address: peer.clone(), source };
             let endpoint = Endpoint::client(unspecified(socket)).map_err(unreachable)?;
             let connecting = endpoint
                 .connect_with(side.client.clone(), socket, &host)
                 .map_err(|error| unreachable(io::Error::new(io::ErrorKind::InvalidInput, error.to_string())))?;
-            connecting.await.map_err(|error| trouble(&peer, &side, &error))
+            connecting.await.map_err(|error| connect_error(&peer, &side, &error))
         });
     }
-    let nowhere = || unreachable(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+    let no_address = || unreachable(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
     let mut first = None;
     while let Some(ended) = attempts.join_next().await {
         match ended {
             Ok(Ok(connected)) => return Ok(connected),
-            // A peer is there, and is refused: the others may be silent for long.
+            // Report a refusal at once, since the other addresses may take long to time out.
             Ok(Err(error @ ConnectError::Refused { .. })) => return Err(error),
             Ok(Err(error)) => first = first.or(Some(error)),
             // Attempts do not panic, and are not aborted while this waits for them.
             Err(_) => {}
         }
     }
-    Err(first.unwrap_or_else(nowhere))
+    Err(first.unwrap_or_else(no_address))
 }
 
-/// Where to dial `to` from.
+/// The wildcard local address in the address family of `to`.
 fn unspecified(to: SocketAddr) -> SocketAddr {
     let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     SocketAddr::new(any, 0)
@@ -240,8 +243,8 @@ pub struct Listener {
     endpoint: Endpoint,
     credentials: Credentials,
     local: SocketAddr,
-    /// For clients that come by TCP; `None` where another process has that port.
-    signpost: Option<TcpListener>,
+    /// Tells TCP clients to use QUIC. `None` if another process has bound the TCP port.
+    tcp_listener: Option<TcpListener>,
 }
 
 /// A connection to a [`Listener`] before its handshake, which [`accept`] does.
@@ -260,37 +263,37 @@ impl Listener {
     /// # Errors
     /// Those of the system, with the address.
     pub async fn bind(address: &str, credentials: Credentials) -> io::Result<Self> {
-        let cannot =
+        let bind_error =
             |error: io::Error| io::Error::new(error.kind(), format!("cannot listen by QUIC at {address}: {error}"));
-        let found = tokio::net::lookup_host(address).await.map_err(cannot)?.next();
-        let wanted = found.ok_or_else(|| cannot(io::Error::other("the name has no address")))?;
-        // Port 0 is any port, but one that is free by TCP too: the system looks at UDP only when it offers one.
-        let mut offers = if wanted.port() == 0 { OFFERS } else { 1 };
+        let found = tokio::net::lookup_host(address).await.map_err(bind_error)?.next();
+        let wanted = found.ok_or_else(|| bind_error(io::Error::other("the name has no address")))?;
+        // For port 0 the kernel picks a free UDP port, which may be taken for TCP. Retry in that case.
+        let mut attempts_left = if wanted.port() == 0 { BIND_ATTEMPTS } else { 1 };
         loop {
-            let endpoint = listen(wanted, &credentials).map_err(cannot)?;
-            let local = endpoint.local_addr().map_err(cannot)?;
-            let signpost = TcpListener::bind(local).await.ok();
-            offers -= 1;
-            if signpost.is_some() || offers == 0 {
-                return Ok(Self { endpoint, credentials, local, signpost });
+            let endpoint = listen(wanted, &credentials).map_err(bind_error)?;
+            let local = endpoint.local_addr().map_err(bind_error)?;
+            let tcp_listener = TcpListener::bind(local).await.ok();
+            attempts_left -= 1;
+            if tcp_listener.is_some() || attempts_left == 0 {
+                return Ok(Self { endpoint, credentials, local, tcp_listener });
             }
         }
     }
 
-    /// Where it listens.
+    /// The bound address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// The next incoming connection. Nothing is lost when this is dropped.
+    /// Waits for the next incoming connection. Cancellation safe.
     ///
     /// # Errors
-    /// The port is lost, or the system is out of something for the moment: wait a little before the next call.
+    /// The socket was closed, or the system is temporarily out of resources. Back off before the next call.
     pub async fn accept(&self) -> io::Result<Incoming> {
         let by_tcp = async {
-            match &self.signpost {
-                Some(signpost) => signpost.accept().await,
+            match &self.tcp_listener {
+                Some(tcp_listener) => tcp_listener.accept().await,
                 None => std::future::pending().await,
             }
         };
@@ -304,8 +307,8 @@ impl Listener {
     }
 }
 
-/// An endpoint whose keys follow from the private key and the address. So after a restart it answers a packet of an earlier
-/// connection with a stateless reset (RFC 9000, section 10.3), and the peer need not wait for [`IDLE`].
+/// An endpoint whose keys follow from the private key and the address. So after a restart it answers a packet of an
+/// earlier connection with a stateless reset (RFC 9000, section 10.3), and the peer need not wait for [`IDLE_TIMEOUT`].
 fn listen(address: SocketAddr, credentials: &Credentials) -> io::Result<Endpoint> {
     let socket = UdpSocket::bind(address)?;
     let local = socket.local_addr()?;
@@ -321,7 +324,7 @@ fn listen(address: SocketAddr, credentials: &Credentials) -> io::Result<Endpoint
 /// Checks the peer's certificate and does the handshake, both within `patience`. A peer that is refused is told why.
 ///
 /// # Errors
-/// [`ConnectError`]. All of them are about this connection alone.
+/// A [`ConnectError`], which affects only this connection.
 pub async fn accept(incoming: Incoming, hello: &Hello, patience: Duration) -> Result<Accepted, ConnectError> {
     accept_if(incoming, hello, patience, |_| None).await
 }
@@ -339,17 +342,17 @@ pub async fn accept_if(
     accept_shown(incoming, hello, patience, ClientCertificate::Required, move |theirs, _| judge(theirs)).await
 }
 
-/// Whether the side that dials has to show a certificate. One that it shows is checked in any case.
+/// Selects whether the dialing side must present a certificate. A presented certificate is always verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ClientCertificate {
-    /// Without one it is refused by TLS.
+    /// TLS refuses a peer without a certificate.
     Required,
-    /// It is for the judge to refuse it.
+    /// The `judge` callback decides about a peer without a certificate.
     Optional,
 }
 
-/// As [`accept_if`], with a `judge` that also sees what the peer has shown.
+/// Like [`accept_if`], but `judge` also receives the peer's credentials.
 ///
 /// # Errors
 /// As those of [`accept`].
@@ -363,27 +366,27 @@ pub async fn accept_shown(
     let (incoming, credentials) = match incoming.0 {
         Kind::Quic(incoming, credentials) => (incoming, credentials),
         Kind::Tcp(stream) => {
-            let words = |_: &Hello| {
+            let refuse = |_: &Hello| {
                 Some(
                     "it came by plain TCP, and this port is for QUIC: connect with certificates (--certs DIR), or with \
                      --ca FILE and a token"
                         .to_owned(),
                 )
             };
-            return tcp::accept_if(stream, hello, patience, words).await;
+            return tcp::accept_if(stream, hello, patience, refuse).await;
         }
     };
     let (peer, side) = (incoming.remote_address().to_string(), credentials.side());
-    let greet = async {
-        // As the files are now: those that the endpoint was made with may have been renewed.
+    let handshake = async {
+        // Use the current credentials: the files may have been renewed since the endpoint was created.
         let server = Arc::new(match certificate {
             ClientCertificate::Required => credentials.parts.server.clone(),
             ClientCertificate::Optional => credentials.parts.lenient_server.clone(),
         });
         let connected = async { incoming.accept_with(server)?.await }.await;
-        let connection = connected.map_err(|error| trouble(&peer, &side, &error))?;
+        let connection = connected.map_err(|error| connect_error(&peer, &side, &error))?;
         let name = name_of(&peer, &connection)?;
-        let stream = connection.accept_bi().await.map_err(|error| trouble(&peer, &side, &error))?;
+        let stream = connection.accept_bi().await.map_err(|error| connect_error(&peer, &side, &error))?;
         let mut halves = halves(stream, &peer, connection.clone());
         let certified = name.clone();
         let judge =
@@ -394,10 +397,10 @@ pub async fn accept_shown(
         })?;
         Ok(Accepted { hello: theirs, stream: Stream::Quic(halves, name) })
     };
-    within(patience, &peer, greet).await
+    with_timeout(patience, &peer, handshake).await
 }
 
-/// As [`accept`] where only clients are served.
+/// Like [`accept`], but refuses every peer that is not a client.
 ///
 /// # Errors
 /// As those of [`accept`].
@@ -409,7 +412,7 @@ pub async fn accept_client(
     Ok(accept_if(incoming, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
-/// The name in the certificate that the other side has shown, if any; TLS has checked it.
+/// The name in the peer's verified certificate, if it presented one.
 fn name_of(peer: &str, connection: &quinn::Connection) -> Result<Option<String>, ConnectError> {
     let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
     let refused = |reason| ConnectError::Refused { address: peer.to_owned(), reason };
@@ -426,26 +429,26 @@ fn name_of(peer: &str, connection: &quinn::Connection) -> Result<Option<String>,
     }
 }
 
-/// Why there is no connection, by what QUIC says.
-fn trouble(peer: &str, side: &Side, error: &ConnectionError) -> ConnectError {
-    refusal(peer, side, Some(error)).unwrap_or_else(|| lost(peer, error).into())
+/// Converts a QUIC error during the handshake into a refusal or a broken connection.
+fn connect_error(peer: &str, side: &Side, error: &ConnectionError) -> ConnectError {
+    refusal(peer, side, Some(error)).unwrap_or_else(|| net_error(peer, error).into())
 }
 
-/// Why a connection has `ended`, if it has, and for a certificate.
+/// Returns a refusal if the connection has `ended` because of a certificate.
 fn refusal(peer: &str, side: &Side, ended: Option<&ConnectionError>) -> Option<ConnectError> {
     let reason = verify::refusal(ended?, side.own.as_ref(), &side.trust)?;
     Some(ConnectError::Refused { address: peer.to_owned(), reason })
 }
 
-/// What QUIC says of a connection that is at its end.
-fn lost(peer: &str, error: &ConnectionError) -> NetError {
+/// Converts QUIC's close reason into a connection error.
+fn net_error(peer: &str, error: &ConnectionError) -> NetError {
     let peer = peer.to_owned();
     match error {
         ConnectionError::ApplicationClosed(close) if close.reason.is_empty() => NetError::Closed { peer },
         ConnectionError::LocallyClosed | ConnectionError::Reset => NetError::Closed { peer },
         ConnectionError::TimedOut => {
-            let words = format!("nothing was heard for {} s", IDLE.as_secs());
-            NetError::Io { peer, source: io::Error::new(io::ErrorKind::TimedOut, words) }
+            let reason = format!("nothing was heard for {} s", IDLE_TIMEOUT.as_secs());
+            NetError::Io { peer, source: io::Error::new(io::ErrorKind::TimedOut, reason) }
         }
         other => NetError::Io { peer, source: io::Error::other(certificate::printable(&other.to_string())) },
     }
@@ -456,15 +459,15 @@ pub(super) type QuicHalves = Halves<RecvStream, Lingering>;
 
 fn halves((write, read): (SendStream, RecvStream), peer: &str, connection: quinn::Connection) -> QuicHalves {
     Halves::new(read, Lingering(write), peer, move |peer, source| match connection.close_reason() {
-        Some(reason) => lost(&peer, &reason),
-        // The other side has let go of the stream.
+        Some(reason) => net_error(&peer, &reason),
+        // The peer has dropped the stream.
         None if source.kind() == io::ErrorKind::ConnectionReset => NetError::Closed { peer },
         None => NetError::Io { peer, source },
     })
 }
 
-/// The half to write to. When it is dropped, what was written still goes out for a while, as it does by TCP: without
-/// that, QUIC would throw it away together with the connection.
+/// The write half. After a drop it keeps delivering written data for a while, as TCP does. QUIC would otherwise discard
+/// that data with the connection.
 #[derive(Debug)]
 pub(super) struct Lingering(SendStream);
 
@@ -487,9 +490,9 @@ impl Drop for Lingering {
         // It may have been finished before, and the connection may be gone.
         let _ = self.0.finish();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let taken_in = self.0.stopped();
+            let acknowledged = self.0.stopped();
             runtime.spawn(async move {
-                let _ = timeout(CLOSING_TIME, taken_in).await;
+                let _ = timeout(CLOSING_TIME, acknowledged).await;
             });
         }
     }

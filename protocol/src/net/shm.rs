@@ -1,9 +1,9 @@
 //! Connections through shared memory, in place of TCP between processes of one user on one machine. Off unless
 //! `FLEXLOG_SHARED_MEMORY` is 1 on both sides.
 //!
-//! A node listens on an abstract Unix socket that is named after its TCP address, and so has the same reach as loopback: its network
-//! namespace. To each process that connects it passes a ring buffer for either direction, and a second socket. The frames in the
-//! rings are those of TCP.
+//! A node listens on an abstract Unix socket that is named after its TCP address, and so has the same reach as
+//! loopback: its network namespace. To each process that connects it passes a ring buffer for either direction, and a
+//! second socket. The frames in the rings are those of TCP.
 
 mod half;
 mod ring;
@@ -26,7 +26,7 @@ use self::half::Half;
 pub use self::half::Polling;
 use self::ring::{Ring, Side};
 use super::accepted::Stream;
-use super::stream::{Halves, within};
+use super::stream::{Halves, with_timeout};
 use super::{Accepted, ConnectError, NetError, Shown, tcp};
 use crate::api::Hello;
 
@@ -36,7 +36,7 @@ pub const VARIABLE: &str = "FLEXLOG_SHARED_MEMORY";
 /// Both directions of a connection.
 pub(super) type ShmHalves = Halves<Half, Half>;
 
-/// Whether the environment asks for this transport.
+/// Returns whether the environment enables this transport.
 #[must_use]
 pub fn is_wanted() -> bool {
     static IS_WANTED: LazyLock<bool> = LazyLock::new(|| std::env::var_os(VARIABLE).is_some_and(|value| value == "1"));
@@ -51,7 +51,7 @@ fn socket_name(address: SocketAddr) -> String {
 /// Listens beside the TCP listener at `address`.
 ///
 /// # Errors
-/// Another process has the name, or the system has no socket left.
+/// Another process has bound the name, or no socket can be created.
 pub fn listen(address: SocketAddr) -> io::Result<UnixListener> {
     UnixListener::bind(socket_name(address))
 }
@@ -59,7 +59,7 @@ pub fn listen(address: SocketAddr) -> io::Result<UnixListener> {
 /// As [`tcp::accept_shown`], for a socket that came from [`listen`].
 ///
 /// # Errors
-/// [`ConnectError`]. All of them are about this connection alone.
+/// A [`ConnectError`], which affects only this connection.
 pub async fn accept_shown(
     socket: UnixStream,
     hello: &Hello,
@@ -68,13 +68,13 @@ pub async fn accept_shown(
 ) -> Result<Accepted, ConnectError> {
     let pid = socket.peer_cred().ok().and_then(|peer| peer.pid());
     let peer = pid.map_or_else(|| "a local process".to_owned(), |pid| format!("process {pid}"));
-    let greet = async {
+    let handshake = async {
         let (read, write) = offer(socket).await.map_err(|source| NetError::Io { peer: peer.clone(), source })?;
-        let mut halves = Halves::new(read, write, &peer, tcp::broken);
+        let mut halves = Halves::new(read, write, &peer, tcp::map_io_error);
         let theirs = halves.welcome(hello, judge).await?;
         Ok(Accepted { hello: theirs, stream: Stream::SharedMemory(halves) })
     };
-    within(patience, &peer, greet).await
+    with_timeout(patience, &peer, handshake).await
 }
 
 /// Connects to the node at `address`; `None` if it offers this process no shared memory.
@@ -83,18 +83,18 @@ pub(super) async fn dial(address: &str) -> Option<ShmHalves> {
         if let Ok(socket) = UnixStream::connect(socket_name(resolved)).await
             && let Ok((read, write)) = take_offer(socket).await
         {
-            return Some(Halves::new(read, write, address, tcp::broken));
+            return Some(Halves::new(read, write, address, tcp::map_io_error));
         }
     }
     None
 }
 
-/// The same, registered with the runtime of the calling thread.
+/// Moves the connection to the calling thread's runtime.
 pub(super) fn register_here(halves: ShmHalves) -> Result<ShmHalves, NetError> {
-    halves.renewed(|read, write| Ok((read.register_here()?, write.register_here()?)))
+    halves.replace_handles(|read, write| Ok((read.register_here()?, write.register_here()?)))
 }
 
-/// Anybody can take an abstract name, so each side checks who the other is.
+/// Any process can bind an abstract name, so each side checks the peer's user id.
 fn check_user(socket: &UnixStream) -> io::Result<()> {
     if socket.peer_cred()?.uid() == rustix::process::geteuid().as_raw() {
         return Ok(());
@@ -102,10 +102,12 @@ fn check_user(socket: &UnixStream) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, "shared memory is for processes of one user, others use TCP"))
 }
 
-/// The node's side: makes the rings and passes them on. Returns the half to read from, and the one to write to.
+/// Creates the rings on the node's side and passes them to the peer. Returns the read half and the write half.
 async fn offer(socket: UnixStream) -> io::Result<(Half, Half)> {
     check_user(&socket)?;
-    let (inbound, outbound, (near, far)) = (ring::create()?, ring::create()?, UnixStream::pair()?);
+    let inbound = ring::create()?;
+    let outbound = ring::create()?;
+    let (near, far) = UnixStream::pair()?;
     let files = [inbound.as_fd(), outbound.as_fd(), far.as_fd()];
     let pass = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];

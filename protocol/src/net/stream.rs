@@ -1,5 +1,5 @@
-//! What transports over a stream of bytes share: the handshake and the two halves of a connection. What is a
-//! stream's own is how it fails, and the transport says that to [`Halves::new`].
+//! The handshake and the connection halves that all byte-stream transports share. Each transport passes its own error
+//! mapping to [`Halves::new`].
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::api::{Hello, Role, Welcome};
 use crate::wire::{self, MAX_HANDSHAKE_BYTES, Message};
 
 /// Gives up on a handshake with `address` after `patience`.
-pub(super) async fn within<T>(
+pub(super) async fn with_timeout<T>(
     patience: Duration,
     address: &str,
     handshake: impl Future<Output = Result<T, ConnectError>>,
@@ -25,18 +25,18 @@ pub(super) async fn within<T>(
     timeout(patience, handshake).await.map_err(timed_out)?
 }
 
-/// Whose stream it is, and what its errors mean.
+/// The peer's address and the transport's error mapping.
 #[derive(Clone)]
-struct Carrier {
+struct ErrorContext {
     peer: String,
-    broken: Arc<dyn Fn(String, io::Error) -> NetError + Send + Sync>,
+    map_io_error: Arc<dyn Fn(String, io::Error) -> NetError + Send + Sync>,
 }
 
-impl Carrier {
-    /// An error of the stream as an error of the connection.
-    fn blame(&self, error: impl Into<FrameError>) -> NetError {
+impl ErrorContext {
+    /// Converts a stream error into a connection error.
+    fn net_error(&self, error: impl Into<FrameError>) -> NetError {
         match error.into() {
-            FrameError::Io(source) => (self.broken)(self.peer.clone(), source),
+            FrameError::Io(source) => (self.map_io_error)(self.peer.clone(), source),
             FrameError::Wire(source) => NetError::Wire { peer: self.peer.clone(), source },
         }
     }
@@ -46,24 +46,24 @@ impl Carrier {
 pub(super) struct Halves<R, W> {
     reader: FrameReader<R>,
     writer: FrameWriter<W>,
-    carrier: Carrier,
+    context: ErrorContext,
 }
 
 impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'static> Halves<R, W> {
-    /// `broken` is given the peer and an error of the stream, and says what that means for the connection.
+    /// `map_io_error` turns the peer's address and an I/O error into a connection error.
     pub(super) fn new(
         read: R,
         write: W,
         peer: &str,
-        broken: impl Fn(String, io::Error) -> NetError + Send + Sync + 'static,
+        map_io_error: impl Fn(String, io::Error) -> NetError + Send + Sync + 'static,
     ) -> Self {
-        let carrier = Carrier { peer: peer.to_owned(), broken: Arc::new(broken) };
-        Self { reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES), writer: FrameWriter::new(write), carrier }
+        let context = ErrorContext { peer: peer.to_owned(), map_io_error: Arc::new(map_io_error) };
+        Self { reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES), writer: FrameWriter::new(write), context }
     }
 
     /// The other side's address, human-readable.
     pub(super) fn peer(&self) -> &str {
-        &self.carrier.peer
+        &self.context.peer
     }
 
     /// The dialing side's handshake; returns the peer's hello.
@@ -72,7 +72,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         self.flush().await?;
         let frame = self.frame().await?;
         let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
-        match wire::decode_welcome(frame).map_err(|source| self.carrier.blame(source))? {
+        match wire::decode_welcome(frame).map_err(|source| self.context.net_error(source))? {
             Welcome::Refused(reason) => refused(reason),
             Welcome::Accepted(theirs) => match wire::mismatch(hello, &theirs) {
                 Some(reason) => refused(reason),
@@ -84,15 +84,15 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         }
     }
 
-    /// The accepting side's handshake; returns the peer's hello. A peer that does not match, or for which `judge` gives a
-    /// reason, is refused and told why. For an empty reason it is disconnected without an answer, and may try again.
+    /// The accepting side's handshake; returns the peer's hello. A peer that does not match, or for which `judge` gives
+    /// a reason, is refused and told why. For an empty reason it is disconnected without an answer, and may try again.
     pub(super) async fn welcome(
         &mut self,
         hello: &Hello,
         judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
     ) -> Result<Hello, ConnectError> {
         let frame = self.frame().await;
-        match frame.and_then(|frame| wire::decode_keyed_hello(frame).map_err(|source| self.carrier.blame(source))) {
+        match frame.and_then(|frame| wire::decode_keyed_hello(frame).map_err(|source| self.context.net_error(source))) {
             Ok((theirs, key)) => match wire::mismatch(hello, &theirs)
                 .or_else(|| judge(&theirs, Shown { node_key: key.as_deref(), certificate: None }))
             {
@@ -108,7 +108,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
                     Err(ConnectError::Refused { address: self.peer().to_owned(), reason })
                 }
             },
-            // It may be a FlexLog process all the same, which can read the refusal.
+            // The peer may still be a FlexLog process that can read the refusal.
             Err(NetError::Wire { source, peer }) => {
                 self.refuse(source.to_string()).await?;
                 Err(NetError::Wire { source, peer }.into())
@@ -117,7 +117,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         }
     }
 
-    /// Says why there is no connection, and ends it so that the other side can still read that.
+    /// Sends a refusal, and closes the stream in a way that lets the peer read it.
     async fn refuse(&mut self, reason: String) -> Result<(), NetError> {
         wire::encode_welcome(&Welcome::Refused(reason), self.writer.buffer());
         self.flush().await?;
@@ -128,33 +128,33 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     }
 
     async fn flush(&mut self) -> Result<(), NetError> {
-        self.writer.flush().await.map_err(|error| self.carrier.blame(error))
+        self.writer.flush().await.map_err(|error| self.context.net_error(error))
     }
 
     async fn frame(&mut self) -> Result<Bytes, NetError> {
-        let frame = self.reader.next().await.map_err(|error| self.carrier.blame(error))?;
+        let frame = self.reader.next().await.map_err(|error| self.context.net_error(error))?;
         frame.ok_or_else(|| NetError::Closed { peer: self.peer().to_owned() })
     }
 
-    /// A copy of the next frame, if one comes.
+    /// Copies the next frame, if one arrives, without consuming it.
     pub(super) async fn peek(&mut self) -> Option<Bytes> {
         self.reader.peek(crate::limits::MAX_FRAME_BYTES).await
     }
 
-    /// The same over the handles of its stream that `renew` gives. Nothing may wait to be written.
-    pub(super) fn renewed(self, renew: impl FnOnce(R, W) -> io::Result<(R, W)>) -> Result<Self, NetError> {
+    /// Replaces the stream's handles with those that `renew` returns. The write buffer must be empty.
+    pub(super) fn replace_handles(self, renew: impl FnOnce(R, W) -> io::Result<(R, W)>) -> Result<Self, NetError> {
         let (read, reader) = self.reader.detach();
-        let (read, write) = renew(read, self.writer.into_stream()).map_err(|error| self.carrier.blame(error))?;
-        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), carrier: self.carrier })
+        let (read, write) = renew(read, self.writer.into_stream()).map_err(|error| self.context.net_error(error))?;
+        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), context: self.context })
     }
 
-    /// The handshake is done; `hello` is the peer's.
+    /// Builds the connection after the handshake. `hello` is the peer's.
     pub(super) fn connection<Out: Message, In: Message>(mut self, hello: Hello) -> Connection<Out, In> {
         self.reader.lift_limit();
         let peer = self.peer().to_owned();
         Connection {
-            sender: Box::new(StreamSender { writer: self.writer, carrier: self.carrier.clone() }),
-            receiver: Box::new(StreamReceiver { reader: self.reader, carrier: self.carrier }),
+            sender: Box::new(StreamSender { writer: self.writer, context: self.context.clone() }),
+            receiver: Box::new(StreamReceiver { reader: self.reader, context: self.context }),
             hello,
             peer,
         }
@@ -163,23 +163,23 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
 
 struct StreamSender<W> {
     writer: FrameWriter<W>,
-    carrier: Carrier,
+    context: ErrorContext,
 }
 
 #[async_trait]
 impl<M: Message, W: AsyncWrite + Unpin + Send> Sender<M> for StreamSender<W> {
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
-        self.writer.send(batch).await.map_err(|error| self.carrier.blame(error))
+        self.writer.send(batch).await.map_err(|error| self.context.net_error(error))
     }
 
     async fn finish(&mut self) -> Result<(), NetError> {
-        self.writer.finish().await.map_err(|error| self.carrier.blame(error))
+        self.writer.finish().await.map_err(|error| self.context.net_error(error))
     }
 }
 
 struct StreamReceiver<R> {
     reader: FrameReader<R>,
-    carrier: Carrier,
+    context: ErrorContext,
 }
 
 #[async_trait]
@@ -187,13 +187,13 @@ impl<M: Message, R: AsyncRead + Unpin + Send> Receiver<M> for StreamReceiver<R> 
     async fn recv(&mut self, into: &mut Vec<M>) -> Result<bool, NetError> {
         let before = into.len();
         while into.len() == before {
-            let Some(frame) = self.reader.next().await.map_err(|error| self.carrier.blame(error))? else {
+            let Some(frame) = self.reader.next().await.map_err(|error| self.context.net_error(error))? else {
                 return Ok(false);
             };
             let mut next = Some(frame);
             while let Some(frame) = next {
-                let took = M::decode(frame, into).and_then(|()| self.reader.ready());
-                next = took.map_err(|source| self.carrier.blame(source))?;
+                let decoded = M::decode(frame, into).and_then(|()| self.reader.ready());
+                next = decoded.map_err(|source| self.context.net_error(source))?;
             }
         }
         Ok(true)

@@ -1,6 +1,5 @@
-//! Connections over TCP, without Nagle's delay: for one host, or where the operator says that the network is trusted.
-//! One to a machine that vanished fails within some ten seconds, whatever is under way. Where both sides ask for it,
-//! [`shm`] takes its place.
+//! Connections over TCP with Nagle's algorithm disabled, for one host or a trusted network. A connection to a vanished
+//! machine fails after about ten seconds, even with data in flight. If both sides enable [`shm`], it replaces TCP.
 
 use std::io;
 use std::time::Duration;
@@ -11,8 +10,8 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::accepted::Stream;
-use super::presence::{Watched, watch};
-use super::stream::{Halves, within};
+use super::presence::{Monitored, enable_keepalive};
+use super::stream::{Halves, with_timeout};
 use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, shm};
 use crate::api::Hello;
 use crate::wire::{self, Message};
@@ -25,7 +24,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects to `address`, `host:port`; connection and handshake together may take `patience`.
+    /// Creates a connector for `address` (`host:port`). `patience` is the timeout for connecting plus the handshake.
     pub fn new(address: impl Into<String>, patience: Duration) -> Self {
         Self { address: address.into(), patience }
     }
@@ -42,19 +41,19 @@ impl Connect for Connector {
     }
 }
 
-/// A client's connection to the node at `address`, `host:port`, within `patience`.
+/// Connects as a client to the node at `address` (`host:port`), with the timeout `patience`.
 ///
 /// # Errors
-/// [`ConnectError`]; all but `Refused` may go well later.
+/// See [`ConnectError::is_retryable`] for the errors that are worth a retry.
 pub async fn connect(address: &str, hello: &Hello, patience: Duration) -> Result<ClientConnection, ConnectError> {
     connect_as(address, hello, patience).await
 }
 
-/// A connection to the node at `address`, `host:port`, within `patience`. What is said on it goes by the role in
-/// `hello`, and the node has to know it as the same.
+/// Connects to the node at `address` (`host:port`), with the timeout `patience`. The message types must be those that
+/// the node expects for the role in `hello`.
 ///
 /// # Errors
-/// [`ConnectError`]; all but `Refused` may go well later.
+/// See [`ConnectError::is_retryable`] for the errors that are worth a retry.
 pub async fn connect_as<Out: Message, In: Message>(
     address: &str,
     hello: &Hello,
@@ -63,7 +62,7 @@ pub async fn connect_as<Out: Message, In: Message>(
     connect_with_key(address, hello, None, patience).await
 }
 
-/// As [`connect_as`], for a node that shows its [node key](Shown::node_key).
+/// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
 ///
 /// # Errors
 /// As those of [`connect_as`].
@@ -73,7 +72,7 @@ pub async fn connect_with_key<Out: Message, In: Message>(
     node_key: Option<Bytes>,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
-    let greet = async {
+    let handshake = async {
         if shm::is_wanted()
             && let Some(mut halves) = shm::dial(address).await
         {
@@ -87,13 +86,13 @@ pub async fn connect_with_key<Out: Message, In: Message>(
         let theirs = halves.dial(hello, node_key).await?;
         Ok(halves.connection(theirs))
     };
-    within(patience, address, greet).await
+    with_timeout(patience, address, handshake).await
 }
 
 /// Does the handshake on an accepted socket within `patience`. A peer that is refused is told why.
 ///
 /// # Errors
-/// [`ConnectError`]. All of them are about this connection alone.
+/// A [`ConnectError`], which affects only this connection.
 pub async fn accept(stream: TcpStream, hello: &Hello, patience: Duration) -> Result<Accepted, ConnectError> {
     accept_if(stream, hello, patience, |_| None).await
 }
@@ -111,7 +110,7 @@ pub async fn accept_if(
     accept_shown(stream, hello, patience, move |theirs, _| judge(theirs)).await
 }
 
-/// As [`accept_if`], with a `judge` that also sees what the peer has shown.
+/// Like [`accept_if`], but `judge` also receives the peer's credentials.
 ///
 /// # Errors
 /// As those of [`accept`].
@@ -122,15 +121,15 @@ pub async fn accept_shown(
     judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string());
-    let greet = async {
+    let handshake = async {
         let mut halves = halves(stream, &peer)?;
         let theirs = halves.welcome(hello, judge).await?;
         Ok(Accepted { hello: theirs, stream: Stream::Tcp(halves) })
     };
-    within(patience, &peer, greet).await
+    with_timeout(patience, &peer, handshake).await
 }
 
-/// As [`accept`] where only clients are served.
+/// Like [`accept`], but refuses every peer that is not a client.
 ///
 /// # Errors
 /// As those of [`accept`].
@@ -143,29 +142,29 @@ pub async fn accept_client(
 }
 
 /// Both directions of a socket.
-pub(super) type TcpHalves = Halves<Watched<OwnedReadHalf>, Watched<OwnedWriteHalf>>;
+pub(super) type TcpHalves = Halves<Monitored<OwnedReadHalf>, Monitored<OwnedWriteHalf>>;
 
 fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
-    let set_up = stream.set_nodelay(true).and_then(|()| watch(&stream));
+    let set_up = stream.set_nodelay(true).and_then(|()| enable_keepalive(&stream));
     set_up.map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
     let (read, write) = stream.into_split();
-    Ok(Halves::new(Watched::new(read), Watched::new(write), peer, broken))
+    Ok(Halves::new(Monitored::new(read), Monitored::new(write), peer, map_io_error))
 }
 
-/// What an error of a stream to `peer` means.
-pub(super) fn broken(peer: String, source: io::Error) -> NetError {
+/// Converts an I/O error on the stream to `peer` into a connection error.
+pub(super) fn map_io_error(peer: String, source: io::Error) -> NetError {
     match source.kind() {
-        // A reset is how TCP says that the other side is gone.
+        // A reset means that the peer has closed the connection.
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => NetError::Closed { peer },
         _ => NetError::Io { peer, source },
     }
 }
 
-/// The same socket, registered with the runtime of the calling thread.
+/// Moves the socket to the calling thread's runtime.
 pub(super) fn register_here(halves: TcpHalves) -> Result<TcpHalves, NetError> {
-    halves.renewed(|read, write| {
+    halves.replace_handles(|read, write| {
         let stream = read.into_half().reunite(write.into_half()).map_err(io::Error::other)?;
         let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
-        Ok((Watched::new(read), Watched::new(write)))
+        Ok((Monitored::new(read), Monitored::new(write)))
     })
 }

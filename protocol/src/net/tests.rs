@@ -1,4 +1,4 @@
-//! One suite for all transports, and what only a stream of bytes can get wrong.
+//! The conformance suite for all transports, and tests of failures specific to byte streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,32 +15,32 @@ use crate::limits::MAX_FRAME_BYTES;
 use crate::record::{Append, Record};
 use crate::wire;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn cluster() -> ClusterId {
     ClusterId(Uuid::from_u128(77))
 }
 
-/// A node's end that hands out what it accepts, whatever the transport.
-struct Bench {
+/// A connector and the connections that its listener accepts, for any transport.
+struct Fixture {
     connector: Box<dyn Connect>,
     accepted: mpsc::Receiver<Result<NodeConnection, ConnectError>>,
 }
 
-impl Bench {
+impl Fixture {
     async fn tcp() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (send, accepted) = mpsc::channel(8);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let accepted = tcp::accept_client(stream, &Hello::node(cluster()), PATIENCE).await;
+                let accepted = tcp::accept_client(stream, &Hello::node(cluster()), TIMEOUT).await;
                 if send.send(accepted).await.is_err() {
                     return;
                 }
             }
         });
-        Self { connector: Box::new(tcp::Connector::new(address, PATIENCE)), accepted }
+        Self { connector: Box::new(tcp::Connector::new(address, TIMEOUT)), accepted }
     }
 
     async fn shared_memory() -> Self {
@@ -65,10 +65,9 @@ impl Bench {
         let (send, accepted) = mpsc::channel(8);
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let accepted = shm::accept_shown(socket, &Hello::node(cluster()), PATIENCE, |theirs, _| {
-                    wire::not_a_client(theirs)
-                })
-                .await;
+                let accepted =
+                    shm::accept_shown(socket, &Hello::node(cluster()), TIMEOUT, |theirs, _| wire::not_a_client(theirs))
+                        .await;
                 if send.send(accepted.map(Accepted::into_connection)).await.is_err() {
                     return;
                 }
@@ -85,13 +84,13 @@ impl Bench {
         let (send, accepted) = mpsc::channel(8);
         tokio::spawn(async move {
             while let Ok(incoming) = listener.accept().await {
-                let accepted = quic::accept_client(incoming, &Hello::node(cluster()), PATIENCE).await;
+                let accepted = quic::accept_client(incoming, &Hello::node(cluster()), TIMEOUT).await;
                 if send.send(accepted).await.is_err() {
                     return;
                 }
             }
         });
-        Self { connector: Box::new(quic::Connector::new(address, ca.credentials("client"), PATIENCE)), accepted }
+        Self { connector: Box::new(quic::Connector::new(address, ca.credentials("client"), TIMEOUT)), accepted }
     }
 
     fn in_process() -> Self {
@@ -135,26 +134,26 @@ async fn recv_exactly<M>(receiver: &mut dyn Receiver<M>, count: usize) -> Vec<M>
     messages
 }
 
-async fn opening_words_are_exchanged_and_checked(mut bench: Bench) {
-    let (client, node) = bench.pair().await;
+async fn hellos_are_exchanged_and_checked(mut fixture: Fixture) {
+    let (client, node) = fixture.pair().await;
     assert_eq!(client.hello, Hello::node(cluster()));
     assert_eq!(node.hello, Hello::client(ClusterId::default()));
-    assert_eq!(client.peer, bench.connector.address());
+    assert_eq!(client.peer, fixture.connector.address());
     let versions = format!("speaks version 99 of the protocol, this node speaks {}", wire::VERSIONS);
-    for (hello, words) in [
+    for (hello, expected) in [
         (Hello { version: 99, ..Hello::client(cluster()) }, versions.as_str()),
         (Hello::client(ClusterId(Uuid::from_u128(78))), "is of cluster"),
         (Hello::node(cluster()), "both sides say that they are a node"),
     ] {
-        let error = bench.connector.connect(&hello).await.unwrap_err();
+        let error = fixture.connector.connect(&hello).await.unwrap_err();
         let ConnectError::Refused { address, reason } = error else { panic!("{error}") };
-        assert_eq!(address, bench.connector.address());
-        assert!(reason.contains(words), "{reason}");
+        assert_eq!(address, fixture.connector.address());
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
-async fn messages_arrive_in_order_both_ways_at_once(mut bench: Bench) {
-    let (mut client, mut node) = bench.pair().await;
+async fn messages_arrive_in_order_both_ways_at_once(mut fixture: Fixture) {
+    let (mut client, mut node) = fixture.pair().await;
     // Far more than any buffer or channel takes: each side must be able to read while it writes.
     let (count, batch) = (60_000_u64, 500);
     let requests = async {
@@ -184,17 +183,18 @@ async fn messages_arrive_in_order_both_ways_at_once(mut bench: Bench) {
     tokio::join!(requests, echo, answers);
 }
 
-async fn large_messages_arrive_whole(mut bench: Bench) {
-    let (mut client, mut node) = bench.pair().await;
+async fn large_messages_arrive_whole(mut fixture: Fixture) {
+    let (mut client, mut node) = fixture.pair().await;
     let sent: Vec<_> = [1, 70_000, 1 << 20, 300_000, 0].into_iter().map(append).collect();
     let mut batch = sent.clone();
-    let (sent_well, got) = tokio::join!(client.sender.send(&mut batch), recv_exactly(&mut *node.receiver, sent.len()));
-    sent_well.unwrap();
+    let (send_result, got) =
+        tokio::join!(client.sender.send(&mut batch), recv_exactly(&mut *node.receiver, sent.len()));
+    send_result.unwrap();
     assert_eq!(got, sent);
 }
 
-async fn dropped_calls_lose_nothing(mut bench: Bench) {
-    let (mut client, mut node) = bench.pair().await;
+async fn dropped_calls_lose_nothing(mut fixture: Fixture) {
+    let (mut client, mut node) = fixture.pair().await;
     // A send that cannot finish, because nobody reads, and is dropped.
     let mut batch: Vec<_> = (0..20_000).map(|_| append(1000)).collect();
     let mut sending = Box::pin(client.sender.send(&mut batch));
@@ -202,7 +202,7 @@ async fn dropped_calls_lose_nothing(mut bench: Bench) {
     assert!(polled.is_pending());
     drop(sending);
     assert!(batch.is_empty());
-    // A recv that is dropped before anything came.
+    // A receive that is cancelled before anything has arrived.
     let mut answers = Vec::new();
     {
         let mut waiting = Box::pin(client.receiver.recv(&mut answers));
@@ -219,20 +219,20 @@ async fn dropped_calls_lose_nothing(mut bench: Bench) {
     assert_eq!(got[20_000], Request::Status { id: 5 });
 }
 
-async fn a_side_that_is_gone_is_noticed(mut bench: Bench) {
-    let (mut client, node) = bench.pair().await;
+async fn disconnect_is_detected(mut fixture: Fixture) {
+    let (mut client, node) = fixture.pair().await;
     drop(node);
     assert!(!matches!(client.receiver.recv(&mut Vec::new()).await, Ok(true)));
     let gone = async { while client.sender.send(&mut vec![Request::Status { id: 1 }]).await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, gone).await.unwrap();
+    tokio::time::timeout(TIMEOUT, gone).await.unwrap();
     // And the other way round.
-    let (client, mut node) = bench.pair().await;
+    let (client, mut node) = fixture.pair().await;
     drop(client);
     assert!(!matches!(node.receiver.recv(&mut Vec::new()).await, Ok(true)));
 }
 
-async fn a_node_closes_in_words(mut bench: Bench) {
-    let (mut client, mut node) = bench.pair().await;
+async fn close_delivers_its_reason(mut fixture: Fixture) {
+    let (mut client, mut node) = fixture.pair().await;
     // Unread requests must not cost the client the reason.
     client.sender.send(&mut (0..500).map(|id| Request::Status { id }).collect()).await.unwrap();
     let closing = tokio::spawn(async move {
@@ -251,47 +251,47 @@ macro_rules! conformance {
         mod over_tcp {
             $(#[tokio::test]
             async fn $name() {
-                super::$name(super::Bench::tcp().await).await;
+                super::$name(super::Fixture::tcp().await).await;
             })*
         }
         #[cfg(feature = "quic")]
         mod over_quic {
             $(#[tokio::test]
             async fn $name() {
-                super::$name(super::Bench::quic().await).await;
+                super::$name(super::Fixture::quic().await).await;
             })*
         }
         mod over_shared_memory {
             $(#[tokio::test]
             async fn $name() {
-                super::$name(super::Bench::shared_memory().await).await;
+                super::$name(super::Fixture::shared_memory().await).await;
             })*
         }
         mod over_channels {
             $(#[tokio::test]
             async fn $name() {
-                super::$name(super::Bench::in_process()).await;
+                super::$name(super::Fixture::in_process()).await;
             })*
         }
     };
 }
 
 conformance!(
-    opening_words_are_exchanged_and_checked,
+    hellos_are_exchanged_and_checked,
     messages_arrive_in_order_both_ways_at_once,
     large_messages_arrive_whole,
     dropped_calls_lose_nothing,
-    a_side_that_is_gone_is_noticed,
-    a_node_closes_in_words,
+    disconnect_is_detected,
+    close_delivers_its_reason,
 );
 
 /// A raw socket to a node that has accepted it, the handshake done.
-async fn raw(bench: &mut Bench) -> (TcpStream, NodeConnection) {
-    let mut stream = TcpStream::connect(bench.connector.address()).await.unwrap();
+async fn raw(fixture: &mut Fixture) -> (TcpStream, NodeConnection) {
+    let mut stream = TcpStream::connect(fixture.connector.address()).await.unwrap();
     let mut out = bytes::BytesMut::new();
     wire::encode_hello(&Hello::client(cluster()), &mut out);
     stream.write_all(&out).await.unwrap();
-    let node = bench.accepted.recv().await.unwrap().unwrap();
+    let node = fixture.accepted.recv().await.unwrap().unwrap();
     let mut header = [0; 4];
     stream.read_exact(&mut header).await.unwrap();
     let mut welcome = vec![0; u32::from_le_bytes(header) as usize];
@@ -300,10 +300,10 @@ async fn raw(bench: &mut Bench) -> (TcpStream, NodeConnection) {
     (stream, node)
 }
 
-/// Sends `bytes`, ends the stream if told so, and returns what the node has to say about it, on both sides.
-async fn offend(bytes: &[u8], end: bool) -> (WireError, String) {
-    let mut bench = Bench::tcp().await;
-    let (mut stream, mut node) = raw(&mut bench).await;
+/// Sends `bytes`, and ends the stream if `end` is set. Returns the node's error and the reason sent to the client.
+async fn send_invalid(bytes: &[u8], end: bool) -> (WireError, String) {
+    let mut fixture = Fixture::tcp().await;
+    let (mut stream, mut node) = raw(&mut fixture).await;
     stream.write_all(bytes).await.unwrap();
     if end {
         stream.shutdown().await.unwrap();
@@ -312,62 +312,62 @@ async fn offend(bytes: &[u8], end: bool) -> (WireError, String) {
     let reason = error.to_string();
     let NetError::Wire { source, .. } = error else { panic!("{error}") };
     let closing = tokio::spawn(async move { close(&mut *node.sender, &mut *node.receiver, reason).await });
-    let mut said = Vec::new();
-    stream.read_to_end(&mut said).await.unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
     drop(stream);
     closing.await.unwrap();
     let mut answers = Vec::new();
-    <Answer as wire::Message>::decode(said[4..].to_vec().into(), &mut answers).unwrap();
+    <Answer as wire::Message>::decode(response[4..].to_vec().into(), &mut answers).unwrap();
     let [Answer::Closing { reason }] = answers.as_slice() else { panic!("{answers:?}") };
     (source, reason.clone())
 }
 
 #[tokio::test]
-async fn offenders_are_told_why_and_closed() {
-    let (error, reason) = offend(b"GET / HTTP/1.1\r\n\r\n", false).await;
+async fn protocol_violations_close_the_connection_with_a_reason() {
+    let (error, reason) = send_invalid(b"GET / HTTP/1.1\r\n\r\n", false).await;
     assert!(matches!(error, WireError::FrameTooLarge { .. }));
     assert!(reason.contains("is the other side FlexLog?"), "{reason}");
     let too_large = (MAX_FRAME_BYTES as u32 + 1).to_le_bytes();
-    assert!(matches!(offend(&too_large, false).await.0, WireError::FrameTooLarge { .. }));
-    assert_eq!(offend(&[10, 0, 0, 0, 1, 2], true).await.0, WireError::Truncated { got: 6, want: 14 });
-    assert_eq!(offend(&[10, 0], true).await.0, WireError::Truncated { got: 2, want: 4 });
-    let (error, reason) = offend(&[3, 0, 0, 0, 0xff, 0xff, 0xff], false).await;
+    assert!(matches!(send_invalid(&too_large, false).await.0, WireError::FrameTooLarge { .. }));
+    assert_eq!(send_invalid(&[10, 0, 0, 0, 1, 2], true).await.0, WireError::Truncated { got: 6, want: 14 });
+    assert_eq!(send_invalid(&[10, 0], true).await.0, WireError::Truncated { got: 2, want: 4 });
+    let (error, reason) = send_invalid(&[3, 0, 0, 0, 0xff, 0xff, 0xff], false).await;
     assert!(matches!(error, WireError::Malformed(_)));
     assert!(reason.contains("malformed"), "{reason}");
 }
 
 #[tokio::test]
-async fn strangers_are_turned_away_during_the_handshake() {
-    let mut bench = Bench::tcp().await;
-    // Says too much before it says who it is.
-    let mut stream = TcpStream::connect(bench.connector.address()).await.unwrap();
+async fn other_protocols_are_refused_during_the_handshake() {
+    let mut fixture = Fixture::tcp().await;
+    // A peer whose first frame exceeds the handshake's size limit.
+    let mut stream = TcpStream::connect(fixture.connector.address()).await.unwrap();
     stream.write_all(b"SSH-2.0-OpenSSH\r\n").await.unwrap();
-    let mut said = Vec::new();
-    stream.read_to_end(&mut said).await.unwrap();
-    let Welcome::Refused(reason) = wire::decode_welcome(said[4..].to_vec().into()).unwrap() else { panic!() };
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    let Welcome::Refused(reason) = wire::decode_welcome(response[4..].to_vec().into()).unwrap() else { panic!() };
     assert!(reason.contains("is the other side FlexLog?"), "{reason}");
     drop(stream);
-    assert!(matches!(bench.accepted.recv().await.unwrap(), Err(ConnectError::Broken(NetError::Wire { .. }))));
-    // Leaves without a word.
-    drop(TcpStream::connect(bench.connector.address()).await.unwrap());
-    assert!(matches!(bench.accepted.recv().await.unwrap(), Err(ConnectError::Broken(NetError::Closed { .. }))));
+    assert!(matches!(fixture.accepted.recv().await.unwrap(), Err(ConnectError::Broken(NetError::Wire { .. }))));
+    // A peer that disconnects without sending anything.
+    drop(TcpStream::connect(fixture.connector.address()).await.unwrap());
+    assert!(matches!(fixture.accepted.recv().await.unwrap(), Err(ConnectError::Broken(NetError::Closed { .. }))));
 }
 
-/// Nodes speak to nodes, once the accepting side has heard who it is.
+/// The accepting side chooses the message types after it has learned the peer's role.
 #[tokio::test]
-async fn what_is_said_goes_by_the_role() {
+async fn message_types_depend_on_the_role() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for hello in [Hello::node(cluster()), Hello::metadata(cluster())] {
         let accept = async {
             let (stream, _) = listener.accept().await.unwrap();
-            let accepted = tcp::accept(stream, &Hello::node(cluster()), PATIENCE).await.unwrap();
+            let accepted = tcp::accept(stream, &Hello::node(cluster()), TIMEOUT).await.unwrap();
             assert_eq!((accepted.hello(), accepted.certificate_name()), (&hello, None));
             assert!(accepted.peer().starts_with("127.0.0.1:"));
-            // Any pair of messages does, here the client's the other way round.
+            // Any pair of message types works; this is the client's pair, reversed.
             accepted.into_connection::<Request, Answer>()
         };
-        let dial = async { tcp::connect_as::<Answer, Request>(&address, &hello, PATIENCE).await.unwrap() };
+        let dial = async { tcp::connect_as::<Answer, Request>(&address, &hello, TIMEOUT).await.unwrap() };
         let (mut accepted, mut dialed) = tokio::join!(accept, dial);
         accepted.sender.send(&mut vec![Request::Status { id: 3 }]).await.unwrap();
         assert_eq!(recv_exactly(&mut *dialed.receiver, 1).await, [Request::Status { id: 3 }]);
@@ -378,7 +378,7 @@ async fn what_is_said_goes_by_the_role() {
 
 /// Programs that speak more versions than this one, or none of its own.
 #[tokio::test]
-async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
+async fn newer_peers_negotiate_a_common_version_or_are_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (ours, newer) = (wire::VERSION as u8, wire::VERSION as u8 + 1);
@@ -390,26 +390,26 @@ async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
             stream.write_all(&hello).await.unwrap();
             let mut header = [0; 4];
             stream.read_exact(&mut header).await.unwrap();
-            let mut said = vec![0; u32::from_le_bytes(header) as usize];
-            stream.read_exact(&mut said).await.unwrap();
-            wire::decode_welcome(said.into()).unwrap()
+            let mut response = vec![0; u32::from_le_bytes(header) as usize];
+            stream.read_exact(&mut response).await.unwrap();
+            wire::decode_welcome(response.into()).unwrap()
         };
         let accept = async {
             let (stream, _) = listener.accept().await.unwrap();
-            tcp::accept(stream, &Hello::node(cluster()), PATIENCE).await
+            tcp::accept(stream, &Hello::node(cluster()), TIMEOUT).await
         };
-        let (said, accepted) = tokio::join!(dial, accept);
+        let (response, accepted) = tokio::join!(dial, accept);
         if common {
-            assert_eq!(said, Welcome::Accepted(Hello::node(cluster())));
+            assert_eq!(response, Welcome::Accepted(Hello::node(cluster())));
             assert_eq!(accepted.unwrap().hello().version, wire::VERSION);
             continue;
         }
-        let words = format!(
+        let expected = format!(
             "the client speaks version {newer} of the protocol, this node speaks {}: update this node",
             wire::VERSIONS
         );
-        assert_eq!(said, Welcome::Refused(words.clone()));
-        assert!(accepted.unwrap_err().to_string().ends_with(&words));
+        assert_eq!(response, Welcome::Refused(expected.clone()));
+        assert!(accepted.unwrap_err().to_string().ends_with(&expected));
     }
     // A node that answers in a version which was not offered.
     let answer = async {
@@ -421,31 +421,31 @@ async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
         stream
     };
     let client = Hello::client(cluster());
-    let (dialed, _stream) = tokio::join!(tcp::connect(&address, &client, PATIENCE), answer);
-    let said = dialed.unwrap_err().to_string();
-    let words = format!(
+    let (dialed, _stream) = tokio::join!(tcp::connect(&address, &client, TIMEOUT), answer);
+    let response = dialed.unwrap_err().to_string();
+    let expected = format!(
         "the node speaks version {newer} of the protocol, this client speaks {}: update this client",
         wire::VERSIONS
     );
-    assert!(said.ends_with(&words), "{said}");
+    assert!(response.ends_with(&expected), "{response}");
 }
 
 #[tokio::test]
-async fn nobody_and_silence_are_told_apart() {
+async fn unreachable_and_silent_peers_give_different_errors() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let patience = Duration::from_millis(20);
     let silent = tcp::connect(&address, &Hello::client(cluster()), patience).await.unwrap_err();
     assert!(matches!(silent, ConnectError::TimedOut { after, .. } if after == patience), "{silent}");
     drop(listener);
-    let nobody = tcp::connect(&address, &Hello::client(cluster()), PATIENCE).await.unwrap_err();
-    assert!(matches!(nobody, ConnectError::Unreachable { .. }), "{nobody}");
-    assert!(nobody.to_string().contains(&address));
+    let unreachable = tcp::connect(&address, &Hello::client(cluster()), TIMEOUT).await.unwrap_err();
+    assert!(matches!(unreachable, ConnectError::Unreachable { .. }), "{unreachable}");
+    assert!(unreachable.to_string().contains(&address));
 }
 
-/// A header that promises much does not get memory for it.
+/// A header that announces a large frame does not cause a large allocation.
 #[tokio::test]
-async fn memory_follows_what_has_come() {
+async fn buffer_grows_only_with_received_bytes() {
     let (mut far, near) = tokio::io::duplex(1 << 20);
     let mut reader = FrameReader::new(near, MAX_FRAME_BYTES);
     far.write_all(&(MAX_FRAME_BYTES as u32).to_le_bytes()).await.unwrap();

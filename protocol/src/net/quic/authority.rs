@@ -1,4 +1,4 @@
-//! A client without a certificate of its own: it checks the node's, and says who it is by a token.
+//! Trust for a client without a certificate, which verifies the node's certificate and authenticates with a token.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::credentials::{CredentialsError, Side, client_config, read_cas};
 use super::verify::Trust;
 
-/// The CAs that a client believes. Cheap to clone. Its file is read again for each new connection.
+/// The CAs that a client trusts. Cheap to clone. The file is reloaded for each new connection.
 #[derive(Clone)]
 pub struct Authority {
     file: PathBuf,
@@ -33,7 +33,7 @@ impl Authority {
         Ok(Self { file: file.to_owned(), loaded: Arc::new(Side { client, own: None, trust }) })
     }
 
-    /// What the file holds now, if it is good; else what it held at first.
+    /// Reloads the file. If it is now invalid, falls back to its initial contents.
     pub(super) fn side(&self) -> Arc<Side> {
         Self::load(&self.file).map(|now| now.loaded).unwrap_or_else(|error| {
             tracing::warn!("the CA that is there now is not taken: {error}");

@@ -1,5 +1,4 @@
-//! What a certificate says, for messages and for checks. Nothing here says whether it is trusted: that is for the
-//! verifiers, and for them alone.
+//! Parses certificates for messages and checks. Only the verifiers decide whether a certificate is trusted.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -9,12 +8,12 @@ use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate, X509Name};
 
-/// A moment, in seconds since 1970, as certificates know it.
+/// A certificate timestamp, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment(pub i64);
 
 impl Moment {
-    /// By this machine's clock.
+    /// The current time on this machine's clock.
     #[must_use]
     pub fn now() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -42,22 +41,22 @@ pub enum CertificateFault {
     Names(usize),
 }
 
-/// What a certificate says.
+/// The parsed fields of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     /// The common name of its subject.
     pub name: String,
     /// The common name of its issuer.
     pub issuer: String,
-    /// The host names and addresses that it is good for.
+    /// The host names and addresses for which it is valid.
     pub hosts: Vec<String>,
-    /// Valid from here.
+    /// The start of the validity period.
     pub from: Moment,
-    /// Valid up to here, inclusive.
+    /// The end of the validity period, inclusive.
     pub until: Moment,
     /// Whether it may sign others.
     pub is_ca: bool,
-    /// The first 8 bytes of the SHA-256 over it, in hex: tells apart those of one name.
+    /// The first 8 bytes of its SHA-256 hash, in hex. Distinguishes certificates with the same name.
     pub fingerprint: String,
     /// Its public key, as `SubjectPublicKeyInfo` in DER.
     pub public_key: Vec<u8>,
@@ -67,7 +66,7 @@ fn common_names(name: &X509Name<'_>) -> Vec<String> {
     name.iter_common_name().map(|name| name.as_str().map_or_else(|_| "?".to_owned(), printable)).collect()
 }
 
-/// `text` without what could lead a terminal or a log astray. Certificates and reasons come from others.
+/// Replaces control characters and truncates `text`, so that a peer's text is safe for terminals and logs.
 pub(super) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).take(512).collect()
 }
@@ -84,7 +83,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 }
 
 impl Certificate {
-    /// What the certificate in `der` says.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
     /// [`CertificateFault`]
@@ -119,7 +118,7 @@ impl fmt::Display for Certificate {
 }
 
 fn fingerprint(der: &[u8]) -> String {
-    // The only suite with SHA-256 that is known by name; the hash is all that is wanted of it.
+    // The cipher suite is used only to reach its SHA-256 implementation.
     let Some(suite) = TLS13_AES_128_GCM_SHA256.tls13() else { return String::new() };
     let hash = suite.common.hash_provider.hash(der);
     hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()

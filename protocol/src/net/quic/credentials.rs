@@ -1,5 +1,5 @@
-//! A side's identity, and the CAs that it trusts: three PEM files of one folder, checked together before they are used. They
-//! are read again when they change, see `super::renewal`.
+//! A process's certificate, key and trusted CAs: three PEM files in one folder, validated together before use.
+//! `super::renewal` reloads them when they change.
 
 use std::fmt;
 use std::io;
@@ -25,7 +25,7 @@ use super::{ALPN, transport};
 /// The file with the certificate of the cluster's CA, in its folder.
 pub const CA_FILE: &str = "ca.pem";
 
-/// Why files do not make [`Credentials`]. Each names the file and what to do.
+/// A failure to load [`Credentials`]. Each error names the file and a next step.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// A name that cannot be the name of a file.
@@ -36,21 +36,21 @@ pub enum CredentialsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
-    /// A file does not hold what it should.
+    /// A file lacks the expected PEM section.
     #[error("{} holds no {what} in PEM form: {reason}. {next}", path.display())]
     NoPem {
         /// The file.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected kind of content.
         what: &'static str,
-        /// What is wrong.
+        /// The parser's error.
         reason: rustls::pki_types::pem::Error,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
     /// A certificate in a file cannot be used.
@@ -58,9 +58,9 @@ pub enum CredentialsError {
     Certificate {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The certificate's defect.
         fault: CertificateFault,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
     /// The CA's own certificate may not sign, or is not valid now.
@@ -70,9 +70,9 @@ pub enum CredentialsError {
         path: PathBuf,
         /// Its certificate.
         ca: Box<Certificate>,
-        /// What is wrong with it.
+        /// A description of the defect.
         what: String,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
     /// A key is not that of the certificate, or of an unsupported kind.
@@ -82,32 +82,32 @@ pub enum CredentialsError {
         key: PathBuf,
         /// The file with the certificate.
         certificate: PathBuf,
-        /// What is wrong.
+        /// The TLS library's error.
         reason: Box<Error>,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
-    /// The certificate would be refused by everybody.
+    /// Every peer would refuse the certificate.
     #[error("{}: {why}", path.display())]
     Useless {
         /// The file.
         path: PathBuf,
-        /// Why, and what to do.
+        /// The reason and a next step.
         why: String,
     },
-    /// TLS does not take them, for a reason that none of the others names.
+    /// The TLS library rejects the files for another reason.
     #[error("{}: TLS does not take these files: {source}. {next}", directory.display())]
     Tls {
         /// The folder.
         directory: PathBuf,
-        /// What it said.
+        /// The TLS library's error.
         source: Error,
-        /// What to do.
+        /// The suggested next step.
         next: String,
     },
 }
 
-/// The name that belongs to the CA's files.
+/// The file stem that is reserved for the CA.
 const CA_NAME: &str = "ca";
 
 /// Checks that `name` can be the name of a certificate, and so of its files.
@@ -122,13 +122,13 @@ pub fn check_name(name: &str) -> Result<(), CredentialsError> {
     Ok(())
 }
 
-/// A certificate with its key, and the CA whose certificates this side believes. Cheap to clone.
+/// A certificate with its key, and the trusted CAs. Cheap to clone.
 ///
-/// It stays as it is; [`Credentials::current`] gives what the files hold now, and every new connection uses that.
+/// A value is immutable. [`Credentials::current`] returns the files' latest contents, which every new connection uses.
 #[derive(Clone)]
 pub struct Credentials {
     pub(super) parts: Arc<Parts>,
-    /// `None` for what was not read from files.
+    /// `None` if the credentials were not loaded from files.
     pub(super) files: Option<Arc<Watched>>,
 }
 
@@ -139,13 +139,13 @@ pub(super) struct Parts {
     key: Arc<CertifiedKey>,
     pub(super) client: quinn::ClientConfig,
     pub(super) server: quinn::ServerConfig,
-    /// Lets a side in that shows no certificate.
+    /// Also accepts peers without a certificate.
     pub(super) lenient_server: quinn::ServerConfig,
-    /// Made of the private key, for secrets that outlive the process.
+    /// Derived from the private key, for secrets that must survive a restart.
     pub(super) secret: hmac::Key,
 }
 
-/// What one side of a connection shows and believes.
+/// The TLS configuration of one side of a connection: its certificate and trusted CAs.
 #[derive(Clone)]
 pub(super) struct Side {
     pub(super) client: quinn::ClientConfig,
@@ -160,12 +160,12 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The cryptography, in pure cargo: no tool of the system is wanted for it.
+/// The cryptography provider. `ring` builds with cargo alone.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// What one side has, read but not checked against each other.
+/// Certificates and a key that are parsed, but not yet validated against each other.
 pub(super) struct Material {
     pub(super) cas: Vec<(CertificateDer<'static>, Certificate)>,
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -173,7 +173,7 @@ pub(super) struct Material {
     pub(super) key: PrivateKeyDer<'static>,
 }
 
-/// The files of one side, and what to do when one of them is not as it must be.
+/// The paths of a certificate and its key, and the hints for errors about them.
 pub(super) struct Files<'a> {
     pub(super) directory: &'a Path,
     pub(super) name: &'a str,
@@ -188,7 +188,7 @@ impl Files<'_> {
         self.directory.join(format!("{}.key", self.name))
     }
 
-    /// What makes the certificate.
+    /// A hint that names the command to create the certificate.
     fn issue(&self) -> String {
         let directory = self.directory.display();
         if self.name == CA_NAME {
@@ -199,7 +199,7 @@ impl Files<'_> {
         format!("`flexlog cert issue {} --dir {directory}` makes it", self.name)
     }
 
-    /// What makes certificate and key when they are there and no good.
+    /// A hint that names the command to replace an invalid certificate and key.
     fn renew(&self) -> String {
         format!("`flexlog cert issue {} --renew --dir {}` makes both anew", self.name, self.directory.display())
     }
@@ -209,10 +209,10 @@ impl Files<'_> {
     }
 }
 
-/// As TLS wants them, and what they say.
+/// Certificates in DER, each with its parsed fields.
 type Certificates = Vec<(CertificateDer<'static>, Certificate)>;
 
-/// Those of a file, at least one. `next` says what makes it.
+/// Reads a file with at least one certificate. `next` is the hint for errors.
 fn read_certificates(path: &Path, next: &str) -> Result<Certificates, CredentialsError> {
     let bytes = read(path, next.to_owned())?;
     let no_pem = |reason| CredentialsError::NoPem { path: path.into(), what: "certificate", reason, next: next.into() };
@@ -239,10 +239,10 @@ fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
     pem.map(String::into_bytes).map_err(|source| CredentialsError::Unreadable { path: path.to_owned(), source, next })
 }
 
-/// What the certificate of `name` in `directory` says, good or not; that of the CA is called `ca`.
+/// Reads the certificate of `name` in `directory` without validating it. The CA's name is `ca`.
 ///
 /// # Errors
-/// [`CredentialsError`]: there is none.
+/// The file is unreadable or holds no parsable certificate.
 pub fn read_certificate(directory: &Path, name: &str) -> Result<Certificate, CredentialsError> {
     let mut all = Files { directory, name }.certificates()?;
     // There is at least one, and the first is the file's own.
@@ -250,8 +250,8 @@ pub fn read_certificate(directory: &Path, name: &str) -> Result<Certificate, Cre
 }
 
 impl Credentials {
-    /// Reads `ca.pem`, `NAME.pem` and `NAME.key` from `directory`, where NAME is `name`, and checks that they are good
-    /// together, now. `NAME.key` may hold several keys: while a certificate is renewed, that of the old one and the new.
+    /// Reads `ca.pem`, `NAME.pem` and `NAME.key` from `directory`, where NAME is `name`, and checks that they match and
+    /// are currently valid. During a renewal, `NAME.key` may hold both the old key and the new one.
     ///
     /// # Errors
     /// [`CredentialsError`]
@@ -262,7 +262,7 @@ impl Credentials {
         Ok(Self { files: Some(Arc::new(files)), ..read })
     }
 
-    /// As [`Credentials::load`], once.
+    /// Like [`Credentials::load`], but does not watch the files.
     pub(super) fn read(directory: &Path, name: &str) -> Result<Self, CredentialsError> {
         check_name(name)?;
         let ca = Files { directory, name: CA_NAME };
@@ -292,7 +292,7 @@ impl Credentials {
         Ok(read)
     }
 
-    /// Takes `material` as it is; the peer's verifier will say what is wrong with it.
+    /// Builds credentials without validating `material`. The peer's verifier reports any defect.
     pub(super) fn new(material: Material) -> Result<Self, Error> {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
@@ -310,23 +310,23 @@ impl Credentials {
         Side { client: client.clone(), own: Some(own.clone()), trust: Arc::clone(trust) }
     }
 
-    /// For a server of TLS over TCP, such as one of HTTPS. It shows each new connection the certificate that the files hold
-    /// then, and asks for none. The caller names its protocols.
+    /// Returns a configuration for a TLS server over TCP, such as HTTPS. It presents the current certificate to each
+    /// new connection, and requests no client certificate. The caller sets the ALPN protocols.
     ///
     /// # Errors
-    /// TLS has no version that it may use.
+    /// The provider supports none of the default TLS versions.
     pub fn tls_server_config(&self) -> Result<ServerConfig, Error> {
         let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
         Ok(server.with_no_client_auth().with_cert_resolver(Arc::new(Renewed(self.clone()))))
     }
 
-    /// The certificate that this side shows.
+    /// The certificate that this side presents.
     #[must_use]
     pub fn certificate(&self) -> &Certificate {
         &self.parts.own
     }
 
-    /// The certificates of the CAs that this side believes.
+    /// The certificates of the trusted CAs.
     #[must_use]
     pub fn cas(&self) -> &[Certificate] {
         &self.parts.cas
@@ -343,13 +343,13 @@ impl ResolvesServerCert for Renewed {
     }
 }
 
-fn unfit(error: quinn::crypto::rustls::NoInitialCipherSuite) -> Error {
+fn tls_error(error: quinn::crypto::rustls::NoInitialCipherSuite) -> Error {
     Error::General(error.to_string())
 }
 
 pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>) -> Result<quinn::ClientConfig, Error> {
     let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
-    // The verifier is the ordinary one, and gives a readable reason against a certificate.
+    // The custom verifier wraps the standard one, and only adds readable reasons.
     let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(trust) as _);
     let mut client = match key {
         Some(key) => client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key)))),
@@ -358,7 +358,7 @@ pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>)
     client.alpn_protocols = vec![ALPN.to_vec()];
     // A resumed session would not be asked for a certificate, which may have expired since.
     client.resumption = Resumption::disabled();
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(unfit)?));
+    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(tls_error)?));
     client.transport_config(transport());
     Ok(client)
 }
@@ -370,7 +370,7 @@ fn server_config(trust: &Arc<Trust>, key: &Arc<CertifiedKey>) -> Result<quinn::S
     server.alpn_protocols = vec![ALPN.to_vec()];
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
-    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server).map_err(unfit)?));
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server).map_err(tls_error)?));
     server.transport_config(transport());
     server.max_incoming(super::BACKLOG);
     Ok(server)

@@ -1,6 +1,5 @@
-//! Certificates that are renewed while they are used: the files are looked at before new connections are made, and read again
-//! when they have changed. What is not good as a whole, such as a new certificate with the old key, is not taken, and that is
-//! logged; connections that are there go on in any case.
+//! Reloads renewed certificates. The files are checked for changes before new connections are made. An inconsistent
+//! set, such as a new certificate with the old key, is logged and ignored. Existing connections are never affected.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -11,15 +10,15 @@ use std::time::{Duration, Instant};
 use super::certificate::{Certificate, Moment};
 use super::credentials::{CA_FILE, Credentials, Files};
 
-/// Files are not looked at more often than this; tests do not wait for it.
-const LOOK_EVERY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
-/// What was not taken may become good without a change of the files: by a clock that is set.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
-/// A certificate that is valid for no longer than this is soon to be renewed, in seconds; or for a third of its life, if
-/// that is less.
-const SOON_SECS: i64 = 30 * 86_400;
+/// The minimum interval between checks of the files; zero in tests.
+const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
+/// Rejected files are retried at this interval, since a clock adjustment can make them valid.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// A certificate is due for renewal this many seconds before it expires, or for the last third of its lifetime if that
+/// is shorter.
+const RENEWAL_WINDOW_SECS: i64 = 30 * 86_400;
 
-/// What tells one state of the files from another.
+/// The inodes, sizes and timestamps of the three files, for detecting changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Stamp([Option<[i64; 6]>; 3]);
 
@@ -39,51 +38,51 @@ impl Stamp {
 pub(super) struct Watched {
     directory: PathBuf,
     name: String,
-    found: Mutex<Found>,
+    found: Mutex<WatchState>,
 }
 
-struct Found {
-    looked: Instant,
+struct WatchState {
+    checked_at: Instant,
     stamp: Stamp,
-    /// The last that were good.
-    good: Credentials,
-    /// Why what is there now was not taken, and when that was found.
+    /// The last valid credentials.
+    valid: Credentials,
+    /// The reason why the current files were rejected, and when.
     fault: Option<(String, Instant)>,
 }
 
 impl Watched {
-    pub(super) fn new(directory: &Path, name: &str, stamp: Stamp, good: &Credentials) -> Self {
-        let found = Found { looked: Instant::now(), stamp, good: good.clone(), fault: None };
+    pub(super) fn new(directory: &Path, name: &str, stamp: Stamp, valid: &Credentials) -> Self {
+        let found = WatchState { checked_at: Instant::now(), stamp, valid: valid.clone(), fault: None };
         Self { directory: directory.to_owned(), name: name.to_owned(), found: Mutex::new(found) }
     }
 
-    /// The last good credentials, and why what is there now is none.
-    fn look(&self) -> (Credentials, Option<String>) {
-        // What is in there is whole at any moment.
+    /// Returns the last valid credentials and, if the current files were rejected, the reason.
+    fn refresh(&self) -> (Credentials, Option<String>) {
+        // The state is always consistent, so a poisoned lock is harmless.
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        if found.looked.elapsed() >= LOOK_EVERY {
-            found.looked = Instant::now();
+        if found.checked_at.elapsed() >= CHECK_INTERVAL {
+            found.checked_at = Instant::now();
             let stamp = Stamp::of(&self.directory, &self.name);
-            let again = found.fault.as_ref().is_some_and(|(_, since)| since.elapsed() >= TRY_AGAIN);
-            if stamp != found.stamp || again {
+            let is_retry_due = found.fault.as_ref().is_some_and(|(_, since)| since.elapsed() >= RETRY_INTERVAL);
+            if stamp != found.stamp || is_retry_due {
                 found.stamp = stamp;
-                self.take(&mut found);
+                self.reload(&mut found);
             }
         }
-        (found.good.clone(), found.fault.as_ref().map(|(why, _)| why.clone()))
+        (found.valid.clone(), found.fault.as_ref().map(|(why, _)| why.clone()))
     }
 
-    fn take(&self, found: &mut Found) {
+    fn reload(&self, found: &mut WatchState) {
         match Credentials::read(&self.directory, &self.name) {
-            Ok(good) => {
-                tracing::info!("certificate renewed: {}", good.certificate());
-                found.good = good;
+            Ok(valid) => {
+                tracing::info!("certificate renewed: {}", valid.certificate());
+                found.valid = valid;
                 found.fault = None;
             }
             Err(error) => {
-                let good = found.good.certificate();
+                let valid = found.valid.certificate();
                 let why = format!(
-                    "the certificate that is there now is not taken: {error}. Until then connections go on with {good}"
+                    "the certificate that is there now is not taken: {error}. Until then connections go on with {valid}"
                 );
                 if found.fault.as_ref().is_none_or(|(before, _)| *before != why) {
                     tracing::warn!("{why}");
@@ -95,25 +94,23 @@ impl Watched {
 }
 
 impl Credentials {
-    /// What the files that these were read from hold now, if it is good; else the last that was. Looks at the files once a
-    /// second at most.
+    /// Returns the latest valid credentials from the files. Checks the files at most once a second.
     #[must_use]
     pub fn current(&self) -> Self {
         match &self.files {
-            Some(files) => Self { files: Some(Arc::clone(files)), ..files.look().0 },
+            Some(files) => Self { files: Some(Arc::clone(files)), ..files.refresh().0 },
             None => self.clone(),
         }
     }
 
-    /// What is to be done about the certificates before they stop connections, human-readable: files that are not taken, and what
-    /// [expires soon](Credentials::due).
+    /// Returns human-readable warnings about rejected files and certificates that [expire soon](Credentials::due).
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let fault = self.files.as_ref().and_then(|files| files.look().1);
+        let fault = self.files.as_ref().and_then(|files| files.refresh().1);
         fault.into_iter().chain(self.due()).collect()
     }
 
-    /// The certificates that expire soon and what to do, human-readable.
+    /// Returns a warning with a next step for each certificate that expires soon.
     #[must_use]
     pub fn due(&self) -> Vec<String> {
         let (current, now) = (self.current(), Moment::now());
@@ -128,9 +125,9 @@ impl Credentials {
 }
 
 impl Certificate {
-    /// Whether it is time to renew it: for the last 30 days, or the last third of a shorter life.
+    /// Returns whether renewal is due: in the last 30 days, or in the last third of a shorter lifetime.
     #[must_use]
     pub fn is_due(&self, now: Moment) -> bool {
-        self.until.0 - now.0 < SOON_SECS.min((self.until.0 - self.from.0) / 3)
+        self.until.0 - now.0 < RENEWAL_WINDOW_SECS.min((self.until.0 - self.from.0) / 3)
     }
 }

@@ -1,5 +1,5 @@
-//! Who is let in and who is not, and what both sides say about it. What travels on a connection is in the suite of all
-//! transports.
+//! Tests of QUIC authentication and of the errors on both sides. The transport conformance suite covers message
+//! delivery.
 
 use std::fs;
 use std::path::Path;
@@ -20,21 +20,21 @@ use super::*;
 use crate::api::{Answer, Request, Welcome};
 use crate::ids::ClusterId;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const HOSTS: &[&str] = &["localhost", "127.0.0.1", "::1"];
-/// The validity of certificates that are good, in days from now.
-const GOOD: (i64, i64) = (-1, 30);
+/// The validity period of a valid certificate, in days from now.
+const VALID_DAYS: (i64, i64) = (-1, 30);
 
 fn hello() -> Hello {
     Hello::node(ClusterId(Uuid::from_u128(77)))
 }
 
-/// A CA, and what it signs.
+/// A test CA that issues certificates.
 pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 impl Ca {
     pub(crate) fn new(name: &str) -> Self {
-        Self::valid(name, GOOD)
+        Self::valid(name, VALID_DAYS)
     }
 
     fn valid(name: &str, days: (i64, i64)) -> Self {
@@ -46,10 +46,10 @@ impl Ca {
     }
 
     pub(crate) fn credentials(&self, name: &str) -> Credentials {
-        self.issue(name, HOSTS, GOOD, self)
+        self.issue(name, HOSTS, VALID_DAYS, self)
     }
 
-    /// Credentials with a certificate of this CA, of a side that believes `trusted`.
+    /// Issues credentials from this CA for a side that trusts `trusted`.
     fn issue(&self, name: &str, hosts: &[&str], days: (i64, i64), trusted: &Self) -> Credentials {
         let key = KeyPair::generate().unwrap();
         let leaf = params(name, hosts, days).signed_by(&key, &self.0).unwrap().der().clone();
@@ -63,7 +63,7 @@ impl Ca {
         (self.0.der().clone(), Certificate::parse(self.0.der()).unwrap())
     }
 
-    /// As files in `folder`.
+    /// Issues credentials as files in `folder`.
     fn write(&self, folder: &Path, name: &str, days: (i64, i64)) {
         let key = KeyPair::generate().unwrap();
         let leaf = params(name, HOSTS, days).signed_by(&key, &self.0).unwrap();
@@ -82,12 +82,12 @@ fn params(name: &str, hosts: &[&str], days: (i64, i64)) -> CertificateParams {
     params
 }
 
-/// What both sides say when `dialing` dials `listening` at `host`: first the one that dials.
-async fn no_connection(dialing: Credentials, listening: Credentials, host: &str) -> (String, String) {
+/// Connects `dialing` to `listening` at `host`, expecting a refusal. Returns the dialer's and the listener's error.
+async fn refusal_errors(dialing: Credentials, listening: Credentials, host: &str) -> (String, String) {
     let listener = Listener::bind("127.0.0.1:0", listening).await.unwrap();
     let address = format!("{host}:{}", listener.local_addr().port());
-    let accept = async { accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap_err() };
-    let dial = async { connect_as::<Request, Answer>(&address, &dialing, &hello(), PATIENCE).await.unwrap_err() };
+    let accept = async { accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap_err() };
+    let dial = async { connect_as::<Request, Answer>(&address, &dialing, &hello(), TIMEOUT).await.unwrap_err() };
     let (accepting, dialing) = tokio::join!(accept, dial);
     for (error, whose) in [(&dialing, address.as_str()), (&accepting, "127.0.0.1:")] {
         let ConnectError::Refused { address, .. } = error else { panic!("{error}") };
@@ -96,28 +96,32 @@ async fn no_connection(dialing: Credentials, listening: Credentials, host: &str)
     (dialing.to_string(), accepting.to_string())
 }
 
-/// Asserts that both sides say all of `words`, and that the one that did not look at the certificate says so.
-fn assert_said(said: &(String, String), refused_by_dialing: bool, words: &[&str]) {
-    for word in words {
-        assert!(said.0.contains(word), "the dialing side does not say {word}: {}", said.0);
-        assert!(said.1.contains(word), "the accepting side does not say {word}: {}", said.1);
+/// Asserts that both errors contain all of `expected`, and that the refused side attributes the refusal to its peer.
+fn assert_errors_contain(reported: &(String, String), refused_by_dialing: bool, expected: &[&str]) {
+    for word in expected {
+        assert!(reported.0.contains(word), "the dialing side does not say {word}: {}", reported.0);
+        assert!(reported.1.contains(word), "the accepting side does not say {word}: {}", reported.1);
     }
     let other = "the other side refused: the certificate";
-    assert_eq!((said.0.contains(other), said.1.contains(other)), (!refused_by_dialing, refused_by_dialing), "{said:?}");
-    for said in [&said.0, &said.1] {
-        assert!(!said.contains("flexlog: ") && !said.contains("))"), "wrapping is left: {said}");
+    assert_eq!(
+        (reported.0.contains(other), reported.1.contains(other)),
+        (!refused_by_dialing, refused_by_dialing),
+        "{reported:?}"
+    );
+    for reported in [&reported.0, &reported.1] {
+        assert!(!reported.contains("flexlog: ") && !reported.contains("))"), "wrapping is left: {reported}");
     }
 }
 
 #[tokio::test]
-async fn who_is_let_in_is_known_by_name() {
+async fn accepted_peer_has_its_certificate_name() {
     let ca = Ca::new("FlexLog one");
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("node-1")).await.unwrap();
     let address = format!("localhost:{}", listener.local_addr().port());
     for dialing in [hello(), Hello::metadata(hello().cluster), Hello::client(hello().cluster)] {
         let credentials = ca.credentials("node-2");
-        let accept = async { accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap() };
-        let dial = connect_as::<Answer, Request>(&address, &credentials, &dialing, PATIENCE);
+        let accept = async { accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap() };
+        let dial = connect_as::<Answer, Request>(&address, &credentials, &dialing, TIMEOUT);
         let (accepted, dialed) = tokio::join!(accept, dial);
         let mut dialed = dialed.unwrap();
         assert_eq!(accepted.hello(), &dialing);
@@ -132,16 +136,16 @@ async fn who_is_let_in_is_known_by_name() {
     }
 }
 
-/// What was sent before a side let go of the connection still arrives.
+/// Messages sent before the connection was dropped still arrive.
 #[tokio::test]
-async fn last_words_arrive() {
+async fn messages_sent_before_a_drop_arrive() {
     let ca = Ca::new("FlexLog one");
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("node")).await.unwrap();
     let address = listener.local_addr().to_string();
     let credentials = ca.credentials("client");
     let client = Hello::client(hello().cluster);
-    let accept = async { accept_client(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap() };
-    let dial = connect_as::<Request, Answer>(&address, &credentials, &client, PATIENCE);
+    let accept = async { accept_client(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap() };
+    let dial = connect_as::<Request, Answer>(&address, &credentials, &client, TIMEOUT);
     let (mut accepted, dialed) = tokio::join!(accept, dial);
     let mut dialed = dialed.unwrap();
     dialed.sender.send(&mut (0..10_000).map(|id| Request::Status { id }).collect()).await.unwrap();
@@ -154,10 +158,10 @@ async fn last_words_arrive() {
 #[tokio::test]
 async fn a_node_of_another_ca_is_refused() {
     let (one, two) = (Ca::new("FlexLog one"), Ca::new("FlexLog two"));
-    let said = no_connection(one.credentials("a"), two.credentials("b"), "127.0.0.1").await;
+    let reported = refusal_errors(one.credentials("a"), two.credentials("b"), "127.0.0.1").await;
     let fingerprint = one.parsed().1.fingerprint;
-    assert_said(
-        &said,
+    assert_errors_contain(
+        &reported,
         true,
         &[
             "the certificate 'b' (valid until 20",
@@ -166,70 +170,70 @@ async fn a_node_of_another_ca_is_refused() {
             "`flexlog cert issue b`",
         ],
     );
-    assert!(said.1.contains("This side shows 'b' (valid until"), "{}", said.1);
+    assert!(reported.1.contains("This side shows 'b' (valid until"), "{}", reported.1);
     // A CA that has the same name is another one all the same.
     let same = Ca::new("FlexLog one");
-    let said = no_connection(one.credentials("a"), same.credentials("b"), "127.0.0.1").await;
-    assert_said(&said, true, &["is not of the expected CA 'FlexLog one'", &fingerprint]);
+    let reported = refusal_errors(one.credentials("a"), same.credentials("b"), "127.0.0.1").await;
+    assert_errors_contain(&reported, true, &["is not of the expected CA 'FlexLog one'", &fingerprint]);
 }
 
 #[tokio::test]
 async fn a_dialing_side_of_another_ca_is_refused() {
     let (one, two) = (Ca::new("FlexLog one"), Ca::new("FlexLog two"));
-    let mixed = two.issue("a", HOSTS, GOOD, &one);
-    let said = no_connection(mixed, one.credentials("b"), "127.0.0.1").await;
-    assert_said(
-        &said,
+    let mixed = two.issue("a", HOSTS, VALID_DAYS, &one);
+    let reported = refusal_errors(mixed, one.credentials("b"), "127.0.0.1").await;
+    assert_errors_contain(
+        &reported,
         false,
         &["'a' (valid until", "signed by 'FlexLog two') is not of the expected CA 'FlexLog one'"],
     );
 }
 
 #[tokio::test]
-async fn certificates_out_of_their_time_are_refused() {
+async fn expired_and_not_yet_valid_certificates_are_refused() {
     let ca = Ca::new("FlexLog one");
-    for (days, words, next) in
+    for (days, expected, next) in
         [((-9, -2), "has expired; now it is 20", "issue old --renew"), ((2, 9), "is valid from 20", "set the clocks")]
     {
         let old = || ca.issue("old", HOSTS, days, &ca);
         let until = old().certificate().until.to_string();
-        let said = no_connection(old(), ca.credentials("b"), "127.0.0.1").await;
-        assert_said(&said, false, &["the certificate 'old'", &until, words, next]);
-        let said = no_connection(ca.credentials("a"), old(), "127.0.0.1").await;
-        assert_said(&said, true, &["the certificate 'old'", &until, words, next]);
+        let reported = refusal_errors(old(), ca.credentials("b"), "127.0.0.1").await;
+        assert_errors_contain(&reported, false, &["the certificate 'old'", &until, expected, next]);
+        let reported = refusal_errors(ca.credentials("a"), old(), "127.0.0.1").await;
+        assert_errors_contain(&reported, true, &["the certificate 'old'", &until, expected, next]);
     }
 }
 
 #[tokio::test]
 async fn a_node_at_an_address_that_is_not_its_own_is_refused() {
     let ca = Ca::new("FlexLog one");
-    let elsewhere = || ca.issue("b", &["db1.example", "10.0.0.7"], GOOD, &ca);
-    let said = no_connection(ca.credentials("a"), elsewhere(), "127.0.0.1").await;
-    let words = ["is for the hosts [db1.example, 10.0.0.7]", "the address says 127.0.0.1", "--host 127.0.0.1"];
-    assert_said(&said, true, &words);
-    let said = no_connection(ca.credentials("a"), elsewhere(), "localhost").await;
-    assert_said(&said, true, &["the address says localhost", "--host localhost"]);
+    let elsewhere = || ca.issue("b", &["db1.example", "10.0.0.7"], VALID_DAYS, &ca);
+    let reported = refusal_errors(ca.credentials("a"), elsewhere(), "127.0.0.1").await;
+    let expected = ["is for the hosts [db1.example, 10.0.0.7]", "the address says 127.0.0.1", "--host 127.0.0.1"];
+    assert_errors_contain(&reported, true, &expected);
+    let reported = refusal_errors(ca.credentials("a"), elsewhere(), "localhost").await;
+    assert_errors_contain(&reported, true, &["the address says localhost", "--host localhost"]);
 }
 
 #[tokio::test]
-async fn a_certificate_for_one_end_only_does_not_do_for_the_other() {
+async fn server_only_certificate_is_refused_for_a_client() {
     let ca = Ca::new("FlexLog one");
     let key = KeyPair::generate().unwrap();
-    let mut params = params("a", HOSTS, GOOD);
+    let mut params = params("a", HOSTS, VALID_DAYS);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let leaf = params.signed_by(&key, &ca.0).unwrap().der().clone();
     let own = Certificate::parse(&leaf).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let half = Credentials::new(Material { cas: vec![ca.parsed()], chain: vec![leaf], own, key }).unwrap();
-    let said = no_connection(half, ca.credentials("b"), "127.0.0.1").await;
-    assert_said(&said, false, &["the certificate 'a'", "is not made for this end"]);
+    let reported = refusal_errors(half, ca.credentials("b"), "127.0.0.1").await;
+    assert_errors_contain(&reported, false, &["the certificate 'a'", "is not made for this end"]);
 }
 
 #[tokio::test]
-async fn who_shows_no_certificate_or_speaks_something_else_is_refused() {
+async fn missing_certificate_or_wrong_alpn_is_refused() {
     let ca = Ca::new("FlexLog one");
     let (trust, node) = (Trust::new(&[ca.parsed()]).unwrap(), ca.credentials("b"));
-    for (protocol, words, alert) in [
+    for (protocol, expected, alert) in [
         (ALPN, "it shows no certificate; expected is one of the CA 'FlexLog one'", 116_u64),
         (b"h3", "it speaks QUIC, but not FlexLog's protocol", 120),
     ] {
@@ -248,15 +252,15 @@ async fn who_shows_no_certificate_or_speaks_something_else_is_refused() {
                 Err(error) => error,
             }
         };
-        let accept = async { accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap_err() };
+        let accept = async { accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap_err() };
         let (closed, error) = tokio::join!(dial, accept);
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
         let ConnectionError::ConnectionClosed(close) = &closed else { panic!("{closed}") };
         assert_eq!(u64::from(close.error_code), 0x100 + alert);
-        // What one of us would make of it.
-        let said = verify::refusal(&closed, Some(node.certificate()), &trust).unwrap();
+        // The message that a FlexLog client would report.
+        let reported = verify::refusal(&closed, Some(node.certificate()), &trust).unwrap();
         let next = if alert == 116 { "`flexlog cert issue NAME`" } else { "check the address" };
-        assert!(said.contains("the other side refused") && said.contains(next), "{said}");
+        assert!(reported.contains("the other side refused") && reported.contains(next), "{reported}");
     }
 }
 
@@ -266,38 +270,38 @@ async fn plain_tcp_at_a_port_for_quic_is_told_so() {
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("b")).await.unwrap();
     let address = listener.local_addr().to_string();
     let client = Hello::client(hello().cluster);
-    let accept = async { accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap_err() };
-    let dial = async { tcp::connect(&address, &client, PATIENCE).await.unwrap_err() };
+    let accept = async { accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap_err() };
+    let dial = async { tcp::connect(&address, &client, TIMEOUT).await.unwrap_err() };
     let (accepting, dialing) = tokio::join!(accept, dial);
     for error in [accepting, dialing] {
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
         assert!(error.to_string().contains("it came by plain TCP, and this port is for QUIC"), "{error}");
     }
-    // Not even words of ours.
-    let turned_away = async { super::accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap_err() };
+    // A TCP client that speaks another protocol.
+    let turned_away = async { super::accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap_err() };
     let raw = async {
         let mut stream = TcpStream::connect(&address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await.unwrap();
-        wire::decode_welcome(said[4..].to_vec().into()).unwrap()
+        let mut reported = Vec::new();
+        stream.read_to_end(&mut reported).await.unwrap();
+        wire::decode_welcome(reported[4..].to_vec().into()).unwrap()
     };
-    let (error, said) = tokio::join!(turned_away, raw);
-    assert!(matches!(said, Welcome::Refused(_)), "{said:?}");
+    let (error, reported) = tokio::join!(turned_away, raw);
+    assert!(matches!(reported, Welcome::Refused(_)), "{reported:?}");
     assert!(error.to_string().contains("is the other side FlexLog?"), "{error}");
 }
 
 #[tokio::test]
-async fn any_port_is_one_that_is_free_by_tcp_too() {
+async fn ephemeral_port_is_also_free_for_tcp() {
     let credentials = Ca::new("FlexLog one").credentials("b");
-    // Of some 28,000 ports that the system offers, 500 are taken by TCP: without a second look, one of 200 meets them.
+    // 500 of about 28,000 ephemeral ports are taken for TCP. Without retries, some of the 200 binds would hit one.
     let mut taken = Vec::new();
     for _ in 0..500 {
         taken.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
     }
     for _ in 0..200 {
         let listener = Listener::bind("127.0.0.1:0", credentials.clone()).await.unwrap();
-        assert!(listener.signpost.is_some(), "{}", listener.local_addr());
+        assert!(listener.tcp_listener.is_some(), "{}", listener.local_addr());
     }
 }
 
@@ -319,7 +323,7 @@ async fn quic_at_a_port_for_tcp_and_at_one_for_nothing_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_side_that_says_nothing_does_not_hold_the_port() {
+async fn silent_peer_times_out() {
     let ca = Ca::new("FlexLog one");
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("b")).await.unwrap();
     let patience = Duration::from_millis(100);
@@ -331,7 +335,7 @@ async fn a_side_that_says_nothing_does_not_hold_the_port() {
     assert!(matches!(error, ConnectError::TimedOut { after, .. } if after == patience), "{error}");
     let closed = match connected {
         Ok(connection) => connection.closed().await,
-        // On a machine with much to do the time was up before the certificates were shown.
+        // On a loaded machine, the timeout can expire before the TLS handshake completes.
         Err(error) => error,
     };
     let by_peer = matches!(closed, ConnectionError::ApplicationClosed(_) | ConnectionError::ConnectionClosed(_));
@@ -351,17 +355,17 @@ fn files_are_loaded_or_refused_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let at = |file: &str| folder.path().join(file);
     let load = |name: &str| Credentials::load(folder.path(), name);
-    let refused = |name: &str, file: &str, words: &[&str]| {
+    let refused = |name: &str, file: &str, expected: &[&str]| {
         let error = load(name).unwrap_err().to_string();
         let path = at(file).display().to_string();
-        for word in words.iter().chain([&path.as_str(), &"`flexlog cert i"]) {
+        for word in expected.iter().chain([&path.as_str(), &"`flexlog cert i"]) {
             assert!(error.contains(word), "{word} is not in: {error}");
         }
     };
     let (ca, other) = (Ca::new("FlexLog one"), Ca::new("FlexLog two"));
     refused("a", "ca.pem", &["cannot read", "`flexlog cert init --dir"]);
-    ca.write(folder.path(), "a", GOOD);
-    ca.write(folder.path(), "b", GOOD);
+    ca.write(folder.path(), "a", VALID_DAYS);
+    ca.write(folder.path(), "b", VALID_DAYS);
     let loaded = load("a").unwrap();
     assert_eq!(loaded.certificate().name, "a");
     assert_eq!(loaded.certificate().hosts, HOSTS);
@@ -385,19 +389,19 @@ fn files_are_loaded_or_refused_by_name() {
     refused("old", "old.pem", &["has expired", "issue old --renew"]);
     ca.write(folder.path(), "early", (2, 9));
     refused("early", "early.pem", &["is valid from"]);
-    other.write(folder.path(), "foreign", GOOD);
-    ca.write(folder.path(), "a", GOOD);
+    other.write(folder.path(), "foreign", VALID_DAYS);
+    ca.write(folder.path(), "a", VALID_DAYS);
     refused("foreign", "foreign.pem", &["signed by 'FlexLog two') is not of the expected CA 'FlexLog one'"]);
     fs::copy(at("a.pem"), at("ca.pem")).unwrap();
     refused("a", "ca.pem", &["'a' is not a CA"]);
-    Ca::valid("FlexLog old", (-9, -2)).write(folder.path(), "a", GOOD);
+    Ca::valid("FlexLog old", (-9, -2)).write(folder.path(), "a", VALID_DAYS);
     refused("a", "ca.pem", &["'FlexLog old' has expired"]);
 }
 
 #[test]
-fn a_server_of_tls_over_tcp_shows_the_certificate_that_is_there_now() {
+fn tls_server_presents_the_renewed_certificate() {
     let (ca, folder) = (Ca::new("FlexLog one"), tempfile::tempdir().unwrap());
-    ca.write(folder.path(), "node", GOOD);
+    ca.write(folder.path(), "node", VALID_DAYS);
     let server = Arc::new(Credentials::load(folder.path(), "node").unwrap().tls_server_config().unwrap());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.parsed().0).unwrap();
@@ -428,15 +432,15 @@ async fn renewed_files_are_used_for_new_connections_once_they_are_whole() {
     let (ca, folder) = (Ca::new("FlexLog one"), tempfile::tempdir().unwrap());
     let folder = folder.path();
     for name in ["node", "client"] {
-        ca.write(folder, name, GOOD);
+        ca.write(folder, name, VALID_DAYS);
     }
     let node = Credentials::load(folder, "node").unwrap();
     let client = Credentials::load(folder, "client").unwrap();
     let listener = Listener::bind("127.0.0.1:0", node.clone()).await.unwrap();
     let address = format!("localhost:{}", listener.local_addr().port());
     let connect = async || {
-        let accept = async { accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap() };
-        let dial = async { connect_as::<Request, Answer>(&address, &client, &hello(), PATIENCE).await.unwrap() };
+        let accept = async { accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap() };
+        let dial = async { connect_as::<Request, Answer>(&address, &client, &hello(), TIMEOUT).await.unwrap() };
         tokio::join!(accept, dial)
     };
     let first = connect().await;
@@ -447,17 +451,17 @@ async fn renewed_files_are_used_for_new_connections_once_they_are_whole() {
     let new_key = fs::read(folder.join("node.key")).unwrap();
     fs::write(folder.join("node.key"), &old_key).unwrap();
     assert_eq!(node.current().certificate().fingerprint, before, "half of a renewal is none");
-    let said = node.warnings();
-    assert!(said.len() == 1 && said[0].contains("node.key is not the key of"), "{said:?}");
+    let reported = node.warnings();
+    assert!(reported.len() == 1 && reported[0].contains("node.key is not the key of"), "{reported:?}");
     connect().await;
 
     fs::write(folder.join("node.key"), &new_key).unwrap();
     assert_ne!(node.current().certificate().fingerprint, before);
     assert!(node.warnings().is_empty());
-    // A side that trusts another CA from now on is trusted by the other one, too, and by nobody else.
+    // After both sides switch to another CA, they still trust each other.
     let other = Ca::new("FlexLog two");
     for name in ["node", "client"] {
-        other.write(folder, name, GOOD);
+        other.write(folder, name, VALID_DAYS);
     }
     assert_eq!(node.current().certificate().issuer, "FlexLog two");
     let second = connect().await;
@@ -476,11 +480,11 @@ fn a_certificate_is_due_well_before_it_expires() {
     let (ca, folder) = (Ca::valid("FlexLog", (-1, 3000)), tempfile::tempdir().unwrap());
     for (days, is_due) in [((-1, 365), false), ((-300, 29), true), ((-1, 7), false), ((-5, 2), true)] {
         ca.write(folder.path(), "node", days);
-        let said = Credentials::load(folder.path(), "node").unwrap().warnings();
-        assert_eq!(said.len(), usize::from(is_due), "{days:?}: {said:?}");
+        let reported = Credentials::load(folder.path(), "node").unwrap().warnings();
+        assert_eq!(reported.len(), usize::from(is_due), "{days:?}: {reported:?}");
         assert!(
-            said.iter().all(|said| said.contains("'node'") && said.contains("cert issue node --renew")),
-            "{said:?}"
+            reported.iter().all(|reported| reported.contains("'node'") && reported.contains("cert issue node --renew")),
+            "{reported:?}"
         );
     }
 }
@@ -489,7 +493,7 @@ fn a_certificate_is_due_well_before_it_expires() {
 fn a_listener_that_was_restarted_resets_its_earlier_connections() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("one"));
-    ca.write(folder.path(), "node", GOOD);
+    ca.write(folder.path(), "node", VALID_DAYS);
     let load = || Credentials::load(folder.path(), "node").unwrap();
     let (killed, dialing) = (runtime(), runtime());
     let listener = killed.block_on(Listener::bind("127.0.0.1:0", load())).unwrap();
@@ -497,16 +501,16 @@ fn a_listener_that_was_restarted_resets_its_earlier_connections() {
     let (connected, is_connected) = tokio::sync::oneshot::channel();
     let node = std::thread::spawn(move || {
         let accepted = killed.block_on(async {
-            let accepted = accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap();
+            let accepted = accept(listener.accept().await.unwrap(), &hello(), TIMEOUT).await.unwrap();
             is_connected.await.unwrap();
             accepted
         });
-        // Without its tasks it says no goodbye.
+        // Dropping the runtime first prevents a close frame from being sent.
         drop(killed);
         drop((accepted, listener));
     });
     dialing.block_on(async {
-        let mut connection = connect_as::<Request, Answer>(&address, &load(), &hello(), PATIENCE).await.unwrap();
+        let mut connection = connect_as::<Request, Answer>(&address, &load(), &hello(), TIMEOUT).await.unwrap();
         connected.send(()).unwrap();
         node.join().unwrap();
         let _restarted = Listener::bind(&address, load()).await.unwrap();

@@ -1,8 +1,8 @@
-//! Whether the other side's certificate is good, decided by webpki; and when it is not, a reason that both sides can show.
+//! Verifies the peer's certificate with webpki, and explains a refusal in a way that both sides can report.
 //!
-//! TLS tells a side that was refused only the number of an alert, and QUIC carries a reason beside it. The reasons of a
-//! FlexLog node go there whole, after a mark by which the other side knows them. In TLS 1.3 the dialing side is done
-//! before the accepting side has looked at its certificate, so a refusal may reach it with the first thing it reads.
+//! TLS sends the refused side only an alert number, but QUIC adds a reason phrase. A FlexLog node puts its whole
+//! explanation there, after a prefix by which the peer recognizes it. In TLS 1.3 the dialer finishes its handshake
+//! before the listener has verified its certificate, so a refusal may arrive with the first read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use rustls::{
 use super::certificate::{Certificate, Moment, printable};
 use super::credentials::provider;
 
-/// What stands before the words of a FlexLog node in a reason.
-const MARK: &str = "flexlog: ";
-/// Bytes that a reason may have, to fit into one packet of the handshake.
-const MAX_WORDS: usize = 800;
-/// Hosts of a certificate that are named.
+/// Marks a FlexLog node's explanation within a reason phrase.
+const REASON_PREFIX: &str = "flexlog: ";
+/// The size limit of an explanation, so that it fits into one handshake packet.
+const MAX_EXPLANATION_BYTES: usize = 800;
+/// The most hosts of a certificate that a message lists.
 const MAX_HOSTS: usize = 8;
 
-/// The CAs that a side believes: its verifier, whether it dials or accepts.
+/// The verifier of server and client certificates against the trusted CAs.
 #[derive(Clone, Debug)]
 pub(super) struct Trust {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
     name: String,
-    /// Whether a side that dials has to show a certificate too.
+    /// Set if a dialing peer must present a certificate.
     is_mandatory: bool,
 }
 
@@ -51,14 +51,15 @@ impl Trust {
             roots.add(der.clone())?;
         }
         let roots = Arc::new(roots);
-        let unfit = |error: VerifierBuilderError| Error::General(error.to_string());
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(unfit)?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(unfit)?;
+        let tls_error = |error: VerifierBuilderError| Error::General(error.to_string());
+        let servers =
+            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(tls_error)?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(tls_error)?;
         let names: Vec<_> = cas.iter().map(|(_, ca)| format!("'{}' (SHA-256 {}…)", ca.name, ca.fingerprint)).collect();
         Ok(Arc::new(Self { servers, clients, name: names.join(", "), is_mandatory: true }))
     }
 
-    /// The same, but a side that dials need not show a certificate.
+    /// Returns a copy that also accepts dialing peers without a certificate.
     pub(super) fn lenient(&self) -> Arc<Self> {
         Arc::new(Self { is_mandatory: false, ..self.clone() })
     }
@@ -72,7 +73,7 @@ impl Trust {
         }
     }
 
-    /// Why `der` is not good, worded for the presenting and the verifying side alike.
+    /// Explains why `der` is invalid, in terms that suit both the presenting and the verifying side.
     fn explain(&self, der: &[u8], error: &CertificateError) -> String {
         let shown = match Certificate::parse(der) {
             Ok(shown) => shown,
@@ -117,34 +118,35 @@ impl Trust {
         )
     }
 
-    fn in_words(&self, der: &[u8], error: Error) -> Error {
+    fn with_explanation(&self, der: &[u8], error: Error) -> Error {
         match error {
             Error::InvalidCertificate(error) => {
-                let words = Words(self.explain(der, &error));
-                Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(words))))
+                let explanation = Explanation(self.explain(der, &error));
+                Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(explanation))))
             }
             other => other,
         }
     }
 }
 
-/// Words on their way into a reason: what is shown of them, whichever way rustls shows it, begins with the mark.
-struct Words(String);
+/// An explanation for a reason phrase. `Display` and `Debug` both add the prefix, since rustls may use either.
+struct Explanation(String);
 
-impl fmt::Display for Words {
+impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let end = (0..=MAX_WORDS.min(self.0.len())).rev().find(|end| self.0.is_char_boundary(*end)).unwrap_or(0);
-        write!(f, "{MARK}{}", &self.0[..end])
+        let end =
+            (0..=MAX_EXPLANATION_BYTES.min(self.0.len())).rev().find(|end| self.0.is_char_boundary(*end)).unwrap_or(0);
+        write!(f, "{REASON_PREFIX}{}", &self.0[..end])
     }
 }
 
-impl fmt::Debug for Words {
+impl fmt::Debug for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl std::error::Error for Words {}
+impl std::error::Error for Explanation {}
 
 type Valid = Result<HandshakeSignatureValid, Error>;
 
@@ -158,7 +160,7 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        verified.map_err(|error| self.in_words(end_entity, error))
+        verified.map_err(|error| self.with_explanation(end_entity, error))
     }
 
     fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
@@ -190,7 +192,7 @@ impl ClientCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.clients.verify_client_cert(end_entity, intermediates, now);
-        verified.map_err(|error| self.in_words(end_entity, error))
+        verified.map_err(|error| self.with_explanation(end_entity, error))
     }
 
     fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
@@ -212,11 +214,11 @@ fn alert(code: TransportErrorCode) -> Option<u8> {
     u64::from(code).checked_sub(0x100).and_then(|alert| u8::try_from(alert).ok())
 }
 
-/// The words of a FlexLog node in a reason.
-fn marked(reason: &str) -> Option<String> {
-    let (_, words) = reason.split_once(MARK)?;
-    // The brackets are what is left of the wrapping around them.
-    Some(words.trim_end_matches("))").chars().filter(|c| !c.is_control()).take(MAX_WORDS).collect())
+/// Extracts a FlexLog node's explanation from a reason phrase.
+fn extract_explanation(reason: &str) -> Option<String> {
+    let (_, explanation) = reason.split_once(REASON_PREFIX)?;
+    // The trailing parentheses come from rustls's `Debug` output.
+    Some(explanation.trim_end_matches("))").chars().filter(|c| !c.is_control()).take(MAX_EXPLANATION_BYTES).collect())
 }
 
 // TLS alerts, RFC 8446 section 6.
@@ -230,10 +232,10 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 /// `error` is about something else.
 pub(super) fn refusal(error: &ConnectionError, own: Option<&Certificate>, trust: &Trust) -> Option<String> {
     match error {
-        // This side looked.
+        // This side refused the peer.
         ConnectionError::TransportError(error) => {
             let alert = alert(error.code)?;
-            Some(marked(&error.reason).unwrap_or_else(|| match alert {
+            Some(extract_explanation(&error.reason).unwrap_or_else(|| match alert {
                 CERTIFICATE_REQUIRED => format!(
                     "it shows no certificate; expected is one of the CA {trust} (`flexlog cert issue NAME` makes one)"
                 ),
@@ -241,11 +243,11 @@ pub(super) fn refusal(error: &ConnectionError, own: Option<&Certificate>, trust:
                 _ => format!("TLS failed: {}", printable(&error.reason)),
             }))
         }
-        // The other side looked.
+        // The peer refused this side.
         ConnectionError::ConnectionClosed(close) => {
             let alert = alert(close.error_code)?;
             let reason = String::from_utf8_lossy(&close.reason);
-            let words = marked(&reason).unwrap_or_else(|| match alert {
+            let explanation = extract_explanation(&reason).unwrap_or_else(|| match alert {
                 CERTIFICATE_REQUIRED => {
                     "a certificate is required while rights are off, and none was shown (`flexlog cert issue NAME` makes one)".to_owned()
                 }
@@ -256,7 +258,7 @@ pub(super) fn refusal(error: &ConnectionError, own: Option<&Certificate>, trust:
                 _ => format!("TLS failed (alert {alert}) {}", printable(&reason)),
             });
             let own = own.map_or_else(|| "no certificate".to_owned(), ToString::to_string);
-            Some(format!("the other side refused: {words}. (This side shows {own} and trusts the CA {trust}.)"))
+            Some(format!("the other side refused: {explanation}. (This side shows {own} and trusts the CA {trust}.)"))
         }
         ConnectionError::VersionMismatch => {
             Some("it speaks no version of QUIC that this side does: check the address".to_owned())

@@ -1,7 +1,8 @@
 //! One end of a ring as an asynchronous stream.
 //!
-//! A Unix socket joins the two ends. A side that finds nothing to do says in the ring that it sleeps, looks once more, and waits
-//! for the socket; the other side sends a byte only then. The socket also ends with its process.
+//! A Unix socket joins the two ends. A side that cannot make progress sets its sleep flag in the ring, checks the ring
+//! again, and waits on the socket. The peer sends a wake-up byte only if that flag is set. The socket also signals the
+//! exit of the peer's process.
 
 use std::cell::RefCell;
 use std::io;
@@ -32,14 +33,15 @@ impl Half {
         Self { ring: Arc::new(ring), side, position: 0, socket }
     }
 
-    /// The same, registered with the runtime of the calling thread.
+    /// Moves the socket to the calling thread's runtime.
     pub(super) fn register_here(self) -> io::Result<Self> {
         Ok(Self { socket: UnixStream::from_std(self.socket.into_std()?)?, ..self })
     }
 
     /// How many bytes can be written or read; 0 once the other side is gone.
     fn poll_available(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let (mut is_announced, mut is_gone) = (false, false);
+        let mut is_announced = false;
+        let mut is_gone = false;
         loop {
             let available = self.ring.available(self.side, self.position)?;
             if available > 0 || is_gone {
@@ -52,7 +54,7 @@ impl Half {
             }
             let mut wakeups = [0; 64];
             let mut wakeups = ReadBuf::new(&mut wakeups);
-            // A reset is the end too: the other side left with wake-ups unread.
+            // A reset also ends the stream: the peer closed the socket with unread wake-ups.
             is_gone =
                 ready!(Pin::new(&mut self.socket).poll_read(cx, &mut wakeups)).is_err() || wakeups.filled().is_empty();
             is_announced = false;
@@ -68,9 +70,9 @@ impl Half {
             return Ok(());
         }
         match send(&self.socket, &[0], SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-            // A full socket has wake-ups enough.
+            // A full socket already holds a wake-up.
             Ok(_) | Err(Errno::AGAIN) => Ok(()),
-            // What a writer has left behind is still to be read.
+            // The writer has exited, but its remaining bytes can still be read.
             Err(Errno::PIPE | Errno::CONNRESET) if matches!(self.side, Side::Reader) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -79,7 +81,7 @@ impl Half {
 
 impl AsyncRead for Half {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // A peer that never pauses must not keep the thread.
+        // A peer that never pauses must not starve the thread's other tasks.
         let turn = ready!(coop::poll_proceed(cx));
         let available = ready!(self.poll_available(cx))?;
         turn.made_progress();
@@ -90,11 +92,11 @@ impl AsyncRead for Half {
 
 impl AsyncWrite for Half {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let room = ready!(self.poll_available(cx))?;
-        if room == 0 {
+        let space = ready!(self.poll_available(cx))?;
+        if space == 0 {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let count = self.ring.write(self.position, &bytes[..room.min(bytes.len())]);
+        let count = self.ring.write(self.position, &bytes[..space.min(bytes.len())]);
         Poll::Ready(self.advance(count).map(|()| count))
     }
 
@@ -108,7 +110,7 @@ impl AsyncWrite for Half {
 }
 
 /// A reader that waits for [`Polling`] to wake it.
-struct Watched {
+struct PolledReader {
     ring: Arc<Ring>,
     position: u64,
     waker: Waker,
@@ -116,11 +118,11 @@ struct Watched {
 
 thread_local! {
     /// `None` unless the thread polls.
-    static WATCHED: RefCell<Option<Vec<Watched>>> = const { RefCell::new(None) };
+    static POLLED_READERS: RefCell<Option<Vec<PolledReader>>> = const { RefCell::new(None) };
 }
 
-/// While this lives, readers on its thread do not sleep, so their peers need no system call to wake them. The thread calls
-/// [`Polling::wake_readers`] in a loop instead.
+/// While this lives, readers on its thread do not sleep, so their peers need no system call to wake them. The thread
+/// calls [`Polling::wake_readers`] in a loop instead.
 #[derive(Debug)]
 pub struct Polling(PhantomData<*const ()>);
 
@@ -128,14 +130,14 @@ impl Polling {
     /// Begins to poll on this thread.
     #[must_use]
     pub fn begin() -> Self {
-        WATCHED.with_borrow_mut(|watched| _ = watched.get_or_insert_default());
+        POLLED_READERS.with_borrow_mut(|watched| _ = watched.get_or_insert_default());
         Self(PhantomData)
     }
 
-    /// Wakes the readers for which something has come.
+    /// Wakes the readers whose rings have new data.
     pub fn wake_readers(&self) {
-        WATCHED.with_borrow_mut(|watched| {
-            let is_due = |it: &mut Watched| {
+        POLLED_READERS.with_borrow_mut(|watched| {
+            let is_due = |it: &mut PolledReader| {
                 let is_dropped = Arc::strong_count(&it.ring) == 1;
                 is_dropped || it.ring.position(Side::Writer).load(SeqCst) != it.position
             };
@@ -143,12 +145,12 @@ impl Polling {
         });
     }
 
-    /// Whether the thread polls for this half from now on.
+    /// Registers `half` for polling. Returns `false` if it is a writer, or if the thread does not poll.
     fn watch(half: &Half, waker: &Waker) -> bool {
-        WATCHED.with_borrow_mut(|watched| {
+        POLLED_READERS.with_borrow_mut(|watched| {
             let (Some(watched), Side::Reader) = (watched, half.side) else { return false };
             watched.retain(|it| !Arc::ptr_eq(&it.ring, &half.ring));
-            watched.push(Watched { ring: Arc::clone(&half.ring), position: half.position, waker: waker.clone() });
+            watched.push(PolledReader { ring: Arc::clone(&half.ring), position: half.position, waker: waker.clone() });
             true
         })
     }
@@ -156,8 +158,8 @@ impl Polling {
 
 impl Drop for Polling {
     fn drop(&mut self) {
-        // They find nothing, and go to sleep.
-        WATCHED.take().into_iter().flatten().for_each(|it| it.waker.wake());
+        // Each reader checks its ring again, and falls back to waiting on its socket.
+        POLLED_READERS.take().into_iter().flatten().for_each(|it| it.waker.wake());
     }
 }
 
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_writer_that_waits_for_room_hears_that_the_reader_is_gone() {
+    async fn blocked_writer_fails_when_the_reader_is_dropped() {
         let (mut writer, reader) = pair();
         let bytes = vec![0; CAPACITY + 1];
         let (written, ()) = tokio::join!(writer.write_all(&bytes), async { drop(reader) });
@@ -223,15 +225,15 @@ mod tests {
     #[tokio::test]
     async fn a_polled_reader_sleeps_only_once_polling_ends() {
         let (mut writer, mut reader) = pair();
-        let (ring, (came, mut bytes)) = (Arc::clone(&writer.ring), tokio::sync::mpsc::channel(1));
+        let (ring, (sender, mut bytes)) = (Arc::clone(&writer.ring), tokio::sync::mpsc::channel(1));
         let polling = Polling::begin();
         tokio::spawn(async move {
             while let Ok(byte) = reader.read_u8().await {
-                came.send(byte).await.unwrap();
+                sender.send(byte).await.unwrap();
             }
         });
         let watched = async || {
-            while WATCHED.with_borrow(|watched| watched.as_ref().unwrap().is_empty()) {
+            while POLLED_READERS.with_borrow(|watched| watched.as_ref().unwrap().is_empty()) {
                 tokio::task::yield_now().await;
             }
         };

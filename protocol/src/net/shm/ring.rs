@@ -1,7 +1,7 @@
 //! A ring buffer of bytes in shared memory, with one process that writes and one that reads.
 //!
-//! Each side keeps its own position and only publishes it, and checks the other's before use. So a peer that overwrites the
-//! memory can garble its own connection, and nothing else.
+//! Each side keeps its own position and only publishes it, and checks the other's before use. So a peer that overwrites
+//! the memory can garble its own connection, and nothing else.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, fstat, ftruncate, memfd_create};
 
-/// The bytes that a ring holds.
+/// The capacity of a ring in bytes.
 pub(super) const CAPACITY: usize = 256 << 10;
 /// The first page has the four words, each in a pair of cache lines of its own.
 const HEADER_BYTES: usize = 4096;
@@ -46,7 +46,7 @@ pub(super) struct Ring(MmapRaw);
 
 #[allow(unsafe_code, reason = "memory that another process writes has no safe view")]
 impl Ring {
-    /// Maps what [`create`] has made, in any process.
+    /// Maps a file from [`create`], in any process.
     pub(super) fn map(file: &OwnedFd) -> io::Result<Self> {
         if !fcntl_get_seals(file)?.contains(SealFlags::SHRINK) || fstat(file)?.st_size != FILE_BYTES as i64 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the shared memory is not a ring buffer"));
@@ -55,8 +55,8 @@ impl Ring {
     }
 
     fn word(&self, index: usize) -> &AtomicU64 {
-        // SAFETY: callers name one of four words, which are aligned and in the header. The mapping lives as long as `self`, and
-        // this process uses the words as atomics only.
+        // SAFETY: callers name one of four words, which are aligned and in the header. The mapping lives as long as
+        // `self`, and this process uses the words as atomics only.
         unsafe { AtomicU64::from_ptr(self.0.as_mut_ptr().add(index * WORD_STRIDE).cast()) }
     }
 
@@ -65,7 +65,7 @@ impl Ring {
         self.word(of as usize)
     }
 
-    /// Not 0 while a side sleeps until the other moves.
+    /// The sleep flag: nonzero while `side` waits for the peer to advance.
     pub(super) fn is_asleep(&self, side: Side) -> &AtomicU64 {
         self.word(2 + side as usize)
     }
@@ -84,7 +84,7 @@ impl Ring {
         }
     }
 
-    /// Where the byte at `position` is, and how many of `wanted` bytes from there on come before the ring wraps.
+    /// Returns a pointer to the byte at `position`, and how many of the `wanted` bytes precede the wrap-around.
     fn span(&self, position: u64, wanted: usize) -> (*mut u8, usize) {
         let offset = (position % CAPACITY as u64) as usize;
         (self.0.as_mut_ptr().wrapping_add(HEADER_BYTES + offset), wanted.min(CAPACITY - offset))
@@ -98,11 +98,12 @@ impl Ring {
         count
     }
 
-    /// Copies at most `wanted` bytes out from `position`, up to where the ring wraps or `into` is full. Returns how many.
+    /// Copies at most `wanted` bytes out from `position`, up to where the ring wraps or `into` is full. Returns how
+    /// many.
     pub(super) fn read(&self, position: u64, wanted: usize, into: &mut tokio::io::ReadBuf<'_>) -> usize {
         let (from, count) = self.span(position, wanted.min(into.remaining()));
-        // SAFETY: the span is in the mapping, and `into` has room for it. Only initialised bytes are written there. They are
-        // looked at after the copy only, so a peer that changes them meanwhile changes which bytes come, and no more.
+        // SAFETY: the span is in the mapping, and `into` has space for it. Only initialised bytes are written there.
+        // They are inspected only after the copy, so a peer that modifies them concurrently affects only their values.
         unsafe {
             from.copy_to_nonoverlapping(into.unfilled_mut().as_mut_ptr().cast(), count);
             into.assume_init(count);
