@@ -1,6 +1,6 @@
-//! The bodies of entries, to bytes and back.
+//! Encoding and decoding of entry bodies.
 //!
-//! Decoding trusts nothing: a count or a length that does not fit its bytes, or that no writer would write, is refused.
+//! Decoding trusts nothing. It refuses any count or length that exceeds the input or that no writer would produce.
 //!
 //! ```text
 //! staged                bytes
@@ -25,7 +25,7 @@
 //!                                8 decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it, 13 (version 8)
 //!                                command
 //!   assign                       each 48: token 24, color 8, first 8, tokens u32, records u32 (its highest bit: some of
-//!                                the appends have marks, so their records may be gone though nothing was trimmed)
+//!                                the appends have marks, so their records may be removed without a trim)
 //!   hole                         color 8, first 8, count u32
 //!   epoch end                    color 8, end 8, next u32
 //!   view                         number u32, then each member u32
@@ -38,7 +38,7 @@
 //!   trim a tag                   color 8, upto 8, bytes of the tag u32, tag
 //!   command                      bytes u32, then as in `transfer.proto`
 //! fence                          uuid 16, position u32, epoch u32
-//! truncate                       upto 8, last 8: the entries above upto that stand before it are no more, up to last
+//! truncate                       upto 8, last 8: cancels the earlier entries with an lsn above upto, up to last
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
 //! part of a checkpoint           address of its first part u64, which part u32, how many u32, bytes
 //! checkpoint                     upto 8, number of segments u32, of staged u32, has fence u32, of trims u32, fence 24,
@@ -84,12 +84,12 @@ pub(crate) const TRUNCATE: usize = 16;
 pub(crate) const COMMITTED: usize = 8;
 
 const NO_NUMBER: u64 = u64::MAX;
-/// Bytes of a tag before its own.
+/// Bytes that precede each tag in the tag list.
 const TAG_HEAD: usize = 3;
-/// The bit of an `Assign`'s count that says that some of its appends have marks.
+/// The bit of an `Assign`'s record count that is set if any of its appends has marks.
 const MARKED: u32 = 1 << 31;
 
-/// The most bytes of the tags of an append.
+/// The maximum size of an append's tag list.
 const MAX_TAGS: u32 = (limits::MAX_RECORDS_PER_TOKEN * limits::MAX_TAGS * (TAG_HEAD + limits::MAX_TAG_BYTES)) as u32;
 
 const _: () = assert!(CONDITION + Extended::MAX_BYTES < 1 << 16);
@@ -97,7 +97,7 @@ const _: () = assert!(STAGED_META.is_multiple_of(8) && ASSIGN.is_multiple_of(8) 
 const _: () = assert!(limits::MAX_TAGS < 256 && limits::MAX_TAG_BYTES < 256);
 const _: () = assert!(limits::MAX_RECORDS_PER_TOKEN <= 4096);
 
-/// Reads forward over bytes; `None` at the end of them.
+/// A forward reader over bytes. Its methods return `None` at the end of the input.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -150,7 +150,7 @@ pub(crate) fn staged_len(append: &Append) -> usize {
     staged_head_len(append) + append.stored_len()
 }
 
-/// Bytes of the body of an append before its records: what the entry's checksum covers.
+/// Bytes of an append's body before its records, which is the part that the entry's checksum covers.
 #[inline]
 pub(crate) fn staged_head_len(append: &Append) -> usize {
     let marks = if has_marks(append) { padded(condition_len(append)) + padded(tags_len(append)) } else { 0 };
@@ -199,7 +199,7 @@ pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
     }
 }
 
-/// Appends the condition and the tags of an append, and fills in their lengths, which `into` ends with.
+/// Appends an append's condition and tags, and fills in their lengths at the current end of `into`.
 fn put_marks(into: &mut Vec<u8>, append: &Append) {
     let (condition_len, tags_len) = (condition_len(append), tags_len(append));
     into.truncate(into.len() - 6);
@@ -236,7 +236,7 @@ fn put_marks(into: &mut Vec<u8>, append: &Append) {
     }
 }
 
-/// Appends what stands before a record's payload.
+/// Appends the attributes and tags that precede a record's payload.
 #[inline]
 pub(crate) fn put_record_head(into: &mut Vec<u8>, record: &Record) {
     record.attributes().encode(|bytes| into.extend_from_slice(bytes));
@@ -247,7 +247,7 @@ pub(crate) fn put_record_head(into: &mut Vec<u8>, record: &Record) {
     }
 }
 
-/// What stands before the table of a staged entry.
+/// The fixed-size metadata at the start of a staged entry's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StagedMeta {
     pub(crate) staged: Staged,
@@ -256,7 +256,7 @@ pub(crate) struct StagedMeta {
 }
 
 impl StagedMeta {
-    /// Reads it from the start of a body.
+    /// Decodes the metadata from the start of a body.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body.get(..STAGED_META)?);
         let token = cursor.token()?;
@@ -265,14 +265,14 @@ impl StagedMeta {
         let counts = cursor.u32()?;
         let (records, condition_len) = (counts & 0xffff, (counts >> 16) as u16);
         let tags_len = cursor.u32()?;
-        let sound = (1..=limits::MAX_RECORDS_PER_TOKEN as u32).contains(&records)
+        let is_valid = (1..=limits::MAX_RECORDS_PER_TOKEN as u32).contains(&records)
             && (condition_len == 0
                 || (CONDITION..=CONDITION + Extended::MAX_BYTES).contains(&usize::from(condition_len)))
             && tags_len <= MAX_TAGS;
-        sound.then_some(Self { staged: Staged { token, color, records, digest }, condition_len, tags_len })
+        is_valid.then_some(Self { staged: Staged { token, color, records, digest }, condition_len, tags_len })
     }
 
-    /// Where the table is, from the body's start.
+    /// The offset of the record table in the body.
     pub(crate) fn table_at(&self) -> usize {
         self.tags_at() + padded(self.tags_len as usize)
     }
@@ -286,7 +286,8 @@ impl StagedMeta {
         self.condition_len > 0 || self.tags_len > 0
     }
 
-    /// What counts when the append is numbered. All of it is under the entry's own checksum, whatever becomes of records.
+    /// The condition and tags, which are evaluated when the append is numbered. The entry's own checksum covers them,
+    /// so they survive damage to the records.
     pub(crate) fn marks(&self, body: &[u8]) -> Option<Marks> {
         let condition = self.condition(body)?;
         let mut cursor = Cursor(body.get(self.tags_at()..self.tags_at() + self.tags_len as usize)?);
@@ -303,12 +304,12 @@ impl StagedMeta {
         Some(Marks { condition, tags })
     }
 
-    /// Where the first record is, from the body's start.
+    /// The offset of the first record in the body.
     pub(crate) fn records_at(&self) -> usize {
         self.table_at() + ROW * self.staged.records as usize
     }
 
-    /// Where in the body the record `index` is, and its checksum. `None`: the table has no such record within the body.
+    /// The byte range and checksum of the record `index`. `None` if it is not in the table or lies outside the body.
     pub(crate) fn record(&self, body: &[u8], index: u32) -> Option<(Range<usize>, u32)> {
         let (table, start) = (body.get(self.table_at()..self.records_at())?, self.records_at());
         let from = if index == 0 { 0 } else { row(table, index as usize - 1)?.0 };
@@ -317,7 +318,7 @@ impl StagedMeta {
         body.get(range.clone()).map(|_| (range, crc))
     }
 
-    /// The same of all records, in order.
+    /// The byte range and checksum of each record, in order.
     pub(crate) fn records(self, body: &[u8]) -> impl Iterator<Item = Option<(Range<usize>, u32)>> {
         (0..self.staged.records).map(move |index| self.record(body, index))
     }
@@ -340,28 +341,28 @@ impl StagedMeta {
     }
 }
 
-/// The token that copied records from `first` on are written under. No client has it: there is no session 0.
+/// The token of copied records that start at `first`. No client has it, because there is no session 0.
 pub(crate) fn copied_token(first: SeqNum) -> Token {
     Token { seq: first.to_raw(), ..Token::default() }
 }
 
-/// What stands before the table of a copied entry, and its first number.
+/// Decodes the metadata and first number of a copied entry.
 pub(crate) fn decode_copied(body: &[u8]) -> Option<(StagedMeta, SeqNum)> {
     let meta = StagedMeta::decode(body)?;
     let first = SeqNum::from_raw(meta.staged.token.seq);
-    let sound = meta.staged.token == copied_token(first)
+    let is_valid = meta.staged.token == copied_token(first)
         && meta.condition_len == 0
         && first.plus(meta.staged.records).is_some();
-    sound.then_some((meta, first))
+    is_valid.then_some((meta, first))
 }
 
-/// A row of the table: where a record ends, and its checksum.
+/// A row of the record table: the record's end offset and checksum.
 pub(crate) fn row(bytes: &[u8], index: usize) -> Option<(u32, u32)> {
     let mut cursor = Cursor(bytes.get(ROW * index..ROW * (index + 1))?);
     Some((cursor.u32()?, cursor.u32()?))
 }
 
-/// Which of the records in the body of an entry are damaged.
+/// The indexes of the damaged records in an entry's body.
 pub(crate) fn damaged_records(body: &[u8]) -> Vec<u32> {
     let Some(meta) = StagedMeta::decode(body) else { return Vec::new() };
     let is_damaged =
@@ -369,7 +370,7 @@ pub(crate) fn damaged_records(body: &[u8]) -> Vec<u32> {
     (0..meta.staged.records).filter(is_damaged).collect()
 }
 
-/// A record from its stored form. `None`: its full checksum does not match, or it is no record.
+/// Decodes a stored record. `None` if it is malformed or fails its full checksum.
 #[inline]
 pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
     let mut payload = encoded;
@@ -387,7 +388,7 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
     Record::with_tags(payload, tags).ok()?.with_checked_attributes(attributes, crc).ok()
 }
 
-/// An append from the body of its entry. `None`: some checksum does not match, or it is no append.
+/// Decodes an append from its entry's body. `None` if it is malformed or fails a checksum.
 pub(crate) fn decode_append(body: Bytes) -> Option<Append> {
     let meta = StagedMeta::decode(&body)?;
     let marks = meta.marks(&body)?;
@@ -398,8 +399,8 @@ pub(crate) fn decode_append(body: Bytes) -> Option<Append> {
         records.push(decode_record(body.slice(range), crc)?);
     }
     let append = Append::guarded(meta.staged.token, meta.staged.color, marks.condition.clone(), records).ok()?;
-    let same = append.digest() == meta.staged.digest && append.marks() == marks;
-    (end == body.len() && same).then_some(append)
+    let is_consistent = append.digest() == meta.staged.digest && append.marks() == marks;
+    (end == body.len() && is_consistent).then_some(append)
 }
 
 /// Bytes of the body of a shard-log entry.
@@ -494,7 +495,7 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// Notes in the body of an entry, the end of `into`, which of its `Assign`s number appends with marks.
+/// Flags the `Assign`s that number appends with marks, in the entry body at the end of `into`.
 #[inline]
 pub(crate) fn mark_assigns(into: &mut [u8], marked: &[bool]) {
     let start = into.len() - ASSIGN * marked.len();
@@ -597,12 +598,12 @@ pub(crate) fn decode_fence(body: &[u8]) -> Option<Incarnation> {
     Some(fence)
 }
 
-/// What a `Truncate` says.
+/// The body of a `Truncate` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Truncate {
-    /// The last entry that stays.
+    /// The last entry that is kept.
     pub(crate) upto: Lsn,
-    /// The last one that goes.
+    /// The last entry that is cancelled.
     pub(crate) last: Lsn,
 }
 
@@ -628,9 +629,9 @@ pub(crate) fn decode_committed(body: &[u8]) -> Option<Lsn> {
 /// The first entry of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Continue {
-    /// Which segment of the area this is, so that bytes in the wrong place show.
+    /// The segment's slot in the area, to detect misplaced writes.
     pub(crate) slot: u32,
-    /// Where the segment before ended; generation 0 for the first of all.
+    /// The end of the previous segment. Its generation is 0 if there is none.
     pub(crate) before: LogAddress,
 }
 
@@ -650,14 +651,14 @@ impl Continue {
     }
 }
 
-/// What stands before a part's piece of a checkpoint.
+/// The header of one part of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PartMeta {
     /// The address of the first part, which names the checkpoint.
     pub(crate) name: LogAddress,
-    /// From 0.
+    /// The index of this part, from 0.
     pub(crate) part: u32,
-    /// How many there are.
+    /// The number of parts.
     pub(crate) parts: u32,
 }
 
@@ -676,37 +677,37 @@ impl PartMeta {
     }
 }
 
-/// The entries that stand before `address` in the log and are above `upto` are no more.
+/// A truncation: cancels the entries that precede `address` in the log and have an lsn above `upto`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TakenBack {
-    /// Of the `Truncate`.
+    /// The address of the `Truncate` entry.
     pub(crate) address: LogAddress,
     pub(crate) upto: Lsn,
 }
 
 impl TakenBack {
-    /// Whether the entry `lsn` at `address` is one of them.
+    /// Whether it cancels the entry `lsn` at `address`.
     pub(crate) fn covers(&self, address: LogAddress, lsn: Lsn) -> bool {
         address < self.address && lsn > self.upto
     }
 }
 
-/// What a checkpoint says.
+/// The decoded contents of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Checkpoint {
     /// The LSN that it covers.
     pub(crate) upto: Lsn,
     /// The newest `Fence` before it.
     pub(crate) fence: Option<Incarnation>,
-    /// The segments before its own that stay in use, with their ends, in the order of the log.
+    /// The end addresses of the earlier segments that stay in use, in log order.
     pub(crate) live: Vec<LogAddress>,
-    /// Where the entries are that were staged and not numbered; what was staged before and is not here is no more.
+    /// The addresses of the staged appends. Earlier appends that are not listed were numbered or dropped.
     pub(crate) staged: Vec<LogAddress>,
-    /// The trim points that the store was told of, by color.
+    /// The store's trim points, sorted by color.
     pub(crate) trims: Vec<(Color, SeqNum)>,
-    /// What was taken back in the segments that stay, in the order of the log.
+    /// The truncations that affect live segments, in log order.
     pub(crate) truncates: Vec<TakenBack>,
-    /// The replica's own.
+    /// The replica's state, which is opaque to the store.
     pub(crate) state: Bytes,
 }
 
@@ -762,14 +763,22 @@ impl Checkpoint {
         };
         let truncates: Vec<_> = (0..truncates).map(|_| taken_back(&mut cursor)).collect::<Option<_>>()?;
         let state = bytes.slice(bytes.len() - cursor.0.len()..);
-        let sound = live.is_sorted_by(|a, b| a.generation < b.generation)
+        let is_valid = live.is_sorted_by(|a, b| a.generation < b.generation)
             && trims.is_sorted_by(|a, b| a.0 < b.0)
             && truncates.is_sorted_by(|a, b| a.address < b.address);
-        sound.then_some(Self { upto, fence: (has_fence == 1).then_some(fence), live, staged, trims, truncates, state })
+        is_valid.then_some(Self {
+            upto,
+            fence: (has_fence == 1).then_some(fence),
+            live,
+            staged,
+            trims,
+            truncates,
+            state,
+        })
     }
 }
 
-/// The bytes of the largest possible entry for numbers of a single token; what staging one has to keep back for it.
+/// The size of a log entry that numbers a single token. Staging reserves this much for each append.
 pub(crate) const ONE_ASSIGN_ENTRY: usize = padded(ENTRY_HEADER + LOG_META + ASSIGN);
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! The crash enumeration: at each write, fence and file operation of every short workload, the states that a power cut
-//! can leave are built and opened, and must match the model (I10).
+//! The crash enumeration. At each write, fence and file operation of every short workload, it builds and opens the
+//! states that a power cut can leave. Each must match the model (I10).
 //!
-//! A workload is one operation, or under `FLEXLOG_EXHAUSTIVE=1` up to three, on a small store that has sealed segments.
-//! Images of its media are taken after every step. For each image all subsets of the lines, pages and names that are
-//! not durable are tried if there are at most ten, else a sample that includes torn lines. Some images are crashed
-//! again during recovery; some go on with another append and are crashed after that.
+//! A workload is one operation, or up to three with `FLEXLOG_EXHAUSTIVE=1`, on a small store with closed segments. Its
+//! media are snapshotted after every step. If at most ten lines, pages and names are not yet durable, every subset of
+//! them is tried; otherwise a sample that includes torn lines. Some images crash again during recovery, and some after
+//! another append.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,9 +33,9 @@ enum Op {
     Move,
     Copy,
     Truncate,
-    /// A record rots and is written again.
+    /// A record is damaged and then repaired.
     Repair,
-    /// Numbers are gone under a tag, and others are void.
+    /// A tag is trimmed, and an append is made void.
     TrimTag,
 }
 
@@ -55,52 +55,52 @@ const OPS: [Op; 13] = [
     Op::TrimTag,
 ];
 
-/// What is tried in threes with tags that are trimmed.
-const TAGGED: [Op; 4] = [Op::TrimTag, Op::Batch, Op::Checkpoint, Op::Move];
+/// The operations that are combined with a tag trim in workloads of three.
+const TAG_TRIM_OPS: [Op; 4] = [Op::TrimTag, Op::Batch, Op::Checkpoint, Op::Move];
 
-/// Bytes of an append: as the first entry of a segment it ends with a line, so that nothing is padded behind it.
-const APPENDED: usize = 71;
-/// Choices up to which all subsets are tried.
-const ALL_UPTO: usize = 10;
-/// Images tried where there are more.
-const SAMPLED: u64 = 64;
+/// Payload length of an append. As a segment's first entry it ends on a cache line boundary, so it needs no padding.
+const APPEND_BYTES: usize = 71;
+/// The most undurable units for which every subset is tried.
+const MAX_EXHAUSTIVE_UNITS: usize = 10;
+/// The number of sampled images if there are more units.
+const SAMPLES: u64 = 64;
 
 /// A bug planted in the driver, the media or the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Planted {
     /// The medium's fences do nothing.
     MissingFence,
-    /// What was written counts as durable when its fence is asked for, not when it is done.
+    /// Writes are reported durable when their fence starts, not when it completes.
     ReportBeforeFence,
     /// The manifest lists a file whose data was never made durable.
     ManifestBeforeData,
-    /// Recovery believes what a cache has, though the medium may not have it.
-    CacheBelieved,
+    /// Recovery trusts cached bytes that the medium may lack.
+    CacheTrusted,
     Store(Bug),
 }
 
-/// The media at some step, and how many writes were reported durable then.
-struct Shot {
+/// The media at one step, and the number of writes reported durable by then.
+struct Snapshot {
     media: SimMedia,
     folder: SimFolder,
     fenced: usize,
 }
 
-/// Takes a shot at every step of a world.
+/// Takes a snapshot at every step of a world.
 #[derive(Clone, Default)]
-struct Camera {
-    shots: Arc<Mutex<Vec<Shot>>>,
+struct Recorder {
+    snapshots: Arc<Mutex<Vec<Snapshot>>>,
     fenced: Arc<AtomicUsize>,
 }
 
-impl Camera {
+impl Recorder {
     fn watch(&self, media: &SimMedia, folder: &SimFolder) {
-        let take = |camera: Self, media: SimMedia, folder: SimFolder| move || camera.take(&media, &folder);
+        let take = |recorder: Self, media: SimMedia, folder: SimFolder| move || recorder.take(&media, &folder);
         media.on_step(Box::new(take(self.clone(), media.clone(), folder.clone())));
         folder.on_step(Box::new(take(self.clone(), media.clone(), folder.clone())));
     }
 
-    /// Ends it: the media hold the camera, and that holds the media.
+    /// Stops recording, which breaks the reference cycle between the media and the recorder.
     fn unwatch(media: &SimMedia, folder: &SimFolder) {
         media.on_step(Box::new(|| {}));
         folder.on_step(Box::new(|| {}));
@@ -108,50 +108,50 @@ impl Camera {
 
     fn take(&self, media: &SimMedia, folder: &SimFolder) {
         let fenced = self.fenced.load(Ordering::Relaxed);
-        let shot = Shot { media: media.snapshot(), folder: folder.snapshot(), fenced };
-        self.shots.lock().unwrap().push(shot);
+        let step = Snapshot { media: media.snapshot(), folder: folder.snapshot(), fenced };
+        self.snapshots.lock().unwrap().push(step);
     }
 
-    fn roll(&self) -> Vec<Shot> {
-        std::mem::take(&mut self.shots.lock().unwrap())
+    fn drain(&self) -> Vec<Snapshot> {
+        std::mem::take(&mut self.snapshots.lock().unwrap())
     }
 }
 
-/// What was tried.
+/// Counters of the enumeration.
 #[derive(Clone, Copy, Default, Debug)]
-struct Tried {
+struct Stats {
     workloads: u64,
     steps: u64,
     states: u64,
-    again: u64,
-    failed: u64,
+    crashed_twice: u64,
+    failed_fences: u64,
 }
 
-impl std::ops::AddAssign for Tried {
+impl std::ops::AddAssign for Stats {
     fn add_assign(&mut self, other: Self) {
         self.workloads += other.workloads;
         self.steps += other.steps;
         self.states += other.states;
-        self.again += other.again;
-        self.failed += other.failed;
+        self.crashed_twice += other.crashed_twice;
+        self.failed_fences += other.failed_fences;
     }
 }
 
 struct Run {
     world: World,
     folder: SimFolder,
-    camera: Camera,
+    recorder: Recorder,
     draw: SplitMix,
     planted: Option<Planted>,
-    /// What rotted last, and how many writes there were once it was written again.
-    rotten: Option<(SeqNum, Record, usize)>,
-    tried: Tried,
+    /// The last damaged record, and the number of writes after its repair.
+    damaged: Option<(SeqNum, Record, usize)>,
+    stats: Stats,
 }
 
 impl Run {
-    /// A store with two sealed segments and more, all durable. `room`: about how many bytes the last segment has left, so
-    /// that sooner or later an operation begins another.
-    fn new(seed: u64, room: usize, planted: Option<Planted>) -> Result<Self, String> {
+    /// A fully durable store with at least two closed segments. The last segment has about `space` bytes left, so that
+    /// some operations roll over to a new one.
+    fn new(seed: u64, space: usize, planted: Option<Planted>) -> Result<Self, String> {
         let options = Options { high_mark: 1, ..options(4096, 10) };
         let mut world = World::tiered(seed, options);
         for i in 0..5 {
@@ -163,12 +163,12 @@ impl Run {
             world.stage_exactly(1, &[700])?;
             world.assign_all()?;
         }
-        let left = world.store.rest().saturating_sub(room + 112);
+        let left = world.store.rest().saturating_sub(space + 112);
         world.stage_exactly(3, &[left])?;
         Self::watching(world, seed, planted)
     }
 
-    /// Makes all writes of `world` durable, and takes shots from then on.
+    /// Makes all writes of `world` durable, and takes snapshots from then on.
     fn watching(mut world: World, seed: u64, planted: Option<Planted>) -> Result<Self, String> {
         world.fence()?;
         world.finish_fence();
@@ -176,27 +176,27 @@ impl Run {
         if planted == Some(Planted::MissingFence) {
             world.media.set_fences(Fences::Lying);
         }
-        let camera = Camera::default();
-        camera.watch(&world.media, &folder);
-        camera.fenced.store(world.fenced, Ordering::Relaxed);
-        Ok(Self { world, folder, camera, draw: SplitMix(seed), planted, rotten: None, tried: Tried::default() })
+        let recorder = Recorder::default();
+        recorder.watch(&world.media, &folder);
+        recorder.fenced.store(world.fenced, Ordering::Relaxed);
+        Ok(Self { world, folder, recorder, draw: SplitMix(seed), planted, damaged: None, stats: Stats::default() })
     }
 
     fn fence(&mut self) -> Result<(), String> {
         if self.planted == Some(Planted::ReportBeforeFence) {
-            self.camera.fenced.store(self.world.writes.len(), Ordering::Relaxed);
-            self.camera.take(&self.world.media, &self.folder);
+            self.recorder.fenced.store(self.world.writes.len(), Ordering::Relaxed);
+            self.recorder.take(&self.world.media, &self.folder);
         }
         self.world.fence()?;
         self.world.finish_fence();
-        self.camera.fenced.store(self.world.fenced, Ordering::Relaxed);
-        self.camera.take(&self.world.media, &self.folder);
+        self.recorder.fenced.store(self.world.fenced, Ordering::Relaxed);
+        self.recorder.take(&self.world.media, &self.folder);
         Ok(())
     }
 
     fn op(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Append => self.world.stage_exactly(1, &[APPENDED]).map(|_| ()),
+            Op::Append => self.world.stage_exactly(1, &[APPEND_BYTES]).map(|_| ()),
             Op::Batch => self.world.stage_marked(2, &[0, 40, 7]).map(|_| ()),
             Op::TrimTag => {
                 self.world.trim_tag(2, 60)?;
@@ -208,143 +208,148 @@ impl Run {
             Op::Seal => self.world.seal(),
             Op::NewView => self.world.new_view(),
             Op::Checkpoint => self.world.checkpoint(),
-            // The second time what is there already.
+            // Every second copy repeats records that the store already has.
             Op::Copy => self.world.copy(1, 2, !self.world.copied.is_multiple_of(2)).map(|_| ()),
             Op::Truncate => self.world.truncate(50),
             Op::Repair => self.repair(),
             Op::Move => {
                 self.world.checkpoint_all()?;
-                self.camera.fenced.store(self.world.fenced, Ordering::Relaxed);
+                self.recorder.fenced.store(self.world.fenced, Ordering::Relaxed);
                 self.world.work()
             }
         }
     }
 
-    /// The first record of color 1 rots where it is in the area, and is written again.
+    /// Damages the first record of color 1 in the area, and repairs it.
     fn repair(&mut self) -> Result<(), String> {
         let Some((number, record)) = self.world.first(1) else { return Ok(()) };
         let Some(entry) = self.world.store.entry_of(Color(1), number) else { return Ok(()) };
-        // Behind it something says that it was durable.
+        // A later entry must prove that the record was durable.
         self.fence()?;
         self.world.hole()?;
         self.fence()?;
         // Header, meta, one row, the number of tags; then the payload.
         self.world.media.damage(entry + 24 + 48 + 8 + 1, &[!record.payload()[0]]);
         if self.world.repair(1, number, &record)? {
-            self.rotten = Some((number, record, self.world.writes.len()));
+            self.damaged = Some((number, record, self.world.writes.len()));
         }
         Ok(())
     }
 
-    /// What rotted is whole, or it was not durable that it was written again; then it is now.
-    fn heal(&self, store: &mut Store<SimDevice>, fenced: usize) -> Result<(), String> {
-        let Some((number, record, written)) = &self.rotten else { return Ok(()) };
+    /// Checks that the damaged record is intact. If its repair was not yet durable, repeats the repair instead.
+    fn check_repair(&self, store: &mut Store<SimDevice>, fenced: usize) -> Result<(), String> {
+        let Some((number, record, written)) = &self.damaged else { return Ok(()) };
         let mut found = Vec::new();
         match store.read_through(Query::new(Color(1), *number..SeqNum::MAX).limit(1, 1), &mut found) {
             Ok(()) => Ok(()),
             Err(ReadError::Damaged { .. }) if fenced < *written => {
                 store.repair(Color(1), *number, record).map(|_| ()).map_err(|error| error.to_string())
             }
-            Err(error) => Err(format!("written again and durable: {error}")),
+            Err(error) => Err(format!("after a durable repair: {error}")),
         }
     }
 
-    /// Runs a workload with a fence after each operation, or one at the end; tries all its crashes.
-    fn workload(&mut self, ops: &[Op], each: bool) -> Result<(), String> {
-        self.tried.workloads += 1;
+    /// Runs a workload and checks all of its crashes. It fences after each operation, or only after the last.
+    fn workload(&mut self, ops: &[Op], fence_each: bool) -> Result<(), String> {
+        self.stats.workloads += 1;
         for (at, op) in ops.iter().enumerate() {
             self.op(*op)?;
-            if each || at + 1 == ops.len() {
+            if fence_each || at + 1 == ops.len() {
                 self.fence()?;
             }
             let writes = self.world.writes.clone();
-            for shot in self.camera.roll() {
-                self.tried.steps += 1;
-                self.crashes(&shot, &writes).map_err(|error| format!("{ops:?}, operation {at}: {error}"))?;
+            for step in self.recorder.drain() {
+                self.stats.steps += 1;
+                self.check_crashes(&step, &writes).map_err(|error| format!("{ops:?}, operation {at}: {error}"))?;
             }
         }
         Ok(())
     }
 
-    fn crashes(&mut self, shot: &Shot, writes: &[Write]) -> Result<(), String> {
-        let lines = shot.media.lines().len();
-        let choices = lines + shot.folder.atoms();
-        if choices <= ALL_UPTO {
+    fn check_crashes(&mut self, step: &Snapshot, writes: &[Write]) -> Result<(), String> {
+        let lines = step.media.lines().len();
+        let choices = lines + step.folder.atoms();
+        if choices <= MAX_EXHAUSTIVE_UNITS {
             for choice in 0..1_u64 << choices {
-                let media = shot.media.crash_with(choice & ((1 << lines) - 1));
-                self.image(media, shot.folder.crash_with(choice >> lines), writes, shot.fenced)?;
+                let media = step.media.crash_with(choice & ((1 << lines) - 1));
+                self.check_image(media, step.folder.crash_with(choice >> lines), writes, step.fenced)?;
             }
         }
-        let sampled = if choices > ALL_UPTO { SAMPLED } else { choices.min(6) as u64 };
+        let sampled = if choices > MAX_EXHAUSTIVE_UNITS { SAMPLES } else { choices.min(6) as u64 };
         for _ in 0..sampled {
             let seed = self.draw.draw();
-            self.image(shot.media.crash(seed), shot.folder.crash(seed >> 7), writes, shot.fenced)?;
+            self.check_image(step.media.crash(seed), step.folder.crash(seed >> 7), writes, step.fenced)?;
         }
-        if lines > 0 && self.rotten.is_none() && self.draw.draw().is_multiple_of(4) {
-            self.fence_fails(shot, writes)?;
+        if lines > 0 && self.damaged.is_none() && self.draw.draw().is_multiple_of(4) {
+            self.check_failed_fence(step, writes)?;
         }
         Ok(())
     }
 
-    /// The next fence fails, and the process ends; another one goes on, on the same machine, until the power is cut.
-    fn fence_fails(&mut self, shot: &Shot, writes: &[Write]) -> Result<(), String> {
-        self.tried.states += 1;
-        self.tried.failed += 1;
-        let media = shot.media.snapshot();
+    /// The next fence fails and the process exits. A new process continues on the same machine until the power is cut.
+    fn check_failed_fence(&mut self, step: &Snapshot, writes: &[Write]) -> Result<(), String> {
+        self.stats.states += 1;
+        self.stats.failed_fences += 1;
+        let media = step.media.snapshot();
         media.fail_fence(1);
         if media.device().fence().is_ok() {
-            return Err("a fence that is to fail did not".to_owned());
+            return Err("the injected fence failure did not occur".to_owned());
         }
         let seed = self.draw.draw();
-        let (media, folder) = (media.copy(), shot.folder.copy());
-        if self.planted == Some(Planted::CacheBelieved) {
+        let (media, folder) = (media.copy(), step.folder.copy());
+        if self.planted == Some(Planted::CacheTrusted) {
             media.keep_caches();
         }
-        let world = World::resume(seed, media, folder, self.world.options, writes, shot.fenced);
-        let mut world = world.map_err(|error| format!("started again after a fence that failed: {error}"))?;
-        go_on(&mut world, seed).map_err(|error| format!("gone on after a fence that failed: {error}"))
+        let world = World::resume(seed, media, folder, self.world.options, writes, step.fenced);
+        let mut world = world.map_err(|error| format!("restart after a failed fence: {error}"))?;
+        write_and_crash(&mut world, seed).map_err(|error| format!("writes after a failed fence: {error}"))
     }
 
-    /// Opens an image, and now and then crashes it again.
-    fn image(&mut self, media: SimMedia, folder: SimFolder, writes: &[Write], fenced: usize) -> Result<(), String> {
-        self.tried.states += 1;
-        let again = self.draw.draw().is_multiple_of(8);
-        if !again || self.rotten.is_some() {
+    /// Recovers and checks an image. One in eight crashes again during recovery.
+    fn check_image(
+        &mut self,
+        media: SimMedia,
+        folder: SimFolder,
+        writes: &[Write],
+        fenced: usize,
+    ) -> Result<(), String> {
+        self.stats.states += 1;
+        let crashed_twice = self.draw.draw().is_multiple_of(8);
+        if !crashed_twice || self.damaged.is_some() {
             let (mut store, _, prefix) = recover(&media, Some(&folder), self.world.options, writes, fenced)?;
-            self.heal(&mut store, fenced)?;
+            self.check_repair(&mut store, fenced)?;
             return check(&store, &Expected::after(&writes[..prefix]), true, true);
         }
-        let camera = Camera::default();
-        camera.watch(&media, &folder);
+        let recorder = Recorder::default();
+        recorder.watch(&media, &folder);
         let (store, _, prefix) = recover(&media, Some(&folder), self.world.options, writes, fenced)?;
         drop(store);
-        let mut shots = camera.roll();
-        Camera::unwatch(&media, &folder);
-        // What recovery has told is told for good.
-        camera.fenced.store(prefix, Ordering::Relaxed);
-        camera.take(&media, &folder);
-        shots.extend(camera.roll());
+        let mut snapshots = recorder.drain();
+        Recorder::unwatch(&media, &folder);
+        // State that recovery has reported must survive later crashes.
+        recorder.fenced.store(prefix, Ordering::Relaxed);
+        recorder.take(&media, &folder);
+        snapshots.extend(recorder.drain());
         for _ in 0..3 {
-            self.tried.states += 1;
-            self.tried.again += 1;
-            let shot = &shots[(self.draw.draw() % shots.len() as u64) as usize];
+            self.stats.states += 1;
+            self.stats.crashed_twice += 1;
+            let step = &snapshots[(self.draw.draw() % snapshots.len() as u64) as usize];
             let seed = self.draw.draw();
-            let writes = &writes[..if shot.fenced == prefix { prefix } else { writes.len() }];
-            let fenced = if shot.fenced == prefix { prefix } else { fenced };
-            let (media, folder) = (shot.media.crash(seed), shot.folder.crash(seed >> 7));
+            let writes = &writes[..if step.fenced == prefix { prefix } else { writes.len() }];
+            let fenced = if step.fenced == prefix { prefix } else { fenced };
+            let (media, folder) = (step.media.crash(seed), step.folder.crash(seed >> 7));
             let mut world = World::resume(seed, media, folder, self.world.options, writes, fenced)
-                .map_err(|error| format!("crashed again while it recovered: {error}"))?;
-            // And on from there.
-            go_on(&mut world, seed).map_err(|error| format!("gone on after two crashes: {error}"))?;
+                .map_err(|error| format!("crash during recovery: {error}"))?;
+            write_and_crash(&mut world, seed).map_err(|error| format!("writes after two crashes: {error}"))?;
         }
         Ok(())
     }
 }
 
-/// Writes to a store that was opened again, and cuts the power twice.
-fn go_on(world: &mut World, seed: u64) -> Result<(), String> {
-    // As long as the append of the workload in half of the cases, so that what comes behind meets what came behind that one.
-    world.stage_exactly(1, &[if seed.is_multiple_of(2) { APPENDED } else { (seed % 300) as usize }])?;
+/// Writes to a reopened store, and cuts the power twice.
+fn write_and_crash(world: &mut World, seed: u64) -> Result<(), String> {
+    // In half of the cases the append is as long as the workload's, so that the next entry lines up with a stale one.
+    world.stage_exactly(1, &[if seed.is_multiple_of(2) { APPEND_BYTES } else { (seed % 300) as usize }])?;
     if seed.is_multiple_of(3) {
         world.assign_all()?;
     }
@@ -359,24 +364,24 @@ fn go_on(world: &mut World, seed: u64) -> Result<(), String> {
     world.crash(Fences::AtOnce)
 }
 
-/// All workloads of up to `most` operations, one after the other. Of three operations with copies or truncations among
-/// them, those are left out that have what is like another one to these: a batch, a hole, a seal; and all with repairs. What is gone
-/// under a tag goes with what has tags, and with what gives space back.
-fn workloads(most: u32) -> Vec<Vec<Op>> {
+/// All workloads of up to `max_len` operations. To bound their number, workloads of three omit repairs, and do not mix
+/// copies or truncations with a batch, hole or seal, which resemble other operations. They combine a tag trim only with
+/// operations that write tags or free space.
+fn workloads(max_len: u32) -> Vec<Vec<Op>> {
     let of = |len: u32| {
         (0..OPS.len().pow(len)).map(move |nth| (0..len).map(|at| OPS[nth / OPS.len().pow(at) % OPS.len()]).collect())
     };
-    let worth_it = |ops: &Vec<Op>| {
+    let is_selected = |ops: &Vec<Op>| {
         let has = |some: &[Op]| ops.iter().any(|op| some.contains(op));
         ops.len() < 3
-            || has(&[Op::TrimTag]) && ops.iter().all(|op| TAGGED.contains(op))
+            || has(&[Op::TrimTag]) && ops.iter().all(|op| TAG_TRIM_OPS.contains(op))
             || !has(&[Op::Repair, Op::TrimTag])
                 && (!has(&[Op::Copy, Op::Truncate]) || !has(&[Op::Batch, Op::Hole, Op::Seal]))
     };
-    (1..=most).flat_map(of).filter(worth_it).collect()
+    (1..=max_len).flat_map(of).filter(is_selected).collect()
 }
 
-fn try_one(nth: usize, ops: &[Op], each: bool, planted: Option<Planted>) -> Result<Tried, String> {
+fn try_one(nth: usize, ops: &[Op], fence_each: bool, planted: Option<Planted>) -> Result<Stats, String> {
     let mut run = Run::new(nth as u64, [0, 60, 150, 500][nth % 4], planted)?;
     if let Some(Planted::Store(bug)) = planted {
         flexlog_planted::plant(Some(bug));
@@ -384,51 +389,51 @@ fn try_one(nth: usize, ops: &[Op], each: bool, planted: Option<Planted>) -> Resu
     if planted == Some(Planted::ManifestBeforeData) {
         run.folder.ignore_syncs_of(".ssd.tmp");
     }
-    let done = run.workload(ops, each);
-    Camera::unwatch(&run.world.media, &run.folder);
+    let done = run.workload(ops, fence_each);
+    Recorder::unwatch(&run.world.media, &run.folder);
     flexlog_planted::plant(None::<Bug>);
-    done.map(|()| run.tried)
+    done.map(|()| run.stats)
 }
 
-/// One after the other with a fence behind each operation, then with one behind the last.
-fn try_both(nth: usize, ops: &[Op], planted: Option<Planted>) -> Result<Tried, String> {
-    let mut tried = try_one(nth, ops, true, planted)?;
-    tried += try_one(nth + 1, ops, false, planted)?;
-    Ok(tried)
+/// Runs a workload twice: with a fence after each operation, and with a single fence at the end.
+fn try_both(nth: usize, ops: &[Op], planted: Option<Planted>) -> Result<Stats, String> {
+    let mut stats = try_one(nth, ops, true, planted)?;
+    stats += try_one(nth + 1, ops, false, planted)?;
+    Ok(stats)
 }
 
 #[test]
 fn every_crash_of_every_short_workload_leaves_what_was_reported() {
-    let (length, least) = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { (3, 200_000) } else { (1, 2000) };
+    let (length, min_states) = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { (3, 200_000) } else { (1, 2000) };
     let workloads = workloads(length);
     let next = AtomicUsize::new(0);
     let work = || {
-        let mut tried = Tried::default();
+        let mut stats = Stats::default();
         loop {
             let nth = next.fetch_add(1, Ordering::Relaxed);
-            let Some(ops) = workloads.get(nth) else { return Ok(tried) };
-            tried += try_both(nth, ops, None).map_err(|error| format!("workload {nth}: {error}"))?;
+            let Some(ops) = workloads.get(nth) else { return Ok(stats) };
+            stats += try_both(nth, ops, None).map_err(|error| format!("workload {nth}: {error}"))?;
         }
     };
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    let results: Vec<Result<Tried, String>> = std::thread::scope(|scope| {
+    let results: Vec<Result<Stats, String>> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
-    let mut tried = Tried::default();
+    let mut stats = Stats::default();
     for result in results {
         match result {
-            Ok(more) => tried += more,
+            Ok(more) => stats += more,
             Err(error) => panic!("{error}"),
         }
     }
-    let Tried { workloads, steps, states, again, failed } = tried;
-    // Past the test harness, which keeps what tests print to itself.
-    let said = format!(
-        "crash enumeration: {workloads} workloads, {steps} steps, {states} states, {again} of them twice, {failed} behind a failed fence\n"
+    let Stats { workloads, steps, states, crashed_twice, failed_fences } = stats;
+    // Write to stderr directly, because the test harness captures `eprintln!`.
+    let summary = format!(
+        "crash enumeration: {workloads} workloads, {steps} steps, {states} states, {crashed_twice} of them twice, {failed_fences} after a failed fence\n"
     );
-    std::io::stderr().write_all(said.as_bytes()).unwrap();
-    assert!(states > least, "{states} states are too few");
+    std::io::stderr().write_all(summary.as_bytes()).unwrap();
+    assert!(states > min_states, "{states} states are too few");
 }
 
 #[test]
@@ -438,19 +443,19 @@ fn every_crash_while_staged_appends_are_relocated_keeps_them() -> Result<(), Str
         world.stage_exactly(1, &[2000])?;
         world.assign_all()?;
         world.stage_marked(2, &[0, 40, 7])?;
-        world.stage_exactly(3, &[APPENDED])?;
+        world.stage_exactly(3, &[APPEND_BYTES])?;
         let mut run = Run::watching(world, seed, None)?;
         let pinned = run.world.store.staged_entries();
         run.workload(&[Op::Move, Op::Move, Op::Move], true)?;
         assert!(run.world.store.staged_entries().iter().all(|entry| !pinned.contains(entry)), "seed {seed}");
         run.workload(&[next, Op::Move], true)?;
-        Camera::unwatch(&run.world.media, &run.folder);
+        Recorder::unwatch(&run.world.media, &run.folder);
     }
     Ok(())
 }
 
-/// How many of the first workloads show the planted bug; it must be some.
-fn caught(planted: Planted) {
+/// Asserts that some workload of up to two operations detects the planted bug.
+fn assert_caught(planted: Planted) {
     let workloads = workloads(2);
     let failed = |(nth, ops): (usize, &Vec<Op>)| try_both(nth, ops, Some(planted)).err();
     let first = workloads.iter().enumerate().find_map(failed);
@@ -459,36 +464,36 @@ fn caught(planted: Planted) {
 
 #[test]
 fn a_missing_fence_is_caught() {
-    caught(Planted::MissingFence);
+    assert_caught(Planted::MissingFence);
 }
 
 #[test]
 fn a_report_before_the_fence_is_caught() {
-    caught(Planted::ReportBeforeFence);
+    assert_caught(Planted::ReportBeforeFence);
 }
 
 #[test]
 fn a_checksum_that_does_not_cover_the_length_is_caught() {
-    caught(Planted::Store(Bug::ChecksumWithoutLength));
+    assert_caught(Planted::Store(Bug::ChecksumWithoutLength));
 }
 
 #[test]
 #[ignore = "long: a long search"]
 fn a_generation_that_is_used_again_is_caught() {
-    caught(Planted::Store(Bug::GenerationReuse));
+    assert_caught(Planted::Store(Bug::GenerationReuse));
 }
 
 #[test]
-fn a_cache_that_is_believed_is_caught() {
-    caught(Planted::CacheBelieved);
+fn trusting_the_cache_is_caught() {
+    assert_caught(Planted::CacheTrusted);
 }
 
 #[test]
-fn entries_that_come_back_are_caught() {
-    caught(Planted::Store(Bug::TakenBackComesBack));
+fn replaying_truncated_entries_is_caught() {
+    assert_caught(Planted::Store(Bug::TakenBackComesBack));
 }
 
 #[test]
 fn a_manifest_before_its_data_is_caught() {
-    caught(Planted::ManifestBeforeData);
+    assert_caught(Planted::ManifestBeforeData);
 }

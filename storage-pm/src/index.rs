@@ -1,8 +1,8 @@
 //! The index from numbers to records: for each color, runs of contiguous numbers, 8 bytes a number.
 //!
-//! A run is within one epoch and has at most [`RUN`] numbers, so that growing copies little and trimming gives memory
-//! back. A number that names no record here is either between runs, or [`NONE`] within one. A record that is *gone* (void, or
-//! trimmed under all of its tags) can be read as long as its segment is there, and keeps nothing in the area.
+//! A run lies within one epoch and has at most [`MAX_RUN_LEN`] numbers, so that growing copies little and trimming releases
+//! memory. A number without a record is either between runs, or [`NONE`] within one. A *removed* record (void, or
+//! trimmed under all of its tags) stays readable as long as its segment exists, but does not pin it.
 
 use std::collections::VecDeque;
 
@@ -11,20 +11,20 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::tagged::Tagged;
 
-/// The most numbers of a run.
-const RUN: usize = 1 << 16;
+/// The maximum number of entries in a run.
+const MAX_RUN_LEN: usize = 1 << 16;
 /// A gap in the numbers up to this long is filled with [`NONE`]; a longer one begins a new run.
-const FILLED_GAP: u32 = 64;
+const MAX_FILLED_GAP: u32 = 64;
 
-/// Where a record is: its entry in the area, and which of the entry's records it is; and whether it is gone.
+/// A record's location: its entry's area offset, its index in that entry, and a flag for removed records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Loc(u64);
 
 const NONE: Loc = Loc(u64::MAX);
-const GONE: u64 = 1 << 23;
+const REMOVED: u64 = 1 << 23;
 
 impl Loc {
-    /// `entry` is the byte of the area at which the entry begins, a multiple of 8.
+    /// `entry` is the area offset of the entry, a multiple of 8.
     #[inline]
     pub(crate) fn new(entry: u64, index: u32) -> Self {
         Self((entry / 8) << 24 | u64::from(index))
@@ -39,12 +39,12 @@ impl Loc {
     }
 
     pub(crate) fn is_gone(self) -> bool {
-        self.0 & GONE != 0
+        self.0 & REMOVED != 0
     }
 
     /// Whether both are the same record.
     fn is(self, other: Self) -> bool {
-        self.0 | GONE == other.0 | GONE
+        self.0 | REMOVED == other.0 | REMOVED
     }
 }
 
@@ -53,12 +53,12 @@ struct Run {
     /// The number of `locs[0]`, trimmed or not.
     first: SeqNum,
     locs: Vec<Loc>,
-    /// How many at the front are trimmed.
-    gone: usize,
+    /// The number of leading entries that are trimmed or forgotten.
+    skipped: usize,
 }
 
 impl Run {
-    /// The place of `number` in the run, or where it would be.
+    /// The index that `number` has, or would have, in the run.
     fn offset(&self, number: SeqNum) -> Option<usize> {
         (number >= self.first && number.epoch() == self.first.epoch())
             .then(|| (number.counter() - self.first.counter()) as usize)
@@ -68,7 +68,7 @@ impl Run {
         SeqNum::new(self.first.epoch(), self.first.counter() + offset as u32)
     }
 
-    /// How many of its numbers are below `bound`.
+    /// The count of the run's numbers below `bound`.
     fn below(&self, bound: SeqNum) -> usize {
         if bound <= self.first {
             0
@@ -83,19 +83,19 @@ impl Run {
     }
 }
 
-/// What the area has of one color.
+/// The index of one color's records in the area.
 #[derive(Debug, Default)]
 pub(crate) struct ColorIndex {
     trim: Option<SeqNum>,
     runs: VecDeque<Run>,
-    /// The tags of those records that have any.
+    /// The tag index, if any record has a tag.
     tagged: Option<Box<Tagged>>,
 }
 
 /// Maps the sequence numbers of each color to the locations of their records in the area.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    places: FxHashMap<Color, usize>,
+    positions: FxHashMap<Color, usize>,
     colors: Vec<ColorIndex>,
     /// The color that was looked up last.
     last: Option<(Color, usize)>,
@@ -105,28 +105,29 @@ pub(crate) struct Index {
 impl Index {
     #[inline]
     fn color(&mut self, color: Color) -> &mut ColorIndex {
-        let place = match self.last {
-            Some((last, place)) if last == color => place,
+        let position = match self.last {
+            Some((last, position)) if last == color => position,
             _ => {
                 let next = self.colors.len();
-                let place = *self.places.entry(color).or_insert(next);
-                if place == next {
+                let position = *self.positions.entry(color).or_insert(next);
+                if position == next {
                     self.colors.push(ColorIndex::default());
                 }
-                self.last = Some((color, place));
-                place
+                self.last = Some((color, position));
+                position
             }
         };
-        &mut self.colors[place]
+        &mut self.colors[position]
     }
 
     /// The index of one color, for callers that make several lookups in it.
     pub(crate) fn get(&self, color: Color) -> Option<&ColorIndex> {
-        self.places.get(&color).map(|place| &self.colors[*place])
+        self.positions.get(&color).map(|position| &self.colors[*position])
     }
 
-    /// Numbers from `first` on name the `count` records of the entry at `entry`. Trimmed numbers are passed by, and those
-    /// that name a record already: what they name was written first, so it is durable first. Returns whether all of them do.
+    /// Maps the numbers from `first` on to the `count` records of the entry at `entry`. Skips trimmed numbers, and
+    /// numbers that are already mapped, whose records were written first and so are durable first. Returns whether all
+    /// were added.
     #[inline]
     pub(crate) fn insert(&mut self, color: Color, first: SeqNum, count: u32, entry: u64) -> bool {
         let index = self.color(color);
@@ -144,11 +145,11 @@ impl Index {
         added == u64::from(count)
     }
 
-    /// A number names what is at `loc` from now on, whatever it named before, unless it is trimmed. Returns what it named.
+    /// Points a number at `loc`, unless it is trimmed. Returns its previous location.
     pub(crate) fn replace(&mut self, color: Color, number: SeqNum, loc: Loc) -> Option<Loc> {
         let index = self.color(color);
-        if let Some(held) = index.held(number) {
-            return Some(std::mem::replace(held, loc));
+        if let Some(stored) = index.loc_mut(number) {
+            return Some(std::mem::replace(stored, loc));
         }
         if index.trim.is_none_or(|trim| trim < number) {
             let added = u64::from(index.put(number, loc));
@@ -157,7 +158,7 @@ impl Index {
         None
     }
 
-    /// The record that a number names has this tag.
+    /// Adds a tag to a record.
     pub(crate) fn tag(&mut self, color: Color, number: SeqNum, tag: &Tag) {
         let index = self.color(color);
         if index.trim.is_none_or(|trim| trim < number) {
@@ -165,44 +166,44 @@ impl Index {
         }
     }
 
-    /// The records with the numbers from `first` on have these tags: which of them, and the tag.
+    /// Adds tags to the records from `first` on. Each tag comes with the index of its record.
     pub(crate) fn tag_all(&mut self, color: Color, first: SeqNum, tags: &[(u32, Tag)]) {
         for (nth, tag) in tags {
             first.plus(*nth).into_iter().for_each(|number| self.tag(color, number, tag));
         }
     }
 
-    /// The tags of the record that a number names.
+    /// The tags of a record.
     pub(crate) fn tags_of(&self, color: Color, number: SeqNum) -> impl Iterator<Item = Tag> {
         self.get(color).and_then(ColorIndex::tagged).into_iter().flat_map(move |tagged| tagged.tags_of(number))
     }
 
-    /// `count` numbers from `first` on name nothing: their records are gone.
+    /// Marks the records of `count` numbers from `first` on as removed.
     pub(crate) fn void(&mut self, color: Color, first: SeqNum, count: u32) {
         let upto = first.plus(count).unwrap_or(SeqNum::new(first.epoch(), u32::MAX));
-        let here: Vec<SeqNum> = self.range(color, first, upto).map(|(number, _)| number).collect();
+        let numbers: Vec<SeqNum> = self.range(color, first, upto).map(|(number, _)| number).collect();
         let index = self.color(color);
-        for number in here {
-            if let Some(held) = index.held(number) {
-                held.0 |= GONE;
+        for number in numbers {
+            if let Some(stored) = index.loc_mut(number) {
+                stored.0 |= REMOVED;
             }
             index.untag(|tagged| tagged.forget(number));
         }
     }
 
-    /// The records up to `upto` are gone under this tag. Returns whether any is gone under all of its tags now.
+    /// Trims a tag up to `upto`. Returns whether that removed any record, by trimming its last tag.
     pub(crate) fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
         let index = self.color(color);
-        let gone = index.untag(|tagged| tagged.trim_tag(tag, upto));
-        for number in &gone {
-            if let Some(held) = index.held(*number) {
-                held.0 |= GONE;
+        let removed = index.untag(|tagged| tagged.trim_tag(tag, upto));
+        for number in &removed {
+            if let Some(stored) = index.loc_mut(*number) {
+                stored.0 |= REMOVED;
             }
         }
-        !gone.is_empty()
+        !removed.is_empty()
     }
 
-    /// Forgets the numbers of `color` up to and including `upto`. Returns whether that is new.
+    /// Forgets the numbers of `color` up to and including `upto`. Returns whether the trim point advanced.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) -> bool {
         let index = self.color(color);
         if index.trim.is_some_and(|trim| trim >= upto) {
@@ -211,10 +212,10 @@ impl Index {
         index.trim = Some(upto);
         let mut removed = 0;
         while let Some(run) = index.runs.front_mut() {
-            let gone = run.below_or_at(upto).max(run.gone);
-            removed += run.locs[run.gone..gone].iter().filter(|loc| **loc != NONE).count();
-            run.gone = gone;
-            if gone < run.locs.len() {
+            let skipped = run.below_or_at(upto).max(run.skipped);
+            removed += run.locs[run.skipped..skipped].iter().filter(|loc| **loc != NONE).count();
+            run.skipped = skipped;
+            if skipped < run.locs.len() {
                 break;
             }
             index.runs.pop_front();
@@ -224,31 +225,31 @@ impl Index {
         true
     }
 
-    /// Forgets a number, if it still names what is at `loc`.
+    /// Forgets a number, if it still points at `loc`.
     pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) {
         let index = self.color(color);
-        let Some((place, offset)) = index.locate(number) else { return };
-        let run = &mut index.runs[place];
+        let Some((position, offset)) = index.locate(number) else { return };
+        let run = &mut index.runs[position];
         if !run.locs[offset].is(loc) {
             return;
         }
         run.locs[offset] = NONE;
-        while run.locs.get(run.gone) == Some(&NONE) {
-            run.gone += 1;
+        while run.locs.get(run.skipped) == Some(&NONE) {
+            run.skipped += 1;
         }
-        if run.gone == run.locs.len() {
-            index.runs.remove(place);
+        if run.skipped == run.locs.len() {
+            index.runs.remove(position);
         }
         index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
     }
 
-    /// Where the record of a number is.
+    /// The location of a record.
     pub(crate) fn find(&self, color: Color, number: SeqNum) -> Option<Loc> {
         self.get(color)?.find(number)
     }
 
-    /// Whether any number from `low` to `high`, both included, names a record here that is not gone.
+    /// Whether any number in `low..=high` has a record in the area that is not removed.
     pub(crate) fn any(&self, color: Color, low: SeqNum, high: SeqNum) -> bool {
         self.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high).any(|(_, loc)| !loc.is_gone())
     }
@@ -256,17 +257,17 @@ impl Index {
     /// Removes colors that have no records, with their trim points.
     pub(crate) fn remove_colors(&mut self, removed: &FxHashSet<Color>) {
         let mut old = std::mem::take(&mut self.colors);
-        self.places.retain(|color, _| !removed.contains(color));
-        for place in self.places.values_mut() {
-            self.colors.push(std::mem::take(&mut old[*place]));
-            *place = self.colors.len() - 1;
+        self.positions.retain(|color, _| !removed.contains(color));
+        for position in self.positions.values_mut() {
+            self.colors.push(std::mem::take(&mut old[*position]));
+            *position = self.colors.len() - 1;
         }
         self.last = None;
     }
 
     /// The trim points of all colors that have one.
     pub(crate) fn trims(&self) -> impl Iterator<Item = (Color, SeqNum)> {
-        self.places.iter().filter_map(|(color, place)| Some((*color, self.colors[*place].trim?)))
+        self.positions.iter().filter_map(|(color, position)| Some((*color, self.colors[*position].trim?)))
     }
 
     /// The trim point of a color.
@@ -280,27 +281,27 @@ impl Index {
         let start = runs.map_or(0, |runs| runs.partition_point(|run| run.number(run.locs.len() - 1) < from));
         runs.into_iter().flat_map(move |runs| runs.range(start..)).take_while(move |run| run.first < upto).flat_map(
             move |run| {
-                let (low, high) = (run.below(from).max(run.gone), run.below(upto));
+                let (low, high) = (run.below(from).max(run.skipped), run.below(upto));
                 (low..high.max(low)).map(|i| (run.number(i), run.locs[i])).filter(|(_, loc)| *loc != NONE)
             },
         )
     }
 
-    /// All that the area has and that is not gone.
+    /// All records in the area that are not removed.
     pub(crate) fn all(&self) -> impl Iterator<Item = (Color, SeqNum, Loc)> {
         let of = |color: &Color| {
             let color = *color;
             self.range(color, SeqNum::MIN, SeqNum::MAX).map(move |(number, loc)| (color, number, loc))
         };
-        self.places.keys().flat_map(of).filter(|(_, _, loc)| !loc.is_gone())
+        self.positions.keys().flat_map(of).filter(|(_, _, loc)| !loc.is_gone())
     }
 
-    /// Numbers that can be read.
+    /// The number of readable records.
     pub(crate) fn records(&self) -> u64 {
         self.records
     }
 
-    /// Bytes of memory that it takes, about.
+    /// Approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         let of_run = |run: &Run| size_of::<Run>() + run.locs.capacity() * size_of::<Loc>();
         let of_color = |index: &ColorIndex| {
@@ -308,13 +309,13 @@ impl Index {
                 + index.runs.iter().map(of_run).sum::<usize>()
                 + index.tagged.as_ref().map_or(0, |tagged| tagged.bytes())
         };
-        let map = self.places.capacity() * size_of::<(Color, usize)>();
+        let map = self.positions.capacity() * size_of::<(Color, usize)>();
         (map + self.colors.iter().map(of_color).sum::<usize>()) as u64
     }
 }
 
 impl ColorIndex {
-    /// The numbers of the color's tags.
+    /// The color's tag index.
     pub(crate) fn tagged(&self) -> Option<&Tagged> {
         self.tagged.as_deref()
     }
@@ -324,27 +325,28 @@ impl ColorIndex {
         self.trim
     }
 
-    /// Where the record of a number is.
+    /// The location of a record.
     pub(crate) fn find(&self, number: SeqNum) -> Option<Loc> {
-        self.locate(number).map(|(place, offset)| self.runs[place].locs[offset])
+        self.locate(number).map(|(position, offset)| self.runs[position].locs[offset])
     }
 
-    /// The run of a number that names a record, and its place in that.
+    /// The index of a record's run, and its index within that run.
     #[inline]
     fn locate(&self, number: SeqNum) -> Option<(usize, usize)> {
-        let place = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
-        let run = &self.runs[place];
-        let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
-        (*run.locs.get(offset)? != NONE).then_some((place, offset))
+        let position = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
+        let run = &self.runs[position];
+        let offset = run.offset(number).filter(|offset| *offset >= run.skipped)?;
+        (*run.locs.get(offset)? != NONE).then_some((position, offset))
     }
 
-    /// The first record from `from` up to but not including `upto`: the first of [`Index::range`], at less cost.
+    /// The first record in `from..upto`. Cheaper than taking the first item of [`Index::range`].
     #[inline]
     pub(crate) fn first(&self, from: SeqNum, upto: SeqNum) -> Option<(SeqNum, Loc)> {
         let start = self.runs.partition_point(|run| run.first <= from).saturating_sub(1);
-        let runs = (start..self.runs.len()).map(|place| &self.runs[place]);
+        let runs = (start..self.runs.len()).map(|position| &self.runs[position]);
         runs.take_while(|run| run.first < upto).find_map(|run| {
-            let offset = (run.below(from).max(run.gone)..run.below(upto)).find(|offset| run.locs[*offset] != NONE)?;
+            let offset =
+                (run.below(from).max(run.skipped)..run.below(upto)).find(|offset| run.locs[*offset] != NONE)?;
             Some((run.number(offset), run.locs[offset]))
         })
     }
@@ -355,47 +357,47 @@ impl ColorIndex {
         numbers.filter_map(|number| self.find_tagged(number))
     }
 
-    /// The last record at or before `upto` that is not gone; with a `tag`, the last that carries it.
+    /// The last record at or before `upto` that is not removed and, if a `tag` is given, carries it.
     pub(crate) fn prev(&self, tag: Option<&Tag>, upto: SeqNum) -> Option<(SeqNum, Loc)> {
         if let Some(tag) = tag {
             return self.find_tagged(self.tagged()?.prev(tag, upto)?);
         }
         let after = self.runs.partition_point(|run| run.first <= upto);
         self.runs.range(..after).rev().find_map(|run| {
-            let named = run.gone..run.below_or_at(upto).max(run.gone);
+            let named = run.skipped..run.below_or_at(upto).max(run.skipped);
             named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
         })
     }
 
     fn find_tagged(&self, number: SeqNum) -> Option<(SeqNum, Loc)> {
         let loc = self.find(number);
-        debug_assert!(loc.is_some(), "{number} has a tag and is not there");
+        debug_assert!(loc.is_some(), "{number} is in the tag index but has no record");
         Some((number, loc?))
     }
 
-    /// What a number names.
-    fn held(&mut self, number: SeqNum) -> Option<&mut Loc> {
-        self.locate(number).map(|(place, offset)| &mut self.runs[place].locs[offset])
+    /// The location of a record, for updating.
+    fn loc_mut(&mut self, number: SeqNum) -> Option<&mut Loc> {
+        self.locate(number).map(|(position, offset)| &mut self.runs[position].locs[offset])
     }
 
-    /// Has `forget` take some of the tags out, if there are any. With the last one their memory is given back.
+    /// Applies `forget` to the tag index, if there is one, and frees the index once it is empty.
     fn untag<T: Default>(&mut self, forget: impl FnOnce(&mut Tagged) -> T) -> T {
         let forgotten = self.tagged.as_deref_mut().map(forget);
         self.tagged.take_if(|tagged| tagged.is_empty());
         forgotten.unwrap_or_default()
     }
 
-    /// Returns whether the number named nothing before.
+    /// Maps a number unless it is already mapped. Returns whether it was added.
     #[inline]
     fn put(&mut self, number: SeqNum, loc: Loc) -> bool {
         if let Some(run) = self.runs.back_mut()
             && let Some(offset) = run.offset(number)
         {
-            if offset == run.locs.len() && offset < RUN {
+            if offset == run.locs.len() && offset < MAX_RUN_LEN {
                 run.locs.push(loc);
                 return true;
             }
-            if offset > run.locs.len() && offset < RUN && offset - run.locs.len() <= FILLED_GAP as usize {
+            if offset > run.locs.len() && offset < MAX_RUN_LEN && offset - run.locs.len() <= MAX_FILLED_GAP as usize {
                 run.locs.resize(offset, NONE);
                 run.locs.push(loc);
                 return true;
@@ -407,13 +409,13 @@ impl ColorIndex {
     #[cold]
     fn put_anywhere(&mut self, number: SeqNum, loc: Loc) -> bool {
         let after = self.runs.partition_point(|run| run.first <= number);
-        if let Some(run) = after.checked_sub(1).and_then(|place| self.runs.get_mut(place))
+        if let Some(run) = after.checked_sub(1).and_then(|position| self.runs.get_mut(position))
             && let Some(offset) = run.offset(number).filter(|offset| *offset < run.locs.len())
         {
-            if offset < run.gone {
-                // What is behind it is as gone as before.
-                run.locs[offset..run.gone].fill(NONE);
-                run.gone = offset;
+            if offset < run.skipped {
+                // Clear the skipped entries that come back into range, so that they stay absent.
+                run.locs[offset..run.skipped].fill(NONE);
+                run.skipped = offset;
             }
             let free = run.locs[offset] == NONE;
             if free {
@@ -421,7 +423,7 @@ impl ColorIndex {
             }
             return free;
         }
-        self.runs.insert(after, Run { first: number, locs: vec![loc], gone: 0 });
+        self.runs.insert(after, Run { first: number, locs: vec![loc], skipped: 0 });
         true
     }
 }
@@ -446,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn places_fit_their_bits() {
+    fn locations_fit_their_bits() {
         for (entry, index) in [(0, 0), (8192, 4095), (1 << 42, 1)] {
             let loc = Loc::new(entry, index);
             assert_eq!((loc.entry(), loc.index()), (entry, index));
@@ -464,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_are_cut_and_given_back() {
+    fn long_runs_are_split_and_freed() {
         let mut index = Index::default();
         for i in 0..200 {
             index.insert(C, n(1, i * 1000), 1000, 8);
@@ -482,16 +484,16 @@ mod tests {
         let tag = |name: u8| Tag::new(vec![name]).unwrap();
         index.insert(C, n(1, 0), 100, 8);
         (0..100).for_each(|i| index.tag(C, n(1, i), &tag(i as u8 % 10)));
-        let (full, of) =
-            (index.bytes(), |index: &Index| index.get(C)?.tagged().map(|tagged| tagged.prev(&tag(3), n(1, 99))));
+        let full = index.bytes();
+        let of = |index: &Index| index.get(C)?.tagged().map(|tagged| tagged.prev(&tag(3), n(1, 99)));
         assert_eq!(of(&index), Some(Some(n(1, 93))));
         index.forget(C, n(1, 93), Loc::new(8, 93));
         assert_eq!(of(&index), Some(Some(n(1, 83))));
         index.tag(C, n(1, 84), &tag(3));
         assert!(index.trim_tag(C, &tag(3), n(1, 84)) && !index.trim_tag(C, &tag(3), n(1, 84)));
-        // The other tag of 84 keeps it.
+        // Record 84 still has its other tag.
         assert!(!index.any(C, n(1, 83), n(1, 83)) && index.any(C, n(1, 84), n(1, 84)));
-        assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_gone), "it can be read");
+        assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_gone), "a removed record stays readable");
         index.void(C, n(1, 84), 2);
         assert_eq!(index.get(C).unwrap().prev(None, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
         assert!(!index.any(C, n(1, 83), n(1, 85)) && index.any(C, n(1, 83), n(1, 86)));
@@ -501,22 +503,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(
+        fn behaves_like_a_map(
             steps in proptest::collection::vec((0u32..3, 0u32..300, 1u32..20, 0u8..8), 1..60),
             from in (0u32..3, 0u32..320), upto in (0u32..3, 0u32..320),
         ) {
             let (mut index, mut model, mut trim) = (Index::default(), BTreeMap::new(), None);
-            for (at, (epoch, counter, count, what)) in steps.into_iter().enumerate() {
+            for (at, (epoch, counter, count, action)) in steps.into_iter().enumerate() {
                 let first = n(epoch, counter);
-                if what == 1 {
-                    let held: Vec<_> = index.range(C, first, SeqNum::MAX).take(count as usize).collect();
-                    for (number, loc) in held {
+                if action == 1 {
+                    let stored: Vec<_> = index.range(C, first, SeqNum::MAX).take(count as usize).collect();
+                    for (number, loc) in stored {
                         index.forget(C, number, Loc::new(loc.entry() + 8, 0));
                         index.forget(C, number, loc);
                         index.forget(C, number, loc);
                         model.remove(&number);
                     }
-                } else if what == 0 {
+                } else if action == 0 {
                     index.trim(C, first);
                     trim = trim.max(Some(first));
                     model.retain(|number, _| *number > first);

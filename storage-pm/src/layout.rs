@@ -1,8 +1,8 @@
-//! The bytes of the area: where things are, and what every entry begins with.
+//! The byte layout of the area, and the header of every entry.
 //!
-//! All numbers are little-endian. The area is two superblock copies ([`crate::superblock`]) in the first
-//! [`HEAD_BYTES`], then segments of equal size. A segment is entries, one after the other, each at a multiple of 8; what
-//! follows the last of them is not defined (zeros, or what the segment held before). The bodies are in [`crate::codec`].
+//! All numbers are little-endian. The area has two superblock copies ([`crate::superblock`]) in its first
+//! [`HEAD_BYTES`], followed by segments of equal size. A segment is a sequence of entries, each aligned to 8 bytes. The
+//! bytes after its last entry are undefined: zeros, or earlier contents. [`crate::codec`] describes the bodies.
 //!
 //! ```text
 //! entry header          bytes
@@ -11,12 +11,12 @@
 //!   zero                 1..4
 //!   body_len             4..8    bytes of the body; the next entry is at the next multiple of 8
 //!   generation           8..12   of the segment
-//!   crc                 12..16   CRC32C that goes on from the store's seed: over the header with this field zero, and
-//!                                the body (of a staged, copied or repaired entry: the body up to the records, which have their own)
+//!   crc                 12..16   CRC32C continued from the store's seed: over the header with this field zero, and
+//!                                the body, except for records, which have their own
 //!   fenced              16..24   the log address below which all was durable when this was written
 //! ```
 //!
-//! The seed is the CRC32C of the store's id: a client does not know it, so no payload can look like an entry.
+//! The seed is the CRC32C of the store's id. Clients do not know it, so no payload can look like an entry.
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::StoreId;
@@ -27,7 +27,7 @@ use uuid::Uuid;
 pub(crate) const HEAD_BYTES: u64 = 8192;
 /// Bytes of an entry's header.
 pub(crate) const ENTRY_HEADER: usize = 24;
-/// What a whole write to the log ends on, so that no line is ever loaded to be completed.
+/// The cache line size. Every write to the log ends on a line boundary, so that no line is loaded to be completed.
 pub(crate) const LINE: usize = 64;
 
 pub(crate) const CRC_AT: usize = 12;
@@ -44,7 +44,7 @@ pub(crate) static ZEROS: [u8; LINE] = [0; LINE];
 pub(crate) struct LogAddress {
     /// Generations count up over the life of the store; 0 is before the first.
     pub(crate) generation: u32,
-    /// From the segment's start.
+    /// The byte offset from the segment's start.
     pub(crate) offset: u32,
 }
 
@@ -62,7 +62,7 @@ impl LogAddress {
     }
 }
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -74,15 +74,15 @@ pub(crate) enum Kind {
     Fence = 3,
     /// A part of a checkpoint.
     Part = 4,
-    /// The first entry of every segment: names the segment before it, and where that one ended.
+    /// The first entry of every segment, with the end address of the previous one.
     Continue = 5,
-    /// Records that came with their numbers.
+    /// Records copied from another member, with their numbers.
     Copied = 6,
-    /// Takes back shard-log entries that stand before it in the log.
+    /// Cancels earlier shard-log entries.
     Truncate = 7,
-    /// A record that takes the place of one that was damaged.
+    /// A record that replaces a damaged one.
     Repaired = 8,
-    /// How far the shard log is known to be committed.
+    /// A commit mark: the highest lsn known to be committed.
     Committed = 9,
 }
 
@@ -102,7 +102,7 @@ impl Kind {
         })
     }
 
-    /// Whether its body is records, whose bytes have checksums of their own.
+    /// Whether the body holds records, which have their own checksums.
     #[inline]
     pub(crate) fn has_records(self) -> bool {
         matches!(self, Self::Staged | Self::Copied | Self::Repaired)
@@ -120,7 +120,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Reads a header without looking at its checksum; `None` where the bytes cannot be one.
+    /// Parses a header without verifying its checksum. `None` if the bytes cannot be a header.
     pub(crate) fn peek(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; ENTRY_HEADER] = bytes.get(..ENTRY_HEADER)?.try_into().ok()?;
         if bytes[1..4] != [0; 3] {
@@ -160,19 +160,19 @@ pub(crate) fn uuid_at(bytes: &[u8], at: usize) -> Uuid {
     Uuid::from_bytes(id)
 }
 
-/// Whether there is nothing but zeros.
+/// Whether all bytes are zero.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    // Without a branch for each byte the compiler takes many at once.
+    // Without a branch for each byte, the compiler vectorizes the loop.
     bytes.chunks(1024).all(|chunk| chunk.iter().fold(0, |any, byte| any | byte) == 0)
 }
 
-/// The byte of the area at which a segment begins.
+/// The area offset of a segment.
 #[inline]
 pub(crate) fn start_of(slot: usize, segment_bytes: u64) -> u64 {
     HEAD_BYTES + slot as u64 * segment_bytes
 }
 
-/// The segment that a byte of the area is in.
+/// The slot of the segment that contains an area offset.
 #[inline]
 pub(crate) fn slot_of(at: u64, segment_bytes: u64) -> usize {
     ((at - HEAD_BYTES) / segment_bytes) as usize
@@ -183,7 +183,7 @@ pub(crate) fn seed(store: StoreId) -> u32 {
     crc32c(store.0.as_bytes())
 }
 
-/// Writes the header into the first bytes of `head`, which are followed by what the checksum covers.
+/// Writes the header into the start of `head`. The checksum covers the first `covered` bytes.
 #[inline]
 pub(crate) fn finish_head(
     head: &mut [u8],
@@ -238,8 +238,8 @@ mod tests {
         for bit in 0..head.len() * 8 {
             let mut bad = head.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let held = Header::peek(&bad).is_some_and(|h| h.crc == entry_crc(&bad, bad.len(), 99));
-            assert!(!held, "bit {bit}");
+            let is_accepted = Header::peek(&bad).is_some_and(|h| h.crc == entry_crc(&bad, bad.len(), 99));
+            assert!(!is_accepted, "bit {bit}");
         }
     }
 }

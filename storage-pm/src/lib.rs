@@ -1,10 +1,11 @@
 //! The store of one replica: a log of checksummed entries in persistent memory or on a plain disk.
 //!
 //! [`Store`] implements [`flexlog_protocol::media::LogStore`] over any [`flexlog_protocol::media::Device`]; the devices
-//! are in [`device`]. A store is opened through [`Closed`], [`Intended`] and [`Advanced`], one type a step, because each
-//! opening is agreed with the metadata store. What the store promises: after a crash it holds a prefix of what was
-//! written that includes all that was fenced, with nothing torn and nothing invented (I10); bytes that were durable and
-//! are damaged are reported, not skipped. What is moved out of the area to make room is in [`ssd`].
+//! are in [`device`]. A store is opened in steps, through [`Closed`], [`Intended`] and [`Advanced`], because each
+//! opening is agreed with the metadata. Older records move from the area to the files of [`ssd`].
+//!
+//! After a crash the store holds a prefix of its writes that includes every fenced write, with nothing torn or invented
+//! (I10). Damage to durable bytes is reported, never skipped.
 
 #[cfg(test)]
 extern crate self as flexlog_storage_pm;

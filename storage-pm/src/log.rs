@@ -1,8 +1,7 @@
-//! The writing end of the log: appends entries, starts new segments, and tracks what is fenced.
+//! The log writer: appends entries, starts new segments, and tracks what is durable.
 //!
-//! It keeps to three rules that recovery relies on. An entry's `fenced` names only what a done fence covered. A
-//! segment's generation is below a limit that was durable before. The first entry of a segment names the segment before
-//! it and where that one ended.
+//! Recovery relies on three rules. An entry's `fenced` address is covered by a completed fence. A segment's generation
+//! is below a limit that was already durable. The first entry of a segment has the end address of the previous one.
 
 use std::io;
 
@@ -17,73 +16,75 @@ use crate::superblock::Superblock;
 
 /// Bytes of the first entry of a segment.
 pub(crate) const FIRST_ENTRY: usize = padded(ENTRY_HEADER + CONTINUE);
-/// By how much the limit of generations is raised at a time.
+/// The step by which the generation limit is raised.
 pub(crate) const GENERATIONS: u32 = 256;
 
-/// The buffer is handed to the device when it has more than this.
-const BUFFERED: usize = 4096;
+/// The buffer is written to the device when it exceeds this size.
+const BUFFER_BYTES: usize = 4096;
 /// Payloads up to this long are copied to the buffer, which costs less than a write of their own.
-const SMALL: usize = 512;
-/// The area grows by this part of a segment at a time.
-const STEPS: u32 = 64;
+const MAX_BUFFERED_PAYLOAD: usize = 512;
+/// The area grows by one segment in this many steps.
+const GROWTH_STEPS: u32 = 64;
 
 /// The writer of the store's log: appends entries, starts segments and tracks how far the log is durable.
 #[derive(Debug)]
 pub(crate) struct Log<D> {
     pub(crate) device: D,
     pub(crate) segments: Segments,
-    /// Human-readable: the area's path.
+    /// The area's path, for messages.
     pub(crate) what: String,
     superblock: Superblock,
     seed: u32,
     segment_bytes: u32,
     max_segments: usize,
-    /// The segment that is written, its slot in the area, and where in it the next entry goes.
+    /// The slot of the head segment, which is being written.
     head: usize,
+    /// The area offset of the head segment.
     base: u64,
+    /// The address of the next entry.
     next: LogAddress,
-    /// Where the segment before that ended.
+    /// The end of the previous segment.
     before: LogAddress,
     fenced: LogAddress,
-    /// The fence under way, where the log ended when it was started, and the segment of that address.
-    under_way: Option<(FenceId, LogAddress, usize)>,
+    /// The fence in flight, with the end of the log and the head slot at its start.
+    fence_in_flight: Option<(FenceId, LogAddress, usize)>,
     next_generation: u32,
-    /// No segment may have this generation until a superblock that says more is durable.
+    /// No segment may have this generation until a superblock with a higher limit is durable.
     generation_limit: u32,
-    /// A superblock was written, with this fence behind it once one was started. Until that is done there is no other:
-    /// one of the two copies must be whole at any time.
-    renewing: Option<Option<FenceId>>,
-    /// The area is so many segments long, and that is durable.
+    /// A superblock write is in flight, with the fence that covers it once that has started. No other may start until
+    /// it completes, so that one of the two copies is always intact.
+    superblock_write: Option<Option<FenceId>>,
+    /// The number of segments that the area durably has.
     durable_segments: u32,
     failed: Failure,
-    /// The medium refused to give more; asked again when there is need.
+    /// The medium refused to grow. It is asked again when space is needed.
     medium_full: bool,
-    /// Free segments that entries other than staged ones leave alone.
+    /// Free segments that even log entries and checkpoints must leave.
     pub(crate) keep: usize,
-    /// Entries that the device was not given yet, all that stand between `buffered_at` and `next`. Two writes that share
-    /// a line would have the second wait for the first, so small entries go along with what follows them. A finished
-    /// entry is in it as a whole, or not at all.
+    /// The entries from `buffered_at` to `next`, not yet written to the device. Of two writes that share a cache line,
+    /// the second would wait for the first, so small entries are written with those that follow. A finished entry is
+    /// either entirely in the buffer or not at all.
     buffer: Vec<u8>,
     buffered_at: u64,
-    /// Where in the buffer the entry begins that is being put together.
+    /// The buffer offset of the entry being built.
     begun: usize,
 }
 
-/// Where the log goes on after recovery.
+/// The point at which the log continues after recovery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Resume {
-    /// Where it ends; generation 0 for an empty one.
+    /// The end of the log. Its generation is 0 if the log is empty.
     pub(crate) end: LogAddress,
-    /// The segment of that address, where the next entry may go right there.
+    /// The slot of the last segment, if the log may continue in it.
     pub(crate) head: Option<usize>,
-    /// Below this all is durable.
+    /// The log is durable below this address.
     pub(crate) fenced: LogAddress,
     /// No segment has this generation or one above it.
     pub(crate) next_generation: u32,
 }
 
 impl<D: Device> Log<D> {
-    /// Goes on at `resume`. The caller has marked the segments that are in use.
+    /// Continues the log at `resume`. The caller has marked the segments that are in use.
     ///
     /// # Errors
     /// As [`LogStore::append`](flexlog_protocol::media::LogStore::append).
@@ -110,10 +111,10 @@ impl<D: Device> Log<D> {
             next: resume.end,
             before: LogAddress::default(),
             fenced: resume.fenced,
-            under_way: None,
+            fence_in_flight: None,
             next_generation: resume.next_generation,
             generation_limit: superblock.generation_limit,
-            renewing: None,
+            superblock_write: None,
             durable_segments: superblock.segments,
             failed: Failure::default(),
             medium_full: false,
@@ -129,7 +130,8 @@ impl<D: Device> Log<D> {
                 log.buffered_at = log.next_at();
             }
             None if log.segments.free() == 0 && log.segments.len() >= log.max_segments => {
-                // Crash after crash while the area was full: rather a segment beyond the limit than no store.
+                // Repeated crashes have used up a full area. Exceeding the limit by a segment is better than not
+                // opening.
                 log.max_segments = log.segments.len() + 1;
                 log.roll()?;
                 log.max_segments -= 1;
@@ -139,30 +141,31 @@ impl<D: Device> Log<D> {
         Ok(log)
     }
 
-    /// The segment that is written.
+    /// The slot of the head segment.
     #[inline]
     pub(crate) fn head(&self) -> usize {
         self.head
     }
 
-    /// Where the next entry goes, unless it begins a segment.
+    /// The address of the next entry, unless it starts a new segment.
     #[inline]
     pub(crate) fn next(&self) -> LogAddress {
         self.next
     }
 
-    /// The end of the last entry that a caller asked for: no fence is started for one that only begins a segment.
+    /// The end of the last entry that a caller wrote. Ignores a segment's first entry, since no fence is started for
+    /// that alone.
     pub(crate) fn end(&self) -> LogAddress {
         if self.next.offset as usize == FIRST_ENTRY { self.before } else { self.next }
     }
 
-    /// Below this all is durable.
+    /// The address below which the log is durable.
     #[inline]
     pub(crate) fn durable(&self) -> LogAddress {
         self.fenced
     }
 
-    /// The byte of the area at which the next entry begins.
+    /// The area offset of the next entry.
     #[inline]
     pub(crate) fn next_at(&self) -> u64 {
         self.base + u64::from(self.next.offset)
@@ -182,29 +185,29 @@ impl<D: Device> Log<D> {
         self.segments.free() + growth
     }
 
-    /// Bytes that are left of the segment that is written.
+    /// Bytes left in the head segment.
     pub(crate) fn rest(&self) -> u64 {
         u64::from(self.segment_bytes - self.next.offset)
     }
 
-    /// The most bytes of an entry.
+    /// The maximum size of an entry.
     pub(crate) fn capacity(&self) -> usize {
         self.segment_bytes as usize - FIRST_ENTRY
     }
 
-    /// The slot of a byte of the area.
+    /// The slot of the segment that contains an area offset.
     #[inline]
     pub(crate) fn slot_of(&self, at: u64) -> usize {
         layout::slot_of(at, self.segment_bytes())
     }
 
-    /// The segment that a byte of the area is in.
+    /// The segment that contains an area offset.
     #[inline]
     pub(crate) fn segment_of(&mut self, at: u64) -> &mut Segment {
         self.segments.get_mut(self.slot_of(at))
     }
 
-    /// The log address of a byte of the area.
+    /// Converts an area offset to a log address.
     pub(crate) fn address_of(&self, at: u64) -> LogAddress {
         let slot = self.slot_of(at);
         let offset = at - layout::start_of(slot, self.segment_bytes());
@@ -230,18 +233,18 @@ impl<D: Device> Log<D> {
         }
     }
 
-    /// Makes sure that an entry of `len` bytes can be put, and that `keep` free segments are left then.
+    /// Ensures space for an entry of `len` bytes, with `keep` free segments left over.
     ///
     /// # Errors
-    /// `Full`, and then nothing was written; `Failed`.
+    /// `Full`, in which case nothing was written, or `Failed`.
     #[inline]
     pub(crate) fn make_room(&mut self, len: usize, keep: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
-        if fits && self.segments.free() >= keep { Ok(()) } else { self.find_room(len, keep, fits) }
+        if fits && self.segments.free() >= keep { Ok(()) } else { self.find_space(len, keep, fits) }
     }
 
     #[cold]
-    fn find_room(&mut self, len: usize, keep: usize, fits: bool) -> Result<(), StoreError> {
+    fn find_space(&mut self, len: usize, keep: usize, fits: bool) -> Result<(), StoreError> {
         if padded(len) > self.capacity() {
             return Err(self.full());
         }
@@ -252,24 +255,24 @@ impl<D: Device> Log<D> {
         }
     }
 
-    /// Whether an entry of `len` bytes can be put without another segment.
+    /// Whether an entry of `len` bytes fits into the head segment.
     #[inline]
     pub(crate) fn fits(&self, len: usize) -> bool {
         self.next.offset as usize + padded(len) <= self.segment_bytes as usize
     }
 
-    /// Makes sure that an entry of `len` bytes other than a staged one can be put. The last free segment is kept for the
-    /// next opening, which may not be able to go on in the current one.
+    /// Ensures space for an entry of `len` bytes that may use the reserve. The last free segment is kept for the next
+    /// opening, which may be unable to continue in the current one.
     ///
     /// # Errors
     /// As [`Log::make_room`].
     #[inline]
     pub(crate) fn make_room_in_reserve(&mut self, len: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
-        if fits { Ok(()) } else { self.find_room(len, self.keep, fits) }
+        if fits { Ok(()) } else { self.find_space(len, self.keep, fits) }
     }
 
-    /// Tries to have so many free segments. Returns whether there are.
+    /// Tries to provide `count` free segments. Returns whether it succeeded.
     pub(crate) fn want_free(&mut self, count: usize) -> Result<bool, StoreError> {
         if self.segments.free() < count {
             self.fenced()?;
@@ -297,20 +300,19 @@ impl<D: Device> Log<D> {
         self.medium_full
     }
 
-    /// Whether a medium that had no space left gives another segment by now. What else is wrong with it is told with the next
-    /// write.
+    /// Whether a medium that was full can now provide another segment. The next write reports any other error.
     pub(crate) fn finds_space(&mut self) -> bool {
         self.medium_full && self.want_free(self.segments.free() + 1).unwrap_or(false)
     }
 
-    /// Has the area grow by about as much as the last `len` bytes took, where the next segment needs it to keep `keep`
-    /// free. Allocating a whole segment at once would make one append wait for milliseconds.
+    /// Grows the area by about the `len` bytes just written, if the next segment will need that to leave `keep` free.
+    /// Allocating a whole segment at once would stall one append for milliseconds.
     #[inline]
     pub(crate) fn grow_ahead(&mut self, len: usize, keep: usize) {
         if self.segments.free() > keep || self.segments.len() >= self.max_segments {
             return;
         }
-        let step = (self.segment_bytes / STEPS).max(4096);
+        let step = (self.segment_bytes / GROWTH_STEPS).max(4096);
         let steps = self.next.offset / step - self.next.offset.saturating_sub(padded(len) as u32) / step;
         if steps > 0 {
             self.grow_by(u64::from(steps) * u64::from(step));
@@ -320,17 +322,17 @@ impl<D: Device> Log<D> {
     #[cold]
     fn grow_by(&mut self, bytes: u64) {
         let segments = self.segments.len() + 1;
-        let whole = HEAD_BYTES + segments as u64 * self.segment_bytes();
-        let len = (self.device.len() + bytes).min(whole);
+        let target_len = HEAD_BYTES + segments as u64 * self.segment_bytes();
+        let len = (self.device.len() + bytes).min(target_len);
         match self.device.grow(len) {
-            Ok(()) if len == whole => self.segments.grow(segments),
+            Ok(()) if len == target_len => self.segments.grow(segments),
             Ok(()) => {}
             // The error is reported to the write that needs the segment.
             Err(error) => self.medium_full |= is_full(&error),
         }
     }
 
-    /// Goes on in a free segment.
+    /// Closes the head segment and continues in a free one.
     pub(crate) fn roll(&mut self) -> Result<(), StoreError> {
         if self.segments.free() == 0 && !self.want_free(1)? {
             return Err(self.full());
@@ -347,18 +349,18 @@ impl<D: Device> Log<D> {
         self.finish(Kind::Continue)
     }
 
-    /// A generation that was never used, below the durable limit.
+    /// Allocates an unused generation below the durable limit.
     fn generation(&mut self) -> Result<u32, StoreError> {
         loop {
-            if self.renewing.is_none() && self.generation_limit - self.next_generation < GENERATIONS / 2 {
+            if self.superblock_write.is_none() && self.generation_limit - self.next_generation < GENERATIONS / 2 {
                 let Some(limit) = self.superblock.generation_limit.checked_add(GENERATIONS) else {
                     let used_up =
                         io::Error::other("the area's segments were used 2^32 times; move the replica to a new one");
                     return Err(self.fail(&used_up));
                 };
-                // Rides on the next fence. No write waits for it unless half of the step is used up before that.
+                // The next fence covers this. No write waits unless half of the step is used up before then.
                 self.superblock.generation_limit = limit;
-                self.renew_superblock()?;
+                self.write_superblock()?;
             }
             if self.next_generation < self.generation_limit {
                 self.next_generation += 1;
@@ -369,51 +371,53 @@ impl<D: Device> Log<D> {
     }
 
     fn wait_for_a_fence(&mut self) -> Result<(), StoreError> {
-        let fence = match self.under_way {
+        let fence = match self.fence_in_flight {
             Some((fence, ..)) => fence,
             None => self.fence()?,
         };
         self.wait(fence)
     }
 
-    /// Has both copies of the superblock say this version at least, durably, before anything of it is written.
+    /// Durably raises both superblock copies to at least `version`. Call it before writing anything in that format.
     pub(crate) fn require_version(&mut self, version: u32) -> Result<(), StoreError> {
         if self.superblock.version >= version {
             return Ok(());
         }
         self.check()?;
         self.superblock.version = version;
-        let both = self.superblock.sequence + 2;
-        while self.renewing.is_some() || self.superblock.sequence < both {
-            if self.renewing.is_none() {
-                self.renew_superblock()?;
+        let target_sequence = self.superblock.sequence + 2;
+        while self.superblock_write.is_some() || self.superblock.sequence < target_sequence {
+            if self.superblock_write.is_none() {
+                self.write_superblock()?;
             }
             self.wait_for_a_fence()?;
         }
         Ok(())
     }
 
-    fn renew_superblock(&mut self) -> Result<(), StoreError> {
+    fn write_superblock(&mut self) -> Result<(), StoreError> {
         self.superblock.sequence += 1;
         let bytes = self.superblock.encode();
         self.device.write(self.superblock.offset(), &[&bytes]).map_err(|error| self.fail(&error))?;
-        self.renewing = Some(None);
+        self.superblock_write = Some(None);
         Ok(())
     }
 
-    /// The superblock says that this opening has begun and was not counted. Both copies do, as damage to one is no harm then.
+    /// Rewrites the superblock to say that this opening began but was not counted. Writes both copies, so that damage
+    /// to one is harmless.
     pub(crate) fn retract(&mut self) -> Result<(), StoreError> {
         self.superblock.opened = self.superblock.opened.saturating_sub(1);
         self.superblock.intent = true;
         for _ in 0..2 {
-            self.renew_superblock()?;
+            self.write_superblock()?;
             let fence = self.fence()?;
             self.wait(fence)?;
         }
         Ok(())
     }
 
-    /// Begins an entry that there is room for: its body, or the first part of it, goes behind what is in the buffer.
+    /// Starts an entry, for which there must be space. The caller appends its body, or the head of it, to the returned
+    /// buffer.
     #[inline]
     pub(crate) fn begin(&mut self) -> &mut Vec<u8> {
         self.begun = self.buffer.len();
@@ -421,20 +425,20 @@ impl<D: Device> Log<D> {
         &mut self.buffer
     }
 
-    /// Bytes of the entry that was begun.
+    /// The length so far of the entry being built.
     #[inline]
     pub(crate) fn begun(&self) -> usize {
         self.buffer.len() - self.begun
     }
 
-    /// Ends an entry that is in the buffer as a whole.
+    /// Finishes an entry that is entirely in the buffer.
     #[inline]
     pub(crate) fn finish(&mut self, kind: Kind) -> Result<(), StoreError> {
         self.finish_with(kind, self.begun(), &[]).map(drop)
     }
 
-    /// Ends an entry of `len` bytes with its records. Its head, which the checksum covers, is in the buffer. Returns the
-    /// byte of the area that it begins at.
+    /// Finishes an entry of `len` bytes by adding its records. Its head, which the checksum covers, is in the buffer.
+    /// Returns the entry's area offset.
     #[inline(always)]
     pub(crate) fn finish_with(&mut self, kind: Kind, len: usize, records: &[Record]) -> Result<u64, StoreError> {
         let at = self.next_at();
@@ -445,42 +449,42 @@ impl<D: Device> Log<D> {
         for record in records {
             codec::put_record_head(&mut self.buffer, record);
             let payload = record.payload();
-            if payload.len() <= SMALL && self.buffer.len() <= BUFFERED {
+            if payload.len() <= MAX_BUFFERED_PAYLOAD && self.buffer.len() <= BUFFER_BYTES {
                 self.buffer.extend_from_slice(payload);
             } else {
-                self.hand_over(payload)?;
+                self.write_buffer(payload)?;
             }
         }
         if self.buffer.is_empty() {
-            // The zeros behind the last write are its padding.
+            // The zeros after the last write serve as its padding.
             self.buffered_at = self.next_at();
             return Ok(at);
         }
-        // Eight zeros and a cut, as a length that is not known beforehand would take a call.
+        // Append eight zeros and truncate, because a fill of variable length would cost a function call.
         self.buffer.extend_from_slice(&[0; 8]);
         self.buffer.truncate((self.next_at() - self.buffered_at) as usize);
-        if self.buffered_at > at || self.buffer.len() > BUFFERED {
-            self.hand_over(&[])?;
+        if self.buffered_at > at || self.buffer.len() > BUFFER_BYTES {
+            self.write_buffer(&[])?;
         }
         Ok(at)
     }
 
-    /// What is in the buffer from a byte of the area on, if that byte is: the device does not have it yet.
+    /// The buffered bytes from the area offset `at` on, if the device does not have that offset yet.
     #[inline]
     pub(crate) fn buffered(&self, at: u64) -> Option<&[u8]> {
         let from = usize::try_from(at.checked_sub(self.buffered_at)?).ok()?;
         self.buffer.get(from..).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Gives the device what is in the buffer.
+    /// Writes the buffer to the device.
     #[inline]
     fn flush(&mut self) -> Result<(), StoreError> {
-        if self.buffer.is_empty() { Ok(()) } else { self.hand_over(&[]) }
+        if self.buffer.is_empty() { Ok(()) } else { self.write_buffer(&[]) }
     }
 
-    /// Gives the device what is in the buffer, `rest`, and zeros up to the next line, so that no write has to load the rest
-    /// of a line. The next write begins within the zeros. Where it fails the buffer stays, to be read.
-    fn hand_over(&mut self, rest: &[u8]) -> Result<(), StoreError> {
+    /// Writes the buffer, `rest`, and zeros up to the next cache line, so that no write loads a partial line. The next
+    /// write starts within the zeros. After a failure the buffer is kept for reads.
+    fn write_buffer(&mut self, rest: &[u8]) -> Result<(), StoreError> {
         let end = self.buffered_at + (self.buffer.len() + rest.len()) as u64;
         let pad = &ZEROS[..(end.next_multiple_of(LINE as u64) - end) as usize];
         self.device.write(self.buffered_at, &[&self.buffer, rest, pad]).map_err(|error| self.fail(&error))?;
@@ -493,36 +497,36 @@ impl<D: Device> Log<D> {
     pub(crate) fn fence(&mut self) -> Result<FenceId, StoreError> {
         self.check()?;
         self.flush()?;
-        if self.durable_segments > self.superblock.segments && self.renewing.is_none() {
+        if self.durable_segments > self.superblock.segments && self.superblock_write.is_none() {
             self.superblock.segments = self.durable_segments;
-            self.renew_superblock()?;
+            self.write_superblock()?;
         }
         let started = self.device.fence().and_then(|fence| Ok((fence, self.device.fenced()?)));
         let (fence, done) = started.map_err(|error| self.fail(&error))?;
-        if let Some(covered) = &mut self.renewing {
+        if let Some(covered) = &mut self.superblock_write {
             covered.get_or_insert(fence);
         }
-        self.under_way = Some((fence, self.next, self.head));
-        self.done(done);
+        self.fence_in_flight = Some((fence, self.next, self.head));
+        self.on_fence_done(done);
         Ok(fence)
     }
 
     #[inline]
-    fn done(&mut self, done: FenceId) {
-        if let Some((fence, address, head)) = self.under_way
+    fn on_fence_done(&mut self, done: FenceId) {
+        if let Some((fence, address, head)) = self.fence_in_flight
             && fence <= done
         {
             self.fenced = address;
-            self.under_way = None;
+            self.fence_in_flight = None;
             self.segments.fenced(address);
-            // The file is as long as that, or the fence had nothing to cover.
+            // The fence has also made the file's length durable up to this segment.
             self.durable_segments = self.durable_segments.max(head as u32 + 1);
         }
-        if let Some(Some(fence)) = self.renewing
+        if let Some(Some(fence)) = self.superblock_write
             && fence <= done
         {
             self.generation_limit = self.superblock.generation_limit;
-            self.renewing = None;
+            self.superblock_write = None;
         }
     }
 
@@ -530,7 +534,7 @@ impl<D: Device> Log<D> {
     pub(crate) fn fenced(&mut self) -> Result<FenceId, StoreError> {
         self.check()?;
         let done = self.device.fenced().map_err(|error| self.fail(&error))?;
-        self.done(done);
+        self.on_fence_done(done);
         Ok(done)
     }
 
@@ -541,7 +545,7 @@ impl<D: Device> Log<D> {
     }
 }
 
-/// Whether the medium has no room, as opposed to being broken.
+/// Whether an error means that the medium is out of space, rather than broken.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)

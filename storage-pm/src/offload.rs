@@ -1,6 +1,6 @@
 //! Offloads older records from the store's area to the SSD tier ([`crate::ssd`]), and caches the records that were read.
 //!
-//! One background job runs at a time. The store selects records of sealed segments, all at or below a committed LSN, so
+//! One background job runs at a time. The store selects records of closed segments, all at or below a committed LSN, so
 //! their numbers never change. The job reads them from the area, writes one SSD file and adds it to the manifest. Only
 //! when that is durable does the store drop them from its index, and only a later checkpoint frees the segments. A crash
 //! in between leaves the records in both tiers; recovery detects that by the segment generations that the manifest lists
@@ -26,20 +26,20 @@ use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, LogAddress};
 use crate::segments::Spans;
 use crate::ssd::{self, SsdError, Tier};
 
-/// How long trimmed space may wait to be given back, and a move that was given up to be tried again, in microseconds: 1 s.
+/// The delay before trimmed space is reclaimed, and before an abandoned move is retried: 1 s, in microseconds.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
 /// Operators' log filters name this target.
 const LOG_TARGET: &str = "flexlog_storage_pm::tiers";
-/// What a cached record costs beside its bytes.
+/// The memory overhead of a cached record, in bytes.
 const CACHED_OVERHEAD: u64 = 96;
 
 /// Records that were read from SSD files, by color and number; bounded in bytes.
-pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, Bytes>);
+pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, ByteWeighter>);
 
 #[derive(Clone, Debug)]
-struct Bytes;
+struct ByteWeighter;
 
-impl Weighter<(Color, SeqNum), Record> for Bytes {
+impl Weighter<(Color, SeqNum), Record> for ByteWeighter {
     fn weight(&self, _key: &(Color, SeqNum), record: &Record) -> u64 {
         CACHED_OVERHEAD + record.stored_len() as u64
     }
@@ -52,11 +52,11 @@ impl std::fmt::Debug for Cache {
 }
 
 impl Cache {
-    /// `None` where it would hold nothing.
+    /// A cache of `bytes`, or `None` if that is 0.
     pub(crate) fn new(bytes: u64) -> Option<Arc<Self>> {
         // The count is an estimate that sizes its tables.
         let records = (bytes / 512).clamp(16, 1 << 20) as usize;
-        (bytes > 0).then(|| Arc::new(Self(QuickCache::with_weighter(records, bytes, Bytes))))
+        (bytes > 0).then(|| Arc::new(Self(QuickCache::with_weighter(records, bytes, ByteWeighter))))
     }
 
     #[inline]
@@ -73,7 +73,7 @@ impl Cache {
     }
 }
 
-/// A record on its way to an SSD file.
+/// A record that is being moved to an SSD file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moved {
     pub(crate) color: Color,
@@ -83,10 +83,10 @@ pub(crate) struct Moved {
 
 type TierRead = fn(&Tier, Query<'_>, &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError>;
 
-/// The bytes of segments, by slot, and the generation of each.
-type Segments = BTreeMap<usize, (u32, Vec<u8>)>;
+/// The generation and contents of segments, by slot.
+type SegmentContents = BTreeMap<usize, (u32, Vec<u8>)>;
 
-/// A segment that records move from.
+/// A source segment of a move.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source {
     pub(crate) slot: usize,
@@ -94,25 +94,25 @@ pub(crate) struct Source {
     pub(crate) end: u32,
 }
 
-/// What is on the move, and what held each segment before. Nothing, where space is given back.
+/// The records of a move, and the spans that pinned each source segment. Empty for a job that reclaims space.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<Moved>>,
     pub(crate) held: Vec<(usize, Spans)>,
 }
 
-/// What background work came to.
+/// The result of a background job.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// All is in a file that the manifest names, but for what is in the segments of these slots.
+    /// The records are in a file that the manifest lists, except those of the segments in `left`.
     Moved { left: Vec<usize> },
-    /// Space was given back.
+    /// Space was reclaimed.
     Reclaimed { bytes: u64 },
-    /// The SSD has no room.
+    /// The SSD is out of space.
     Full(String),
-    /// It could not be done, and nothing changed: what was just written could not be read back, for one.
+    /// The job was abandoned without changing anything, for example because its file could not be read back.
     GivenUp(String),
-    /// The SSD broke: it cannot be told what is durable there.
+    /// The SSD failed, and it is unknown what is durable on it.
     Failed(String),
 }
 
@@ -120,19 +120,19 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct Offload {
     pub(crate) tier: Tier,
-    /// The work under way, and where its outcome arrives.
+    /// The running job, and the channel for its outcome.
     running: Option<(Batch, Receiver<Outcome>)>,
-    /// The trim points that are durable, by color, and those that may not be yet, each with the end of the log when it was
-    /// told: what is given back is gone, whatever becomes of the entry that said so.
+    /// The durable trim points, by color. Only these may be reclaimed, since a crash cannot bring the space back.
     trims: FxHashMap<Color, SeqNum>,
-    trimming: VecDeque<(LogAddress, Color, SeqNum)>,
-    /// Something was trimmed since the last time that space was given back.
+    /// Trims that may not be durable yet, each with the end of the log when it was requested.
+    pending_trims: VecDeque<(LogAddress, Color, SeqNum)>,
+    /// Something was trimmed since space was last reclaimed.
     trimmed: bool,
-    /// Not before that is space given back.
+    /// The earliest time of the next reclaim.
     reclaim_at: Time,
-    /// The last move came to nothing: the next is not tried before that.
+    /// After a failed move, the earliest time of the next one.
     pause_until: Option<Time>,
-    /// Why it did, until one does not, or space was given back.
+    /// The reason why the last move failed. Cleared when a move succeeds or space is reclaimed.
     refusal: Option<String>,
 }
 
@@ -143,13 +143,13 @@ impl Drop for Offload {
 }
 
 impl Offload {
-    /// `trims`: the trim points that are durable.
+    /// `trims` are the durable trim points.
     pub(crate) fn new(tier: Tier, trims: FxHashMap<Color, SeqNum>) -> Self {
         Self {
             tier,
             running: None,
             trims,
-            trimming: VecDeque::new(),
+            pending_trims: VecDeque::new(),
             trimmed: true,
             reclaim_at: Time::default(),
             pause_until: None,
@@ -157,24 +157,25 @@ impl Offload {
         }
     }
 
-    /// Why records cannot move, as the last try showed.
+    /// The reason why the last move failed, if it still applies.
     pub(crate) fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
     }
 
-    /// Numbers up to `upto` were trimmed, when the log ended at `address`.
+    /// Registers a trim up to `upto`, requested when the log ended at `address`.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum, address: LogAddress) {
-        self.trimming.push_back((address, color, upto));
+        self.pending_trims.push_back((address, color, upto));
     }
 
-    /// A checkpoint that ends at `address` has all trim points. It may be the only one that has those told right before it.
+    /// Makes the pending trims wait for the checkpoint that ends at `address`, which may be the only record of the
+    /// latest ones.
     pub(crate) fn told_up_to(&mut self, address: LogAddress) {
-        self.trimming.iter_mut().for_each(|(told, ..)| *told = address);
+        self.pending_trims.iter_mut().for_each(|(trim_address, ..)| *trim_address = address);
     }
 
-    /// Below `durable` everything is.
+    /// Applies the pending trims that are durable, given that the log is durable below `durable`.
     pub(crate) fn settle(&mut self, durable: LogAddress) {
-        while let Some((_, color, upto)) = self.trimming.pop_front_if(|(address, ..)| *address <= durable) {
+        while let Some((_, color, upto)) = self.pending_trims.pop_front_if(|(address, ..)| *address <= durable) {
             let point = self.trims.entry(color).or_insert(upto);
             *point = (*point).max(upto);
             self.trimmed |= self.tier.highest(color).is_some();
@@ -184,35 +185,34 @@ impl Offload {
     /// Drops the trim points of colors that no file has.
     pub(crate) fn remove_colors(&mut self, colors: &FxHashSet<Color>) {
         self.trims.retain(|color, _| !colors.contains(color));
-        self.trimming.retain(|(_, color, _)| !colors.contains(color));
+        self.pending_trims.retain(|(_, color, _)| !colors.contains(color));
     }
 
     pub(crate) fn busy(&self) -> bool {
         self.running.is_some()
     }
 
-    /// When something is to be done that nothing else will call for.
+    /// The time of the next wake-up that the background work needs.
     pub(crate) fn at(&self) -> Option<Time> {
         let reclaim = self.trimmed.then_some(self.reclaim_at);
         reclaim.into_iter().chain(self.pause_until).min().filter(|_| self.running.is_none())
     }
 
-    /// Whether records may move now. Not while a trim is not durable: what it took out of the index does not move, and must
-    /// not be taken for moved when a crash takes the trim back.
+    /// Whether a move may start. None may while a trim is not durable: the trimmed records would not move, but would
+    /// count as moved if a crash undid the trim.
     pub(crate) fn may_move(&mut self, now: Time) -> bool {
-        // Once the pause is over there is none, whether or not anything is to move: no wake-up is to be set for it
-        // again.
+        // Clear an expired pause even if nothing needs to move, so that it causes no further wake-up.
         self.pause_until.take_if(|until| *until <= now);
-        self.trimming.is_empty() && self.pause_until.is_none()
+        self.pending_trims.is_empty() && self.pause_until.is_none()
     }
 
-    /// What the work that was under way came to, if it has ended.
+    /// Takes the outcome of the running job, if it has finished.
     pub(crate) fn ended(&mut self, now: Time) -> Option<(Batch, Outcome)> {
         let outcome = match self.running.as_ref()?.1.try_recv() {
             Ok(outcome) => outcome,
             Err(TryRecvError::Empty) => return None,
             Err(TryRecvError::Disconnected) => {
-                Outcome::Failed("work on the SSD files ended without saying how".to_owned())
+                Outcome::Failed("a background job on the SSD files ended without a result".to_owned())
             }
         };
         let (batch, _) = self.running.take()?;
@@ -222,22 +222,25 @@ impl Offload {
                 self.refusal = Some(why.clone());
             }
             Outcome::Moved { .. } => self.refusal = None,
-            Outcome::Reclaimed { bytes } if *bytes > 0 => (self.pause_until, self.refusal) = (None, None),
+            Outcome::Reclaimed { bytes } if *bytes > 0 => {
+                self.pause_until = None;
+                self.refusal = None;
+            }
             Outcome::Reclaimed { .. } | Outcome::Failed(_) => {}
         }
         Some((batch, outcome))
     }
 
     fn start(&mut self, batch: Batch, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
-        let (tell, done) = sync_channel(1);
+        let (sender, done) = sync_channel(1);
         self.running = Some((batch, done));
         Box::new(move || {
-            // Where the store is gone there is no receiver any more.
-            let _ = tell.send(run());
+            // The receiver is gone if the store was dropped.
+            let _ = sender.send(run());
         })
     }
 
-    /// The work of moving `batch` from `sources`. All of it was numbered at or below `upto`, which is committed.
+    /// Returns the job that moves `batch` from `sources`. All of it was numbered at or below the committed lsn `upto`.
     pub(crate) fn start_move(
         &mut self,
         batch: Batch,
@@ -246,10 +249,11 @@ impl Offload {
         sources: Vec<Source>,
         upto: Lsn,
     ) -> Background {
-        let (tier, records) = (self.tier.clone(), Arc::clone(&batch.records));
+        let tier = self.tier.clone();
+        let records = Arc::clone(&batch.records);
         self.start(batch, move || {
             let (segments, left) = read_segments(&*area, segment_bytes, &sources, &records);
-            let goes = |moved: &&Moved| !is_left_out(&segments, segment_bytes, moved);
+            let is_kept = |moved: &&Moved| !is_left_out(&segments, segment_bytes, moved);
             let found = |moved: &Moved| {
                 let (crc, encoded) = find(&segments, segment_bytes, moved)?;
                 let Moved { color, number, .. } = *moved;
@@ -260,14 +264,14 @@ impl Offload {
             if generations.is_empty() {
                 return Outcome::Moved { left };
             }
-            match tier.add(&mut records.iter().filter(goes).filter_map(found), upto, generations) {
+            match tier.add(&mut records.iter().filter(is_kept).filter_map(found), upto, generations) {
                 Ok(_) => Outcome::Moved { left },
-                Err(error) => failed(error),
+                Err(error) => outcome_of(error),
             }
         })
     }
 
-    /// The work of giving back what was trimmed, if there is any and it is time.
+    /// Returns the job that reclaims trimmed space, if there is any and it is due.
     pub(crate) fn start_reclaim(&mut self, now: Time) -> Option<Background> {
         if !self.trimmed || now < self.reclaim_at {
             return None;
@@ -277,32 +281,35 @@ impl Offload {
         if self.tier.is_empty() {
             return None;
         }
-        let (tier, trims) = (self.tier.clone(), self.trims.clone());
+        let tier = self.tier.clone();
+        let trims = self.trims.clone();
         Some(self.start(Batch::default(), move || match tier.trim(&|color| trims.get(&color).copied()) {
             Ok(reclaimed) => Outcome::Reclaimed { bytes: reclaimed.bytes },
-            Err(error) => failed(error),
+            Err(error) => outcome_of(error),
         }))
     }
 
-    /// A read of SSD files.
+    /// Returns a deferred read of the SSD files.
     pub(crate) fn read(&self, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
         self.read_by(Tier::read, query, cache)
     }
 
     fn read_by(&self, read: TierRead, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
-        let (tier, tag, query) = (self.tier.clone(), query.tag.cloned(), query.with_tag(None));
+        let tier = self.tier.clone();
+        let tag = query.tag.cloned();
+        let query = query.with_tag(None);
         Box::new(move || {
             let mut records = Vec::new();
             let result = read(&tier, query.with_tag(tag.as_ref()), &mut records);
             if let (Some(cache), [(number, record)]) = (cache, records.as_slice()) {
-                // A record alone was asked for by its number, and may be again. Its bytes are part of a block: the cache
-                // keeps a copy of its own. What comes in a row is on its way through.
+                // Cache only point reads, which may repeat, and not scans. The record's bytes are part of a block, so
+                // the cache keeps its own copy.
                 cache.put(query.color, *number, &record.detached());
             }
             match result {
                 Ok(covered) => Late { records, covered, error: None },
                 Err(error) => {
-                    // Behind an error it is not known what the files have.
+                    // Nothing is known about the numbers after an error.
                     let covered = records.last().map_or(query.from, |(last, _)| last.above());
                     Late { records, covered, error: Some(error.into_read(query.color, covered)) }
                 }
@@ -310,27 +317,29 @@ impl Offload {
         })
     }
 
-    /// The same of the files that are not archived: a scrub of the others would download them all, again and again.
+    /// Like `read`, but skips archived files, which every scrub would otherwise download.
     pub(crate) fn scrub(&self, query: Query<'_>) -> LaterRead {
         self.read_by(Tier::read_local, query, None)
     }
 
-    /// A read of the last record among `numbers` in SSD files. Where they have none, it is `here`.
+    /// Returns a deferred read of the last record among `numbers` in SSD files. It falls back to `in_area` if they have
+    /// none.
     pub(crate) fn last(
         &self,
         color: Color,
         tag: Option<Tag>,
         numbers: RangeInclusive<SeqNum>,
-        here: Option<Result<(SeqNum, Record), ReadError>>,
+        in_area: Option<Result<(SeqNum, Record), ReadError>>,
         cache: Option<Arc<Cache>>,
     ) -> LaterRead {
-        let (tier, (from, upto)) = (self.tier.clone(), numbers.into_inner());
+        let tier = self.tier.clone();
+        let (from, upto) = numbers.into_inner();
         Box::new(move || {
             let found = tier.last(color, tag.as_ref(), from, upto.above());
             if let (Some(cache), Ok(Some((number, record)))) = (cache, &found) {
                 cache.put(color, *number, &record.detached());
             }
-            match found.map_err(|error| error.into_read(color, upto)).transpose().or(here).transpose() {
+            match found.map_err(|error| error.into_read(color, upto)).transpose().or(in_area).transpose() {
                 Ok(found) => Late { records: found.into_iter().collect(), covered: SeqNum::MAX, error: None },
                 Err(error) => Late { records: Vec::new(), covered: SeqNum::MAX, error: Some(error) },
             }
@@ -338,13 +347,13 @@ impl Offload {
     }
 }
 
-fn failed(error: SsdError) -> Outcome {
+fn outcome_of(error: SsdError) -> Outcome {
     let why = error.to_string();
     match error {
         SsdError::Full { .. } => Outcome::Full(why),
         SsdError::Failed { .. } => Outcome::Failed(why),
-        // Not writing failed but reading: of the records to be moved, or of the file that they went to. They are where
-        // they were, and the file is in no manifest.
+        // A read failed, either of the source records or of the new file. The records are still in the area, and no
+        // manifest lists the file.
         SsdError::Io { .. }
         | SsdError::Unavailable { .. }
         | SsdError::Damaged { .. }
@@ -353,14 +362,14 @@ fn failed(error: SsdError) -> Outcome {
     }
 }
 
-/// The bytes of each segment, by slot, with its generation; and the slots of those that not all records can be read of.
-/// These stay as a whole: recovery must be able to say of a segment that its records moved, not of each of them.
+/// Reads the source segments. Also returns the slots of those with an unreadable record. These stay as a whole, because
+/// recovery tracks moves by segment, not by record.
 fn read_segments(
     area: &dyn AreaReader,
     segment_bytes: u64,
     sources: &[Source],
     records: &[Moved],
-) -> (Segments, Vec<usize>) {
+) -> (SegmentContents, Vec<usize>) {
     let mut segments = BTreeMap::new();
     let mut left = Vec::new();
     for source in sources {
@@ -399,21 +408,21 @@ fn read_segments(
     (segments, left)
 }
 
-/// Whether a record is gone and no file needs it. One that was copied without a tag is not left out, void or not: nothing but
-/// its entry could tell `verify` that it may be missing.
-fn is_left_out(segments: &Segments, segment_bytes: u64, moved: &Moved) -> bool {
+/// Whether a record is removed and can be omitted from the file. One that was copied without a tag is kept even if it
+/// is void, because only its entry could tell `verify` that it may be missing.
+fn is_left_out(segments: &SegmentContents, segment_bytes: u64, moved: &Moved) -> bool {
     moved.loc.is_gone() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
 }
 
 /// A record's checksum and encoded bytes.
-fn find<'a>(segments: &'a Segments, segment_bytes: u64, moved: &Moved) -> Option<(u32, &'a [u8])> {
+fn find<'a>(segments: &'a SegmentContents, segment_bytes: u64, moved: &Moved) -> Option<(u32, &'a [u8])> {
     let (meta, body) = meta_of(segments, segment_bytes, moved)?;
     let (range, crc) = meta.record(body, moved.loc.index()).filter(|_| meta.staged.color == moved.color)?;
     Some((crc, &body[range]))
 }
 
-/// What stands before the records of the entry that a record is in, and the entry's body.
-fn meta_of<'a>(segments: &'a Segments, segment_bytes: u64, moved: &Moved) -> Option<(StagedMeta, &'a [u8])> {
+/// The metadata and body of the entry that holds a record.
+fn meta_of<'a>(segments: &'a SegmentContents, segment_bytes: u64, moved: &Moved) -> Option<(StagedMeta, &'a [u8])> {
     let at = moved.loc.entry() - HEAD_BYTES;
     let (generation, bytes) = segments.get(&((at / segment_bytes) as usize))?;
     let entry = bytes.get((at % segment_bytes) as usize..)?;
@@ -426,7 +435,7 @@ fn meta_of<'a>(segments: &'a Segments, segment_bytes: u64, moved: &Moved) -> Opt
 }
 
 impl SsdError {
-    /// As the answer to a read of `color` that got to `number`.
+    /// Converts the error for a read of `color` that had reached `number`.
     fn into_read(self, color: Color, number: SeqNum) -> ReadError {
         match self {
             Self::Damaged { file, offset, color, number, end } => {

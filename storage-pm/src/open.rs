@@ -1,14 +1,13 @@
-//! Opening a store, in the steps that keep its identity: each step is a type, and only the last gives a store.
+//! Opening a store, in steps that protect its identity. Each step is a type, and only the last yields a store.
 //!
 //! ```text
 //! Closed --intend(nonce)--> Intended --advance()--> Advanced --finish()--> Store
 //! ```
 //!
-//! Between `intend` and `advance`, the caller has the metadata store go from `n` to `opening(nonce)`; between `advance`
-//! and `finish`, from `opening(nonce)` to `n + 1`. After a crash [`Closed::mark`] says which step was the last that is
-//! durable: [`Mark::Intent`] goes on with its own nonce; [`Mark::Opened`] tells the nonce of the last opening, which the
-//! metadata may still have to be told of, and then begins a new one. Nothing is read from the log or written to it before
-//! `finish`.
+//! Between `intend` and `advance`, the caller changes the metadata from `n` to `opening(nonce)`; between `advance` and
+//! `finish`, from `opening(nonce)` to `n + 1`. After a crash, [`Closed::mark`] gives the last durable step. With
+//! [`Mark::Intent`] the opening resumes under its own nonce. [`Mark::Opened`] has the nonce of the last opening, which
+//! the metadata may still lack; a new opening begins after that. The log is neither read nor written before `finish`.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -31,12 +30,12 @@ use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier}
 use crate::store::Store;
 use crate::superblock::{self, Superblock};
 
-/// The fewest bytes of a segment.
+/// The minimum segment size, in bytes.
 pub const MIN_SEGMENT_BYTES: u64 = 4096;
-/// The most bytes of a segment.
+/// The maximum segment size, in bytes.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
-/// Whose store it is.
+/// The cluster and replica that a store belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
     /// The cluster.
@@ -45,17 +44,17 @@ pub struct Owner {
     pub replica: ReplicaId,
 }
 
-/// How a store is to be.
+/// The configuration of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Bytes of a segment, a multiple of 4096. Counts when the store is formatted; later it stays as it is.
+    /// The segment size in bytes, a multiple of 4096. Used only when the store is formatted.
     pub segment_bytes: u64,
     /// Bytes that the area may grow to.
     pub limit_bytes: u64,
-    /// Allocate all that the limit allows at once, and fault in all memory when it is allocated; for measurements.
+    /// Allocate the whole limit at once, and fault in all memory on allocation. For benchmarks.
     pub prefault: bool,
-    /// Percent of the area, 1 to 99: when more of it is in use, the oldest records move to SSD files, if there is a place
-    /// for them, see [`Closed::with_ssd`].
+    /// The usage of the area, 1 to 99 percent, above which the oldest records move to SSD files. Needs
+    /// [`Closed::with_ssd`].
     pub high_mark: u8,
     /// Bytes of memory for records that were read from SSD files; 0 for none.
     pub cache_bytes: u64,
@@ -77,23 +76,24 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Whether they make a store of such segments, in an area that has `len` bytes already.
+    /// Validates the options for segments of `segment` bytes, in an area that already has `len` bytes.
     fn check(&self, what: &str, segment: u64, len: u64) -> Result<(), OpenError> {
         let Self { limit_bytes: limit, high_mark: percent, .. } = *self;
-        let (count, bytes) = (limits::MIN_AREA_SEGMENTS, limit.max(len));
-        let least = || HEAD_BYTES + count * segment;
+        let count = limits::MIN_AREA_SEGMENTS;
+        let bytes = limit.max(len);
+        let min_bytes = || HEAD_BYTES + count * segment;
         let why = if !is_segment_size(segment) {
             format!(
                 "a segment of {segment} bytes is not possible: it is a multiple of 4096 from {MIN_SEGMENT_BYTES} to {MAX_SEGMENT_BYTES}"
             )
         } else if limit > 1 << 43 {
-            // An index holds the place of an entry in 40 bits, in units of 8 bytes.
+            // The index stores an entry's offset in 40 bits, in units of 8 bytes.
             format!("an area of {limit} bytes is not possible: it has at most 8 TiB; use more shards, or SSD files")
         } else if !(1..=99).contains(&percent) {
             format!("a high mark of {percent} percent is not possible: it is from 1 to 99")
-        } else if bytes < least() {
-            // With fewer segments no append would ever be taken.
-            let mib = least().div_ceil(1 << 20);
+        } else if bytes < min_bytes() {
+            // With fewer segments no append would ever be accepted.
+            let mib = min_bytes().div_ceil(1 << 20);
             format!(
                 "an area of {bytes} bytes has no room for {count} segments of {segment}: the smallest that works has {mib}MiB"
             )
@@ -104,12 +104,12 @@ impl Options {
     }
 }
 
-/// Whether a segment can have so many bytes.
+/// Whether `bytes` is a valid segment size.
 pub(crate) fn is_segment_size(bytes: u64) -> bool {
     (MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&bytes) && bytes.is_multiple_of(4096)
 }
 
-/// Why a store cannot be opened.
+/// The reason why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
@@ -123,10 +123,10 @@ pub enum OpenError {
     NotWritable {
         /// The folder or file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The medium has not enough room for a store.
+    /// The medium has too little space for a store.
     #[error("{what} has no room for a store ({bytes} bytes at least): free some, or choose another folder")]
     NoRoom {
         /// The area, by its path.
@@ -134,21 +134,21 @@ pub enum OpenError {
         /// Bytes that are needed.
         bytes: u64,
     },
-    /// The device cannot promise what is asked of it, or the medium failed.
+    /// The device cannot give the required guarantees, or the medium failed.
     #[error("{what}: {source}{}", disk::advice(source))]
     Io {
         /// The area or folder, by its path.
         what: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It is something else.
+    /// The file is not a FlexLog store.
     #[error("{what} is not a FlexLog store: it was left as it is. Choose another folder")]
     NotAStore {
         /// The area, by its path.
         what: String,
     },
-    /// It was written by a newer program, most likely.
+    /// The format version is unknown, most likely because a newer program wrote it.
     #[error("{what} has {source}. It was left as it is")]
     Version {
         /// The area, by its path.
@@ -176,14 +176,14 @@ pub enum OpenError {
         /// The replica that was asked for.
         wanted: ReplicaId,
     },
-    /// Bytes that were durable are not as they were written.
+    /// Durable bytes are damaged.
     #[error(
         "{what} is damaged at byte {offset}: what was durable there is not as it was written, and more than a record. To go on, {GIVE_UP}"
     )]
     Corrupt {
         /// The area, by its path.
         what: String,
-        /// Where in the area.
+        /// The area offset of the damage.
         offset: u64,
     },
     /// The area is shorter than it was.
@@ -193,20 +193,20 @@ pub enum OpenError {
     Short {
         /// The area, by its path.
         what: String,
-        /// Its bytes.
+        /// The current length in bytes.
         found: u64,
-        /// Bytes that it had.
+        /// The minimum length that it had before.
         wanted: u64,
     },
     /// The SSD files cannot be used.
     #[error(transparent)]
     Ssd(#[from] SsdError),
-    /// The options make no store.
+    /// The options are invalid.
     #[error("{what}: {why}")]
     BadOptions {
         /// The area, by its path.
         what: String,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
     /// The store could not be written to.
@@ -214,21 +214,21 @@ pub enum OpenError {
     Store(#[from] StoreError),
 }
 
-/// What the superblock says of openings.
+/// The state of the last opening, according to the superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mark {
-    /// It was opened so often. The metadata may not have been told of the last time, `nonce`.
+    /// The last opening was counted, although the metadata may not know of it yet.
     Opened {
-        /// How many times.
+        /// The number of openings.
         n: u64,
-        /// Of the last opening; `None` before the first.
+        /// The nonce of the last opening, or `None` before the first.
         nonce: Option<Uuid>,
     },
-    /// An opening began and did not get to [`Intended::advance`].
+    /// An opening began and did not reach [`Intended::advance`].
     Intent {
-        /// How many times it was opened before that.
+        /// The number of earlier openings.
         n: u64,
-        /// Of the opening that began.
+        /// The nonce of the unfinished opening.
         nonce: Uuid,
     },
 }
@@ -241,7 +241,7 @@ pub(crate) struct FolderLock {
 
 impl Drop for FolderLock {
     fn drop(&mut self) {
-        // A child that this process has just forked has the file too, until it runs its own program: closing is not enough.
+        // A child that was just forked shares the file until it calls `exec`, so closing is not enough.
         let _ = flock(&self.file, FlockOperation::Unlock);
     }
 }
@@ -268,13 +268,13 @@ fn not_writable(path: &Path, source: io::Error) -> OpenError {
     }
 }
 
-/// What an earlier process wrote cannot be made durable.
-fn not_settled(what: &str, source: &io::Error) -> OpenError {
-    let said = format!("what was written before may not be on its disk: {source}");
-    OpenError::Io { what: what.to_owned(), source: io::Error::new(source.kind(), said) }
+/// The error for writes of an earlier process that cannot be made durable.
+fn not_durable(what: &str, source: &io::Error) -> OpenError {
+    let message = format!("what was written before may not be on its disk: {source}");
+    OpenError::Io { what: what.to_owned(), source: io::Error::new(source.kind(), message) }
 }
 
-/// A store whose superblock was read, or just written; nothing else was looked at.
+/// A store of which only the superblock has been read or written.
 #[derive(Debug)]
 pub struct Closed<D> {
     device: D,
@@ -286,7 +286,7 @@ pub struct Closed<D> {
     lock: Option<FolderLock>,
 }
 
-/// A store that has made it durable that it is about to be opened.
+/// A store that has durably recorded the intent to open.
 #[derive(Debug)]
 pub struct Intended<D>(Closed<D>);
 
@@ -299,9 +299,10 @@ pub struct Advanced<D> {
 }
 
 impl Closed<AnyDevice> {
-    /// Locks `folder`, which is made if need be, and opens the store in it; formats it as `fresh` if there is none.
+    /// Locks `folder`, creating it if necessary, and opens its store. If there is none, formats one with the id
+    /// `fresh`.
     ///
-    /// `kind`: the device to use; the one that suits the file system where it is `None`.
+    /// `kind` selects the device. `None` picks the one that suits the file system.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -333,7 +334,7 @@ impl Closed<AnyDevice> {
             device.grow(options.limit_bytes).map_err(|source| not_writable(&path, source))?;
         }
         if kind == DeviceKind::File {
-            // The file's own bytes are the device's business, its name is the folder's.
+            // The device syncs the file's contents, but its name needs a sync of the folder.
             disk::sync_folder(folder).map_err(io_error)?;
         }
         let mut closed = Self::open(device, path.display().to_string(), owner, fresh, options)?;
@@ -343,7 +344,7 @@ impl Closed<AnyDevice> {
 }
 
 impl<D: Device> Closed<D> {
-    /// Opens the store on `device`, called `what` in messages; formats it as `fresh` if there is none.
+    /// Opens the store on `device`, which messages call `what`. If there is none, formats one with the id `fresh`.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -354,9 +355,9 @@ impl<D: Device> Closed<D> {
         fresh: StoreId,
         options: Options,
     ) -> Result<Self, OpenError> {
-        // A process that died may have left what is in a cache only, and what a sync that failed did not write: only what is
-        // durable counts.
-        device.drop_caches().map_err(|source| not_settled(&what, &source))?;
+        // After a crash or a failed sync, caches may hold bytes that the medium lacks. Only durable bytes may be
+        // recovered.
+        device.drop_caches().map_err(|source| not_durable(&what, &source))?;
         let found = find_superblock(&device).map_err(|source| OpenError::Io { what: what.clone(), source })?;
         let superblock = match found {
             superblock::Found::Nothing => return Self::format(device, what, owner, fresh, options),
@@ -414,16 +415,17 @@ impl<D: Device> Closed<D> {
         written.map_err(|source| OpenError::Io { what: self.what.clone(), source })
     }
 
-    /// The same store, with a folder for the SSD files that older records move to. Once it has one it always needs it.
+    /// Sets the folder for the SSD files that older records move to. Once a store has one, it always needs it.
     #[must_use]
     pub fn with_ssd(self, folder: Arc<dyn Folder>) -> Self {
         Self { ssd: Some(folder), ..self }
     }
 
-    /// The same store, with an archive for the oldest of its SSD files. It needs it as long as any file is there.
+    /// Sets the archive for the oldest SSD files. The store needs it as long as any file is archived.
     #[must_use]
     pub fn with_archive(mut self, archiving: Archiving) -> Self {
-        // The first release would count an opening before it looks at the manifest. Programs that read this version do not.
+        // The first release would count an opening before it reads the manifest. Programs that know this version do
+        // not.
         self.superblock.version = self.superblock.version.max(superblock::WITH_ATTRIBUTES);
         Self { archiving: Some(archiving), ..self }
     }
@@ -443,19 +445,19 @@ impl<D: Device> Closed<D> {
         if self.superblock.tiered && !tier.is_listed() {
             return Err(SsdError::from(Refusal::Elsewhere { file: manifest }).into());
         }
-        // The manifest first: where the superblock says that there is one, it is never missing.
+        // Write the manifest first, so that it always exists if the superblock says so.
         tier.begin()?;
         self.superblock.tiered = true;
         Ok(Some(tier))
     }
 
-    /// Which store it is, and how often it was opened.
+    /// The store's id and its number of openings.
     #[must_use]
     pub fn identity(&self) -> StoreIdentity {
         StoreIdentity { id: self.superblock.store, opened: self.superblock.opened }
     }
 
-    /// How far the last opening got.
+    /// The state of the last opening.
     #[must_use]
     pub fn mark(&self) -> Mark {
         let Superblock { opened: n, nonce, intent, .. } = self.superblock;
@@ -466,12 +468,12 @@ impl<D: Device> Closed<D> {
         }
     }
 
-    /// Makes it durable that the store is about to be opened, under `nonce`, which was never used before; where an
-    /// opening was begun already this goes on with that one and *its* nonce, see [`Intended::nonce`].
+    /// Durably records the intent to open under `nonce`, which must be new. If an opening has already begun, this
+    /// resumes it under *its* nonce; see [`Intended::nonce`].
     ///
     /// # Errors
-    /// `Io`; and `Ssd` where the manifest is of a version that is not known, or needs an archive that was not given.
-    /// Nothing was written then.
+    /// `Io`, or `Ssd` if the manifest has an unknown version or needs an archive that was not given. Nothing is written
+    /// in the latter case.
     pub fn intend(mut self, nonce: Uuid) -> Result<Intended<D>, OpenError> {
         if let Some(folder) = &self.ssd {
             match Manifest::load(&**folder, self.superblock.store) {
@@ -492,17 +494,17 @@ impl<D: Device> Closed<D> {
         Ok(Intended(self))
     }
 
-    /// Opens the store without anyone else knowing: for tests and measurements.
+    /// Opens the store without involving the metadata. For tests and benchmarks.
     ///
     /// # Errors
-    /// As the steps that it takes.
+    /// Those of the individual steps.
     pub fn open_alone(self, nonce: Uuid) -> Result<(Store<D>, Recovered), OpenError> {
         self.intend(nonce)?.advance()?.finish()
     }
 }
 
 impl<D: Device> Intended<D> {
-    /// Which store it is, and how often it was opened before.
+    /// The store's id and its number of earlier openings.
     #[must_use]
     pub fn identity(&self) -> StoreIdentity {
         self.0.identity()
@@ -514,7 +516,7 @@ impl<D: Device> Intended<D> {
         self.0.superblock.nonce
     }
 
-    /// Counts this opening. The metadata says `opening(nonce)`, with this nonce.
+    /// Counts this opening. The metadata must already say `opening(nonce)` with this nonce.
     ///
     /// # Errors
     /// `Io`.
@@ -535,7 +537,7 @@ impl<D: Device> Intended<D> {
 }
 
 impl<D: Device> Advanced<D> {
-    /// Which store it is, and how often it was opened, this time included.
+    /// The store's id and its number of openings, including this one.
     #[must_use]
     pub fn identity(&self) -> StoreIdentity {
         self.closed.identity()
@@ -547,29 +549,29 @@ impl<D: Device> Advanced<D> {
         self.closed.superblock.nonce
     }
 
-    /// Recovers what the store holds. The metadata counts this opening.
+    /// Recovers the store's contents. The metadata must already count this opening.
     ///
     /// # Errors
     /// `Corrupt`, `Io`, and those of the store's first writes.
     pub fn finish(mut self) -> Result<(Store<D>, Recovered), OpenError> {
         let tier = self.closed.open_tier()?;
-        // Both copies shall say it, so that damage to one of them is no harm.
+        // Write the second copy too, so that damage to one is harmless.
         self.closed.superblock.sequence += 1;
         self.closed.write()?;
         let Closed { device, what, superblock, options, lock, .. } = self.closed;
-        let named = |problem: Problem| match problem {
+        let to_error = |problem: Problem| match problem {
             Problem::Corrupt(offset) => OpenError::Corrupt { what: what.clone(), offset },
             Problem::Io(source) => OpenError::Io { what: what.clone(), source },
         };
         let reader = Reader::new(&device, &superblock);
-        let mut found = reader.find().map_err(named)?;
+        let mut found = reader.find().map_err(to_error)?;
         if found.generation >= self.generation {
-            // The superblock that counts is not the last that was written.
-            return Err(named(Problem::Corrupt(0)));
+            // The valid superblock is older than the log, so a newer copy was lost.
+            return Err(to_error(Problem::Corrupt(0)));
         }
         planted_bug!(GenerationReuse => self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1));
         let kept = std::mem::take(&mut found.kept);
-        let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(named)?;
+        let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(to_error)?;
         found.spoiled.append(&mut replayed.spoiled);
         found.spoiled.sort_unstable();
         replayed.find_left_behind(tier.as_ref(), &found.spoiled);
@@ -577,7 +579,7 @@ impl<D: Device> Advanced<D> {
         for at in &found.spoiled {
             // A staged record cannot be repaired: it has no number by which to ask another member for it.
             if replayed.staged.values().any(|(_, staged, _)| staged.entry == *at) {
-                return Err(named(Problem::Corrupt(*at)));
+                return Err(to_error(Problem::Corrupt(*at)));
             }
             tracing::warn!(
                 area = what,
@@ -586,7 +588,7 @@ impl<D: Device> Advanced<D> {
             );
         }
         let (head, end) = found.end();
-        // A segment may have moved before the next one was durable. What is added to it would be taken for moved too.
+        // A segment may have moved before the next one was durable. Records added to it would count as moved too.
         let head = head.filter(|_| found.clean && !replayed.has_moved(end.generation));
         let resume = Resume { end, head, fenced: found.fenced, next_generation: self.generation };
         let segments = std::mem::take(&mut replayed.segments);

@@ -1,13 +1,13 @@
 //! Bugs planted to test the crash enumeration, which must find each of them.
 
-/// A bug with a switch beside its rule.
+/// A bug that a test can switch on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bug {
-    /// The checksum of an entry covers a fixed part of it: neither its length nor what that spans.
+    /// An entry's checksum covers only a fixed-size prefix, without the length field.
     ChecksumWithoutLength,
-    /// An opening counts generations on from the log that it finds, not from the counter that was durable before their use.
+    /// An opening continues the generations from the recovered log instead of the durable limit.
     GenerationReuse,
-    /// An opening does not heed what was taken back.
+    /// Recovery ignores truncations.
     TakenBackComesBack,
 }
 

@@ -1,18 +1,18 @@
-//! Finding the log in an area: which segments belong to it, and where it ends.
+//! Recovery of the log in an area: which segments belong to it, and where it ends.
 //!
-//! Segments are scanned for valid entries: length, generation and checksums hold. The log is the chain that the first
-//! entries of the segments form, read back from the newest. An invalid entry ends the log, unless some valid entry
-//! anywhere says that its address was durable: then bytes were lost, and that is [`Problem::Corrupt`]. If only the
-//! records of an entry are damaged, the entry is known, so they are left to be repaired, and reads report them as
-//! damaged. Bytes after the end never become part of the log: the next segment's first entry says where it ended.
+//! Segments are scanned for entries with a valid length, generation and checksums. The first entries of the segments
+//! link them into a chain, which is followed back from the newest. An invalid entry ends the log, unless any valid
+//! entry proves that its address was durable: then bytes were lost, which is [`Problem::Corrupt`]. If only an entry's
+//! records are damaged, the entry is kept, and reads report them as damaged until they are repaired. Bytes after the
+//! end never join the log, because the next segment's first entry records where it ended.
 //!
-//! The newest complete checkpoint in the log says which segments before its own still belong to it. That, and the
-//! `Truncate`s in the log, say which shard-log entries are cancelled: every reader of the log skips them.
+//! The newest complete checkpoint lists the earlier segments that are still live. It and the `Truncate` entries
+//! determine which shard-log entries are cancelled, and every reader of the log skips those.
 //!
-//! Opening a store reads each segment of the log once, and no other but for its first entry. Where the log ends is known
-//! from the segments behind the checkpoint, and those that were written since the last fence: what an entry says of fences is
-//! never less than what older ones say. These few are kept in memory until their entries are [read](Reader::replay); the
-//! others are scanned then.
+//! An opening reads each segment of the log once, and only the first entry of other segments. The end of the log
+//! follows from the segments after the checkpoint and those written since the last fence, because the durable address
+//! in entry headers never decreases. These few segments stay in memory until their entries are
+//! [replayed](Reader::replay); the others are scanned then.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,17 +30,18 @@ use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMe
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Kind, LogAddress, entry_crc, u32_at};
 use crate::superblock::Superblock;
 
-/// The most threads that scan an area, and how large one is that is worth more than one.
+/// The maximum number of threads that scan an area.
 const MAX_THREADS: usize = 4;
+/// The smallest amount of data that is worth more than one thread.
 const PARALLEL_BYTES: u64 = 8 << 20;
 
-/// Bytes of segments that are kept from finding the log until its entries are read.
+/// The maximum size of the segments that stay in memory between scan and replay.
 const KEPT_BYTES: usize = 64 << 20;
 
-/// Why there is no log to be found.
+/// The reason why recovery failed.
 #[derive(Debug)]
 pub(crate) enum Problem {
-    /// Bytes that were durable are not as they were written; where in the area.
+    /// Durable bytes are damaged at this area offset.
     Corrupt(u64),
     /// The medium cannot be read.
     Io(io::Error),
@@ -52,20 +53,20 @@ impl From<io::Error> for Problem {
     }
 }
 
-/// The log that was found.
+/// The recovered structure of the log.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Slot of each segment of the log, and where its entries end, in order.
+    /// The slot and end address of each segment, in log order.
     pub(crate) chain: Vec<(usize, LogAddress)>,
-    /// The newest whole checkpoint, and the address of its first part.
+    /// The newest complete checkpoint, and the address of its first part.
     pub(crate) checkpoint: Option<(LogAddress, Checkpoint)>,
-    /// Which entries are no more, in the order of the log.
+    /// The truncations, in log order.
     pub(crate) taken_back: Vec<TakenBack>,
-    /// Whether the next entry can go right behind the last: nothing there can be mistaken for one.
+    /// The log can continue directly after its last entry, because no later bytes can be mistaken for an entry.
     pub(crate) clean: bool,
-    /// Entries of the log with damaged records, by their bytes of the area.
+    /// Area offsets of the entries with damaged records.
     pub(crate) spoiled: Vec<u64>,
-    /// Below this all was durable, as far as anything says.
+    /// The highest address below which the log is known to have been durable.
     pub(crate) fenced: LogAddress,
     /// The highest generation that was seen.
     pub(crate) generation: u32,
@@ -76,7 +77,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// The address of the newest checkpoint; the start of the log where there is none.
+    /// The address of the newest checkpoint, or the start of the log if there is none.
     pub(crate) fn checkpoint_at(&self) -> LogAddress {
         self.checkpoint.as_ref().map_or(LogAddress::default(), |(name, _)| *name)
     }
@@ -86,23 +87,23 @@ impl Found {
         self.chain.last().map_or((None, LogAddress::default()), |(slot, end)| (Some(*slot), *end))
     }
 
-    /// Tells whether an append at some address may still wait for its numbers. What was staged before the checkpoint and is not in
-    /// its list was numbered or dropped, and what says so may be gone with its segment.
+    /// Returns a test of whether the append at an address may still be staged. An append that precedes the checkpoint
+    /// and is not listed in it was numbered or dropped, and the entry that did so may have been freed.
     pub(crate) fn may_wait(&self) -> impl Fn(LogAddress) -> bool {
         let listed: FxHashSet<LogAddress> = self.checkpoint.iter().flat_map(|(_, it)| &it.staged).copied().collect();
         move |address| address > self.checkpoint_at() || listed.contains(&address)
     }
 
-    /// Whether the shard-log entry at `address` was taken back.
+    /// Whether the shard-log entry at `address` was truncated.
     pub(crate) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
         planted_bug!(TakenBackComesBack => return false);
         self.taken_back.iter().any(|taken| taken.covers(address, lsn))
     }
 
-    /// What such an entry numbered, if the newest checkpoint does not know that it was taken back: that is staged, though the
-    /// checkpoint's list lacks it.
+    /// The tokens that a truncated entry had numbered, if the truncation follows the newest checkpoint. They are staged
+    /// again, although the checkpoint does not list them.
     pub(crate) fn staged_again(&self, address: LogAddress, entry: &Entry) -> impl Iterator<Item = Token> {
-        // Places of the shard log are used again, so a later one may cover it too: the first is the one that took it back.
+        // Lsns are reused, so later truncations may cover the entry too. The first one cancelled it.
         let by = self.taken_back.iter().find(|taken| taken.covers(address, entry.lsn));
         let assigns = match &entry.body {
             Body::Assign(assigns) if by.is_some_and(|taken| taken.address > self.checkpoint_at()) => &assigns[..],
@@ -112,12 +113,12 @@ impl Found {
     }
 }
 
-/// An entry, and where it stands.
+/// An entry and its location.
 #[derive(Clone, Copy)]
 pub(crate) struct Stored<'a> {
     pub(crate) slot: usize,
     pub(crate) address: LogAddress,
-    /// Its byte of the area.
+    /// The entry's area offset.
     pub(crate) at: u64,
     pub(crate) kind: Kind,
     pub(crate) body: &'a [u8],
@@ -131,41 +132,41 @@ struct Part {
     meta: PartMeta,
 }
 
-/// What one segment holds.
+/// The result of scanning one segment.
 #[derive(Debug, Default)]
 struct Scan {
     slot: usize,
     before: LogAddress,
-    /// The end of the entries whose heads are good without a gap.
-    good: u32,
-    /// Where those of them are that have damaged records.
+    /// The end of the longest prefix of entries with valid heads.
+    valid_end: u32,
+    /// Offsets of the entries in that prefix that have damaged records.
     spoiled: Vec<u32>,
-    /// Behind that is nothing that was, or could be taken for, an entry of this generation.
+    /// No later bytes were, or could be mistaken for, an entry of this generation.
     clean: bool,
     parts: Vec<Part>,
     truncates: Vec<TakenBack>,
 }
 
 impl Scan {
-    /// The end of the entries that are good without a gap. An entry with damaged records that was durable is one of them:
-    /// what it is is known, and what is damaged is to be repaired.
-    fn good_below(&self, generation: u32, fenced: LogAddress) -> u32 {
+    /// The end of the longest prefix of valid entries. A durable entry with damaged records counts as valid, because
+    /// its head is known and its records can be repaired.
+    fn valid_end_given(&self, generation: u32, fenced: LogAddress) -> u32 {
         let torn = self.spoiled.iter().find(|at| LogAddress::new(generation, **at) >= fenced);
-        torn.copied().unwrap_or(self.good)
+        torn.copied().unwrap_or(self.valid_end)
     }
 }
 
-/// What segments hold, by generation.
+/// Segment scans by generation.
 type Scans = BTreeMap<u32, Scan>;
-/// Segments that were read, by slot.
+/// Segment contents kept in memory, by slot.
 pub(crate) type Kept = BTreeMap<usize, MmapMut>;
 
 /// The bytes of a segment.
 pub(crate) enum Bytes<'a> {
-    /// Those of the device.
+    /// Borrowed from the device's mapping.
     Mapped(&'a [u8]),
-    /// Read from it, into memory that goes back to the system when it is given up: there is much of it, and nothing
-    /// needs as much again.
+    /// Read into an anonymous mapping, which returns to the system when dropped. A heap would keep this large, one-time
+    /// allocation.
     Read(MmapMut),
 }
 
@@ -180,7 +181,7 @@ impl Deref for Bytes<'_> {
     }
 }
 
-/// What scanning some segments came to.
+/// The combined result of scanning several segments.
 #[derive(Debug, Default)]
 struct Scanned {
     scans: Scans,
@@ -188,14 +189,14 @@ struct Scanned {
     kept: Kept,
 }
 
-/// A segment of the log as it is read for its entries.
+/// A segment that is loaded for replay.
 struct Loaded<'a> {
     bytes: Bytes<'a>,
     /// Entries with damaged records.
     spoiled: Vec<u32>,
 }
 
-/// The area as recovery reads it.
+/// Reads an area for recovery.
 pub(crate) struct Reader<'a, D> {
     device: &'a D,
     seed: u32,
@@ -210,7 +211,7 @@ impl<'a, D: Device> Reader<'a, D> {
         Self { device, seed: layout::seed(superblock.store), segment_bytes, slots }
     }
 
-    /// The byte of the area.
+    /// Converts an offset in a segment to an area offset.
     pub(crate) fn byte(&self, slot: usize, offset: u32) -> u64 {
         layout::start_of(slot, self.segment_bytes) + u64::from(offset)
     }
@@ -233,18 +234,20 @@ impl<'a, D: Device> Reader<'a, D> {
 
     fn scan_bytes(&self, bytes: &[u8], slot: usize, facts: &mut Facts) -> Option<(u32, Scan)> {
         let Some((generation, first)) = self.decode_first(bytes, slot) else {
-            facts.look_behind(bytes, 0, None, self, slot);
+            facts.scan_tail(bytes, 0, None, self, slot);
             facts.torn = facts.torn.max(u32_at(bytes, 8));
             return None;
         };
         let mut scan = Scan { slot, before: first.before, ..Scan::default() };
-        while let Some((header, body, whole)) = head_entry(bytes, scan.good as usize, Some(generation), self.seed) {
+        while let Some((header, body, is_intact)) =
+            entry_with_valid_head(bytes, scan.valid_end as usize, Some(generation), self.seed)
+        {
             facts.note(&header);
-            if !whole {
-                scan.spoiled.push(scan.good);
+            if !is_intact {
+                scan.spoiled.push(scan.valid_end);
             }
-            let end = scan.good + header.stride() as u32;
-            let at = LogAddress::new(generation, scan.good);
+            let end = scan.valid_end + header.stride() as u32;
+            let at = LogAddress::new(generation, scan.valid_end);
             match header.kind {
                 Kind::Part => {
                     let part = |meta| Part { at, end: LogAddress::new(generation, end), meta };
@@ -256,31 +259,34 @@ impl<'a, D: Device> Reader<'a, D> {
                 }
                 _ => {}
             }
-            scan.good = end;
+            scan.valid_end = end;
         }
-        scan.clean = facts.look_behind(bytes, scan.good as usize, Some(generation), self, slot);
+        scan.clean = facts.scan_tail(bytes, scan.valid_end as usize, Some(generation), self, slot);
         Some((generation, scan))
     }
 
-    /// How many threads are worth their while for so many segments.
+    /// The number of threads to use for this many segments.
     fn threads(&self, segments: usize) -> usize {
-        // Asking how many there may be takes longer than scanning a small area.
+        // Querying the parallelism takes longer than scanning a small area.
         let is_small = segments as u64 * self.segment_bytes < PARALLEL_BYTES;
         let threads = || std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         if is_small { 1 } else { threads().min(segments) }
     }
 
-    /// Scans segments, several at once where the machine can: nothing that is said of one depends on another. Of their bytes as
-    /// many are kept as `keep` says, where reading them again would take a system call.
+    /// Scans segments, in parallel if possible, since the scans are independent. Keeps up to `keep` bytes of the
+    /// segments that would take a system call to read again.
     fn scan_slots(&self, slots: &[usize], keep: usize) -> io::Result<Scanned> {
-        let (next, room) = (AtomicUsize::new(0), AtomicUsize::new(keep / self.segment_bytes as usize));
+        let next = AtomicUsize::new(0);
+        let keep_budget = AtomicUsize::new(keep / self.segment_bytes as usize);
         let work = || {
             let mut scanned = Scanned::default();
             while let Some(slot) = slots.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
                 let bytes = self.segment(slot)?;
                 let scan = self.scan_bytes(&bytes, slot, &mut scanned.facts);
                 if let (true, Bytes::Read(bytes)) = (scan.is_some(), bytes)
-                    && room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(1)).is_ok()
+                    && keep_budget
+                        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |keep_budget| keep_budget.checked_sub(1))
+                        .is_ok()
                 {
                     scanned.kept.insert(slot, bytes);
                 }
@@ -304,15 +310,16 @@ impl<'a, D: Device> Reader<'a, D> {
         self.scan_slots(&(0..self.slots).collect::<Vec<_>>(), 0)
     }
 
-    /// Finds the log, and scans no more than it takes for that.
+    /// Finds the log, scanning as few segments as possible.
     pub(crate) fn find(&self) -> Result<Found, Problem> {
         let (mut firsts, mut headless, mut facts) = (BTreeMap::new(), Vec::new(), Facts::default());
-        // Of segments that were never used a part is read: what is read may count as data from then on.
+        // Read only the start of a segment that was never used, because a range that was read may no longer count as
+        // blank.
         let probe = self.segment_bytes / 16;
         for slot in 0..self.slots {
             match self.first_entry(slot)? {
                 Some((generation, first)) => _ = firsts.insert(generation, First { slot, before: first.before }),
-                // Behind a first entry that was lost others may be whole, and say so.
+                // Intact entries may follow a lost first entry, and prove that it was durable.
                 None if self.device.is_blank(self.byte(slot, 0) + probe, self.segment_bytes - probe) => {
                     let mut bytes = vec![0; probe as usize];
                     self.device.read(self.byte(slot, 0), &mut bytes)?;
@@ -328,14 +335,14 @@ impl<'a, D: Device> Reader<'a, D> {
         self.search(firsts, scanned)
     }
 
-    /// The same, having scanned all that there is.
+    /// Finds the log after scanning every segment.
     pub(crate) fn find_whole(&self) -> Result<Found, Problem> {
         let scanned = self.scan_all()?;
         self.search(scanned.firsts(), scanned)
     }
 
-    /// The same for an area that another process writes meanwhile: all that was there when this began, and nothing that
-    /// came later. The area must be read as it is, without a cache of its own.
+    /// Finds the log while another process writes to the area. The result has everything that existed at the start, and
+    /// nothing later. The device must not have a cache of its own.
     pub(crate) fn find_meanwhile(&self) -> Result<Found, Problem> {
         let mut newest: Option<(u32, usize)> = None;
         for slot in 0..self.slots {
@@ -345,37 +352,41 @@ impl<'a, D: Device> Reader<'a, D> {
         let Some((newest, head)) = newest else { return self.search(BTreeMap::new(), Scanned::default()) };
         let mut end = LogAddress::new(newest, 0);
         if let Some((generation, scan)) = self.scan(head, &mut facts)? {
-            end = LogAddress::new(generation, scan.good);
+            end = LogAddress::new(generation, scan.valid_end);
             scans.insert(generation, scan);
         }
         // Every other segment of the log was written to its end before the newest was begun.
         for slot in (0..self.slots).filter(|slot| *slot != head) {
-            let mut theirs = Facts::default();
-            if let Some((generation, scan)) = self.scan(slot, &mut theirs)?
+            let mut segment_facts = Facts::default();
+            if let Some((generation, scan)) = self.scan(slot, &mut segment_facts)?
                 && generation < end.generation
             {
                 scans.insert(generation, scan);
             }
-            facts.fenced = facts.fenced.max(theirs.fenced.min(end));
-            facts.headless.extend(theirs.headless.into_iter().filter(|(generation, _)| *generation < end.generation));
+            facts.fenced = facts.fenced.max(segment_facts.fenced.min(end));
+            facts
+                .headless
+                .extend(segment_facts.headless.into_iter().filter(|(generation, _)| *generation < end.generation));
         }
         facts.fenced = facts.fenced.min(end);
         let scanned = Scanned { scans, facts, kept: Kept::new() };
         self.search(scanned.firsts(), scanned)
     }
 
-    /// What can still be told of a log that [`Reader::find`] refuses: every segment with a good first entry, as far as
-    /// anything says that it was written.
+    /// Salvages a log that [`Reader::find`] refuses: every segment with a valid first entry, up to the last address
+    /// known to have been written.
     pub(crate) fn salvage(&self) -> io::Result<Found> {
         let scanned = self.scan_all()?;
         let mut search = Search { reader: self, firsts: scanned.firsts(), scanned };
         let Scanned { scans, facts, .. } = &search.scanned;
-        let mut ends: BTreeMap<u32, LogAddress> =
-            scans.iter().map(|(generation, scan)| (*generation, LogAddress::new(*generation, scan.good))).collect();
-        // Those behind it, and what was durable, say more where entries are damaged.
-        for told in scans.values().map(|scan| scan.before).chain([facts.fenced]) {
-            if let Some(end) = ends.get_mut(&told.generation) {
-                *end = (*end).max(told);
+        let mut ends: BTreeMap<u32, LogAddress> = scans
+            .iter()
+            .map(|(generation, scan)| (*generation, LogAddress::new(*generation, scan.valid_end)))
+            .collect();
+        // If entries are damaged, the next segment's link and the durable address give a later end.
+        for recorded in scans.values().map(|scan| scan.before).chain([facts.fenced]) {
+            if let Some(end) = ends.get_mut(&recorded.generation) {
+                *end = (*end).max(recorded);
             }
         }
         let chain: Vec<LogAddress> = ends.values().copied().collect();
@@ -394,7 +405,7 @@ impl<'a, D: Device> Reader<'a, D> {
         Ok(Found { chain, checkpoint, taken_back, spoiled, fenced, generation, ..Found::default() })
     }
 
-    /// The first entry of a segment, if it is one: the segment's generation, and what it says.
+    /// The generation and body of a segment's first entry, if it is valid.
     pub(crate) fn first_entry(&self, slot: usize) -> io::Result<Option<(u32, Continue)>> {
         let mut bytes = [0; ENTRY_HEADER + CONTINUE];
         self.device.read(self.byte(slot, 0), &mut bytes)?;
@@ -408,19 +419,19 @@ impl<'a, D: Device> Reader<'a, D> {
             .filter(|(_, first)| first.slot as usize == slot)
     }
 
-    /// The entries of a segment up to `end`, checked and past damage: each with whether its records are as they were written;
-    /// or the offsets of what is no entry.
+    /// Checks the entries of a segment up to `end`, continuing past damage. Yields each entry with whether its records
+    /// are intact, or a range of offsets that holds no valid entry.
     pub(crate) fn walk<'b>(
         &self,
         slot: usize,
         end: LogAddress,
         bytes: &'b [u8],
     ) -> impl Iterator<Item = Result<(Stored<'b>, bool), Range<u32>>> {
-        let head = move |offset: u32| head_entry(bytes, offset as usize, Some(end.generation), self.seed);
+        let head = move |offset: u32| entry_with_valid_head(bytes, offset as usize, Some(end.generation), self.seed);
         let mut next = 0;
         std::iter::from_fn(move || {
             let offset = Some(next).filter(|next| *next < end.offset)?;
-            let Some((header, body, whole)) = head(offset) else {
+            let Some((header, body, is_intact)) = head(offset) else {
                 next += 8;
                 while next < end.offset && head(next).is_none() {
                     next += 8;
@@ -429,7 +440,7 @@ impl<'a, D: Device> Reader<'a, D> {
             };
             next += header.stride() as u32;
             let (address, at) = (LogAddress::new(end.generation, offset), self.byte(slot, offset));
-            Some(Ok((Stored { slot, address, at, kind: header.kind, body }, whole)))
+            Some(Ok((Stored { slot, address, at, kind: header.kind, body }, is_intact)))
         })
     }
 
@@ -440,16 +451,16 @@ impl<'a, D: Device> Reader<'a, D> {
         loop {
             match search.below(upper)? {
                 Attempt::Found(found) => return Ok(*found),
-                // Each attempt is cut off before the last one's bad address, so this ends.
+                // Each attempt ends before the previous one's bad address, so the loop terminates.
                 Attempt::Bad(address) if address >= search.scanned.facts.fenced => upper = address,
                 Attempt::Bad(address) => return Err(Problem::Corrupt(search.byte_of(address))),
             }
         }
     }
 
-    /// Calls `each` with every entry of the log, in order; `None`: the entry cannot be there. `kept` is what [`Found`] has.
-    /// Returns the entries that have damaged records in segments that finding the log did not look at, by their bytes of the
-    /// area.
+    /// Calls `each` with every entry of the log, in order. `each` returns `None` for an invalid entry. `kept` comes
+    /// from [`Found`]. Returns the area offsets of the entries with damaged records in segments that were not scanned
+    /// before.
     pub(crate) fn replay(
         &self,
         found: &Found,
@@ -457,17 +468,18 @@ impl<'a, D: Device> Reader<'a, D> {
         mut each: impl FnMut(Stored<'_>) -> Option<()>,
     ) -> Result<Vec<u64>, Problem> {
         let mut spoiled = Vec::new();
-        for some in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
+        for batch in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
             let load = |slot: usize, end: LogAddress, kept: Option<MmapMut>| self.load(found, slot, end, kept);
             let loaded: Vec<Result<Loaded<'_>, Problem>> = std::thread::scope(|scope| {
-                let mut some = some.iter().map(|(slot, end)| (*slot, *end, kept.remove(slot)));
-                let first = some.next();
-                let others: Vec<_> = some.map(|(slot, end, kept)| scope.spawn(move || load(slot, end, kept))).collect();
+                let mut batch = batch.iter().map(|(slot, end)| (*slot, *end, kept.remove(slot)));
+                let first = batch.next();
+                let others: Vec<_> =
+                    batch.map(|(slot, end, kept)| scope.spawn(move || load(slot, end, kept))).collect();
                 let first = first.map(|(slot, end, kept)| load(slot, end, kept));
                 let panicked = |_| Err(io::Error::other("a thread that read the area ended early").into());
                 first.into_iter().chain(others.into_iter().map(|it| it.join().unwrap_or_else(panicked))).collect()
             });
-            for ((slot, end), loaded) in some.iter().zip(loaded) {
+            for ((slot, end), loaded) in batch.iter().zip(loaded) {
                 let loaded = loaded?;
                 spoiled.extend(loaded.spoiled.iter().map(|at| self.byte(*slot, *at)));
                 self.replay_segment(*slot, *end, &loaded.bytes, &mut each)?;
@@ -476,17 +488,17 @@ impl<'a, D: Device> Reader<'a, D> {
         Ok(spoiled)
     }
 
-    /// The bytes of a segment of the log, scanned if they were not before.
+    /// Loads a segment of the log, and scans it if that has not happened yet.
     fn load(&self, found: &Found, slot: usize, end: LogAddress, kept: Option<MmapMut>) -> Result<Loaded<'a>, Problem> {
         let bytes = kept.map_or_else(|| self.segment(slot), |kept| Ok(Bytes::Read(kept)))?;
         let mut spoiled = Vec::new();
         if end.generation < found.scanned {
             let scan = self.scan_bytes(&bytes, slot, &mut Facts::default());
             let scan = scan.filter(|(generation, _)| *generation == end.generation).map(|(_, scan)| scan);
-            // All of it was durable: see the module.
-            let good = scan.as_ref().map_or(0, |scan| scan.good);
-            if good < end.offset {
-                return Err(Problem::Corrupt(self.byte(slot, good)));
+            // Only fully durable segments are left unscanned, so an early end is corruption.
+            let valid_end = scan.as_ref().map_or(0, |scan| scan.valid_end);
+            if valid_end < end.offset {
+                return Err(Problem::Corrupt(self.byte(slot, valid_end)));
             }
             spoiled.extend(scan.into_iter().flat_map(|scan| scan.spoiled).filter(|at| *at < end.offset));
         }
@@ -504,7 +516,7 @@ impl<'a, D: Device> Reader<'a, D> {
         let mut offset = 0;
         while offset < end.offset {
             let at = self.byte(slot, offset);
-            // The same bytes were scanned, or what is not there now was lost since.
+            // These bytes passed the scan, so an invalid header means that they were damaged since.
             let header = Header::peek(&bytes[offset as usize..]).ok_or(Problem::Corrupt(at))?;
             let from = offset as usize + ENTRY_HEADER;
             let body = bytes.get(from..from + header.body_len as usize).ok_or(Problem::Corrupt(at))?;
@@ -516,11 +528,11 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 }
 
-/// What the first entry of a segment says.
+/// The link in a segment's first entry.
 #[derive(Clone, Copy, Debug)]
 struct First {
     slot: usize,
-    /// Where the segment before it ended.
+    /// The end of the previous segment.
     before: LogAddress,
 }
 
@@ -540,17 +552,17 @@ impl Scanned {
     }
 }
 
-/// What entries say, wherever they stand: it was true when it was written, and stays so.
+/// Facts from entry headers that stay true whether or not the entry belongs to the log.
 #[derive(Debug, Default)]
 struct Facts {
-    /// Below this all was durable.
+    /// The log was durable below this address.
     fenced: LogAddress,
     /// The highest generation that was seen.
     generation: u32,
-    /// Where generations were seen whose segment has no good first entry.
+    /// Area offsets of the segments without a valid first entry, by the generations seen in them.
     headless: BTreeMap<u32, u64>,
-    /// The highest generation that a first entry says which is not good. The next one in its place may give it back what it
-    /// lacks, and then it is.
+    /// The highest generation in an invalid first entry. A later write to the same place could complete that entry and
+    /// make it valid.
     torn: u32,
 }
 
@@ -567,8 +579,9 @@ impl Facts {
         self.generation = self.generation.max(header.generation);
     }
 
-    /// Looks for entries at any multiple of 8 from `from` on. Returns whether there is none, not even a damaged one.
-    fn look_behind<D: Device>(
+    /// Searches for entries at every multiple of 8 from `from` on. Returns true if there is none, not even a damaged
+    /// one.
+    fn scan_tail<D: Device>(
         &mut self,
         bytes: &[u8],
         from: usize,
@@ -579,8 +592,8 @@ impl Facts {
         let mut clean = true;
         let mut at = from;
         while at + ENTRY_HEADER <= bytes.len() {
-            // Whatever became of an entry's first word: its second has what the checksum is, and a later entry in the
-            // same place may give the first one back.
+            // Even if an entry's first word is lost, its second still has the generation and checksum, and a later
+            // write to the same place could restore the first.
             clean &= generation.is_none_or(|own| own != u32_at(bytes, at + 8));
             if bytes[at] == 0 {
                 at += 8;
@@ -590,7 +603,7 @@ impl Facts {
                 .filter(|header| header.generation != 0 && generation.is_none_or(|own| own == header.generation));
             if let Some(header) = header {
                 clean = false;
-                if good_head(bytes, at, &header, reader.seed).is_some() {
+                if valid_head(bytes, at, &header, reader.seed).is_some() {
                     self.note(&header);
                     if generation.is_none() {
                         self.headless.entry(header.generation).or_insert(reader.byte(slot, 0));
@@ -611,7 +624,7 @@ enum Attempt {
 struct Search<'a, D> {
     reader: &'a Reader<'a, D>,
     firsts: Firsts,
-    /// What was looked at so far.
+    /// The segments scanned so far.
     scanned: Scanned,
 }
 
@@ -622,7 +635,7 @@ impl<D: Device> Search<'_, D> {
         scanned.or_else(headless).unwrap_or(HEAD_BYTES)
     }
 
-    /// Scans the segments of these generations, where that was not done.
+    /// Scans the segments of these generations, unless they are already scanned.
     fn scan(&mut self, generations: impl Iterator<Item = u32>) -> io::Result<()> {
         let new = generations.filter(|generation| !self.scanned.scans.contains_key(generation));
         let slots: Vec<usize> = new.filter_map(|generation| Some(self.firsts.get(&generation)?.slot)).collect();
@@ -633,7 +646,7 @@ impl<D: Device> Search<'_, D> {
         Ok(())
     }
 
-    /// The log, if what is at `upper` or behind it does not belong to it.
+    /// Tries to find the log, assuming that it ends at or before `upper`.
     fn below(&mut self, upper: LogAddress) -> Result<Attempt, Problem> {
         let mut newest = self.firsts.iter().rev();
         let head = newest.find(|(generation, _)| LogAddress::new(**generation, 0) < upper).map(|(head, _)| *head);
@@ -646,15 +659,15 @@ impl<D: Device> Search<'_, D> {
             }
             return Ok(Attempt::Found(Box::new(Found { generation: facts.generation, ..Found::default() })));
         };
-        // Records that are damaged behind what was durable were not written to the end: with those the log ends.
-        let mut end = LogAddress::new(head, scan.good_below(head, facts.fenced));
-        let cut = end >= upper || end.offset < scan.good;
+        // Damaged records beyond the durable address are a torn write, which ends the log.
+        let mut end = LogAddress::new(head, scan.valid_end_given(head, facts.fenced));
+        let cut = end >= upper || end.offset < scan.valid_end;
         end = end.min(upper);
         if facts.fenced > end {
             return Ok(Attempt::Bad(end));
         }
         let clean = scan.clean && !cut && facts.torn <= head;
-        // From the newest back, as far as it goes.
+        // Follow the links back from the newest segment.
         let mut chain = vec![end];
         let mut before = scan.before;
         while let Some(first) = self.firsts.get(&before.generation) {
@@ -676,36 +689,37 @@ impl<D: Device> Search<'_, D> {
                 Some(missing) => {
                     let fenced = self.scanned.facts.fenced;
                     // Where damage hides the checkpoint, the damage is what must be reported.
-                    let bad = chain.iter().find_map(|end| self.bad_before(*end)).filter(|bad| *bad < fenced);
+                    let bad = chain.iter().find_map(|end| self.first_invalid(*end)).filter(|bad| *bad < fenced);
                     return Ok(Attempt::Bad(bad.filter(|_| missing < fenced).unwrap_or(missing)));
                 }
                 None => chain,
             },
         };
-        // What may not have been durable is looked at now, since the log may end there; the rest as it is read.
+        // Scan the segments that may not have been durable now, since the log may end in them. Replay scans the rest.
         let fenced = self.scanned.facts.fenced.generation;
         self.scan(chain.iter().map(|end| end.generation).filter(|generation| *generation >= fenced))?;
         let is_scanned = |end: &LogAddress| self.scanned.scans.contains_key(&end.generation);
         let scanned = chain.iter().rev().take_while(|end| is_scanned(end)).last().map_or(head, |end| end.generation);
         let mut slots = Vec::with_capacity(chain.len());
         for end in chain {
-            let bad = if end.generation < scanned { None } else { self.bad_before(end) };
+            let bad = if end.generation < scanned { None } else { self.first_invalid(end) };
             match (bad, self.firsts.get(&end.generation)) {
                 (None, Some(first)) => slots.push((first.slot, end)),
                 (bad, _) => return Ok(Attempt::Bad(bad.unwrap_or(end))),
             }
         }
-        // Where it is not clean, what is written from now on must not stand before a segment that could come to be: it goes to a
-        // newer one.
+        // If the end is not clean, writing continues in a newer generation, so that new entries never precede a torn
+        // segment that could become valid.
         let taken_back = self.taken_back(&slots, checkpoint.as_ref());
         let spoiled = self.spoiled(slots.iter().filter(|(_, end)| end.generation >= scanned));
         let Facts { fenced, generation, .. } = self.scanned.facts;
-        let (chain, kept) = (slots, std::mem::take(&mut self.scanned.kept));
+        let chain = slots;
+        let kept = std::mem::take(&mut self.scanned.kept);
         let found = Found { chain, checkpoint, taken_back, clean, spoiled, fenced, generation, scanned, kept };
         Ok(Attempt::Found(Box::new(found)))
     }
 
-    /// The entries before the ends of their segments that have damaged records.
+    /// Area offsets of the entries in `chain` that have damaged records.
     fn spoiled<'b>(&self, chain: impl Iterator<Item = &'b (usize, LogAddress)>) -> Vec<u64> {
         let of = |(slot, end): &(usize, LogAddress)| {
             let (slot, end) = (*slot, *end);
@@ -715,30 +729,31 @@ impl<D: Device> Search<'_, D> {
         chain.flat_map(of).map(|(slot, at)| self.reader.byte(slot, at)).collect()
     }
 
-    /// What the log says to be taken back, in its segments or in its checkpoint.
+    /// The truncations in the log's segments and in its checkpoint.
     fn taken_back(
         &self,
         chain: &[(usize, LogAddress)],
         checkpoint: Option<&(LogAddress, Checkpoint)>,
     ) -> Vec<TakenBack> {
-        let here = chain.iter().filter_map(|(_, end)| Some((end, self.scanned.scans.get(&end.generation)?)));
-        let here = here.flat_map(|(end, scan)| scan.truncates.iter().filter(move |taken| taken.address < *end));
-        let told = checkpoint.into_iter().flat_map(|(_, checkpoint)| &checkpoint.truncates);
-        let mut all: Vec<TakenBack> = here.chain(told).copied().collect();
+        let in_segments = chain.iter().filter_map(|(_, end)| Some((end, self.scanned.scans.get(&end.generation)?)));
+        let in_segments =
+            in_segments.flat_map(|(end, scan)| scan.truncates.iter().filter(move |taken| taken.address < *end));
+        let recorded = checkpoint.into_iter().flat_map(|(_, checkpoint)| &checkpoint.truncates);
+        let mut all: Vec<TakenBack> = in_segments.chain(recorded).copied().collect();
         all.sort_unstable_by_key(|taken| taken.address);
         all.dedup();
         all
     }
 
-    /// The first entry of a segment that is not good, before the segment's end.
-    fn bad_before(&self, end: LogAddress) -> Option<LogAddress> {
+    /// The address of the first invalid entry before a segment's `end`.
+    fn first_invalid(&self, end: LogAddress) -> Option<LogAddress> {
         let Scanned { scans, facts, .. } = &self.scanned;
-        let good = scans.get(&end.generation).map_or(0, |scan| scan.good_below(end.generation, facts.fenced));
-        (good < end.offset).then_some(LogAddress::new(end.generation, good))
+        let valid_end = scans.get(&end.generation).map_or(0, |scan| scan.valid_end_given(end.generation, facts.fenced));
+        (valid_end < end.offset).then_some(LogAddress::new(end.generation, valid_end))
     }
 
-    /// The newest whole checkpoint in the chain. Segments are scanned from the newest back until there is one: whatever is
-    /// behind it is known then.
+    /// Finds the newest complete checkpoint. Segments are scanned from the newest back, so everything after it is
+    /// scanned too.
     fn checkpoint(&mut self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, Problem> {
         let mut from = chain.len().saturating_sub(1);
         loop {
@@ -759,8 +774,8 @@ impl<D: Device> Search<'_, D> {
             let each = scan.flat_map(|scan| scan.parts.iter().map(|part| (scan.slot, part)));
             parts.extend(each.filter(|(_, part)| part.end <= *end));
         }
-        // The last part of a checkpoint that is there with all the others right before it.
-        let whole = (0..parts.len()).rev().find_map(|last| {
+        // Find the last part that directly follows all other parts of its checkpoint.
+        let complete = (0..parts.len()).rev().find_map(|last| {
             let count = parts[last].1.meta.parts as usize;
             let run = (last + 1).checked_sub(count).and_then(|first| parts.get(first..=last))?;
             let name = run.first()?.1.at;
@@ -769,7 +784,7 @@ impl<D: Device> Search<'_, D> {
             };
             run.iter().enumerate().all(in_order).then_some((name, run))
         });
-        let Some((name, run)) = whole else { return Ok(None) };
+        let Some((name, run)) = complete else { return Ok(None) };
         let mut bytes = Vec::new();
         for (slot, part) in run {
             let mut entry = vec![0; (part.end.offset - part.at.offset) as usize];
@@ -783,8 +798,8 @@ impl<D: Device> Search<'_, D> {
     }
 }
 
-/// The header and body of the entry at `at`, if the part of it that its checksum covers is as it was written.
-fn good_head<'a>(bytes: &'a [u8], at: usize, header: &Header, seed: u32) -> Option<(&'a [u8], Option<StagedMeta>)> {
+/// The body and metadata of the entry at `at`, if its head passes the checksum.
+fn valid_head<'a>(bytes: &'a [u8], at: usize, header: &Header, seed: u32) -> Option<(&'a [u8], Option<StagedMeta>)> {
     let entry = bytes.get(at..at.checked_add(ENTRY_HEADER)?.checked_add(header.body_len as usize)?)?;
     let body = &entry[ENTRY_HEADER..];
     let (covered, meta) = if header.kind.has_records() {
@@ -796,23 +811,25 @@ fn good_head<'a>(bytes: &'a [u8], at: usize, header: &Header, seed: u32) -> Opti
     (covered <= entry.len() && entry_crc(entry, covered, seed) == header.crc).then_some((body, meta))
 }
 
-/// The entry at `at`, if all of it is as it was written.
+/// The header and body of the entry at `at`, if it is entirely intact.
 pub(crate) fn good_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Option<(Header, &[u8])> {
-    head_entry(bytes, at, generation, seed).filter(|(.., whole)| *whole).map(|(header, body, _)| (header, body))
+    entry_with_valid_head(bytes, at, generation, seed)
+        .filter(|(.., is_intact)| *is_intact)
+        .map(|(header, body, _)| (header, body))
 }
 
-/// The entry at `at`, if its header is as it was written, and its body but for records; and whether the records are, too.
-fn head_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Option<(Header, &[u8], bool)> {
+/// The header and body of the entry at `at` if its head is intact, and whether its records are intact too.
+fn entry_with_valid_head(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Option<(Header, &[u8], bool)> {
     let header = Header::peek(bytes.get(at..)?)?;
     if header.generation == 0 || generation.is_some_and(|own| own != header.generation) {
         return None;
     }
-    let (body, meta) = good_head(bytes, at, &header, seed)?;
-    let (mut whole, mut end) = (true, body.len());
+    let (body, meta) = valid_head(bytes, at, &header, seed)?;
+    let (mut is_intact, mut end) = (true, body.len());
     for record in meta.into_iter().flat_map(|meta| meta.records(body)) {
         let (range, crc) = record?;
         end = range.end;
-        whole &= stored_checksum(&body[range]) == crc;
+        is_intact &= stored_checksum(&body[range]) == crc;
     }
-    (end == body.len()).then_some((header, body, whole))
+    (end == body.len()).then_some((header, body, is_intact))
 }

@@ -14,7 +14,7 @@ use crate::segments::{Segments, Span};
 use crate::ssd::{FileMeta, SsdError, Tier};
 use crate::store::StagedAt;
 
-/// For each generation of a segment that records moved from to these SSD files: those numbered up to there did.
+/// Maps the generation of each source segment of these SSD files to the lsn up to which its records have moved.
 pub(crate) fn moved_from(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32, Lsn> {
     let mut moved = FxHashMap::default();
     for file in files {
@@ -26,7 +26,7 @@ pub(crate) fn moved_from(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32
     moved
 }
 
-/// What the entries of the log say.
+/// The state rebuilt from the log's entries.
 #[derive(Default)]
 pub(crate) struct Replayed {
     segment_bytes: u64,
@@ -34,30 +34,30 @@ pub(crate) struct Replayed {
     moved: FxHashMap<u32, Lsn>,
     pub(crate) segments: Segments,
     pub(crate) index: Index,
-    /// What is staged and has no number.
+    /// Appends that are staged and not yet numbered.
     pub(crate) staged: FxHashMap<Token, (LogAddress, StagedAt, Staged)>,
-    /// The marks of those that have any.
+    /// The marks of the staged appends that have any.
     pub(crate) waiting: FxHashMap<Token, Marks>,
-    /// The marks of what got its numbers above the checkpoint.
+    /// The marks of appends that were numbered after the checkpoint.
     pub(crate) numbered: Vec<(Token, Marks)>,
-    /// Those above the checkpoint.
+    /// The shard-log entries after the checkpoint.
     pub(crate) entries: Vec<Entry>,
-    /// The highest LSN that was written down as committed.
+    /// The highest lsn recorded as committed.
     pub(crate) committed: Lsn,
     pub(crate) fence: Option<Incarnation>,
-    /// What got its numbers from entries that were taken back since the checkpoint, and so is staged again.
-    again: FxHashSet<Token>,
-    /// Entries with damaged records that were found as they were read.
+    /// Appends that are staged again, because the entries that numbered them were truncated after the checkpoint.
+    restaged: FxHashSet<Token>,
+    /// Area offsets of the entries with damaged records that the replay found.
     pub(crate) spoiled: Vec<u64>,
-    /// What got its numbers, and is not in the area.
+    /// Numbered appends that are not in the area.
     absent: Vec<Absent>,
-    /// What is in segments that moved to SSD files.
-    departed: Vec<Departed>,
-    /// How far the log says that colors are trimmed; the index hears of that from the replica.
+    /// Appends in segments that moved to SSD files.
+    moved_appends: Vec<MovedAppend>,
+    /// The trim points in the log. The index learns them later, from the replica.
     trimmed: FxHashMap<Color, SeqNum>,
 }
 
-/// An append that got its numbers from the entry at the byte `at`, in the segment `by`, and that the area does not have.
+/// An append that the area lacks. It was numbered by the entry at the area offset `at`, in the segment `by`.
 struct Absent {
     by: usize,
     at: u64,
@@ -67,7 +67,7 @@ struct Absent {
 }
 
 /// An append in the segment `slot`, which moved to SSD files; the entry that numbers it is in the segment `by`.
-struct Departed {
+struct MovedAppend {
     slot: usize,
     by: usize,
     append: StagedAt,
@@ -94,9 +94,9 @@ impl Replayed {
                 replayed.index.trim(*color, *upto);
             }
         }
-        replayed.spoiled = reader.replay(found, kept, |stored| replayed.take(found, stored))?;
+        replayed.spoiled = reader.replay(found, kept, |stored| replayed.apply(found, stored))?;
         let may_wait = found.may_wait();
-        replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.again.contains(token));
+        replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.restaged.contains(token));
         replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
             replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged_bytes += at.bytes;
@@ -109,8 +109,8 @@ impl Replayed {
         self.moved.contains_key(&generation)
     }
 
-    /// The next entry of the log. `None`: it cannot be there.
-    fn take(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
+    /// Applies the next entry of the log. Returns `None` if it is invalid.
+    fn apply(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
         let Stored { address, body, .. } = stored;
         match stored.kind {
             Kind::Staged => self.stage(stored)?,
@@ -119,42 +119,42 @@ impl Replayed {
             Kind::Entry => match codec::decode_entry(body)? {
                 entry if found.is_taken_back(address, entry.lsn) => {
                     self.segments.get_mut(stored.slot).taken_back = true;
-                    self.again.extend(found.staged_again(address, &entry));
+                    self.restaged.extend(found.staged_again(address, &entry));
                 }
                 entry => self.entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?,
             },
             Kind::Fence if address > found.checkpoint_at() => self.fence = Some(codec::decode_fence(body)?),
             Kind::Committed => self.committed = self.committed.max(codec::decode_committed(body)?),
-            // What an older fence said is in the checkpoint, what was taken back is known beforehand.
+            // The checkpoint covers older fences, and the truncations are already known.
             Kind::Fence | Kind::Part | Kind::Continue | Kind::Truncate => {}
         }
         Some(())
     }
 
-    /// Looks for what got its numbers and is not in the area: trimmed, or in SSD files. Earlier programs could take
-    /// an entry without the records that it numbers, where there was no room for them: those count as damaged, in the place of
-    /// the entry, so that they are fetched from another replica. Returns the offsets of such entries.
+    /// Checks that numbered records which the area lacks are trimmed or in SSD files. Earlier releases could accept an
+    /// entry without its records if they had no space for them. Such records are indexed at the entry's offset, so that
+    /// they count as damaged and are fetched from another replica. Returns the offsets of such entries.
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
-        let mut lacking = Vec::new();
+        let mut offsets = Vec::new();
         for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {
-            // Every opening has such records, and must not wait for the archive.
+            // Every opening has absent records, and must not wait for the archive.
             if tier.is_some_and(|tier| tier.may_be_archived(color, first, Span::new(first, records).high.above())) {
                 continue;
             }
             for (_, number) in self.missing(tier, color, first, records) {
                 self.index.insert(color, number, 1, at);
                 self.segments.get_mut(by).own.add(color, Span { low: number, high: number });
-                lacking.push(at);
+                offsets.push(at);
             }
         }
-        lacking.dedup();
-        lacking
+        offsets.dedup();
+        offsets
     }
 
-    /// A segment moves without the damaged records that were repaired. Where the repair is lost with the end of the log, their
-    /// numbers name the damaged bytes again, so that they are fetched once more. `spoiled` is sorted.
+    /// A segment moves without its damaged records if they were repaired. If a crash then loses the repair, this points
+    /// their numbers at the damaged bytes again, so that they are fetched once more. `spoiled` must be sorted.
     pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, spoiled: &[u64]) {
-        for Departed { slot, by, append, first, tags } in std::mem::take(&mut self.departed) {
+        for MovedAppend { slot, by, append, first, tags } in std::mem::take(&mut self.moved_appends) {
             let StagedAt { entry, color, records, .. } = append;
             if spoiled.binary_search(&entry).is_err() {
                 continue;
@@ -167,16 +167,16 @@ impl Replayed {
         }
     }
 
-    /// Which of so many records from `first` on are neither trimmed, nor in the index, nor in SSD files.
+    /// The `records` numbers from `first` on that are neither trimmed, nor in the index, nor in SSD files.
     fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
         let mut moved = Vec::new();
         let query =
             Query::new(color, first..Span::new(first, records).high.above()).limit(records as usize, usize::MAX);
-        // What the archive does not show counts as missing: a record that is fetched again is not passed by.
+        // Records that the archive does not return count as missing: fetching one again is safer than skipping it.
         if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved))
             && !matches!(error, SsdError::Unavailable { .. })
         {
-            // A reader of them is told that file's damage.
+            // Readers of these records will get the file's error.
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();
         }
@@ -195,11 +195,11 @@ impl Replayed {
         if meta.is_marked() {
             self.waiting.insert(staged.token, meta.marks(body)?);
         } else {
-            // Another one was staged under this token before, and dropped.
+            // An earlier append with this token may have been staged and dropped.
             self.waiting.remove(&staged.token);
         }
-        let waits = StagedAt::new(at, staged.color, staged.records, body.len());
-        self.staged.insert(staged.token, (address, waits, staged));
+        let location = StagedAt::new(at, staged.color, staged.records, body.len());
+        self.staged.insert(staged.token, (address, location, staged));
         Some(())
     }
 
@@ -211,7 +211,7 @@ impl Replayed {
         self.settled(stored, meta, first)
     }
 
-    /// A record that takes the place of a damaged one, which stands before it or is in an SSD file.
+    /// Applies a repair. The damaged record precedes it in the log or is in an SSD file.
     fn repaired(&mut self, stored: Stored<'_>) -> Option<()> {
         let (meta, number) = codec::decode_copied(stored.body).filter(|(meta, _)| meta.staged.records == 1)?;
         let color = meta.staged.color;
@@ -221,7 +221,7 @@ impl Replayed {
             self.segments.stand_in(stored.slot, generation);
         }
         if self.has_moved(stored.address.generation) {
-            // What took its place is in an SSD file.
+            // The repaired copy is in an SSD file.
             before.into_iter().for_each(|before| self.index.forget(color, number, before));
         } else {
             self.index.replace(color, number, Loc::new(stored.at, 0));
@@ -229,13 +229,14 @@ impl Replayed {
         self.settled(stored, meta, number)
     }
 
-    /// Records that came with their numbers, from `first` on. They were settled before: where their segment moved, they did.
+    /// Registers copied or repaired records from `first` on. They were already settled, so they moved if their segment
+    /// did.
     fn settled(&mut self, stored: Stored<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
         let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
         let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
         if self.has_moved(stored.address.generation) {
             let append = StagedAt::new(stored.at, color, records, stored.body.len());
-            self.departed.push(Departed { slot, by: slot, append, first, tags });
+            self.moved_appends.push(MovedAppend { slot, by: slot, append, first, tags });
         } else {
             self.segments.get_mut(slot).own.add(color, Span::new(first, records));
             self.index.tag_all(color, first, &tags);
@@ -243,7 +244,7 @@ impl Replayed {
         Some(())
     }
 
-    /// An entry of the shard log that was not taken back. `upto`: the LSN that the checkpoint covers.
+    /// Applies a shard-log entry that was not truncated. `upto` is the lsn that the checkpoint covers.
     fn entry(&mut self, Stored { slot: by, at, body, .. }: Stored<'_>, entry: Entry, upto: Option<Lsn>) -> Option<()> {
         let segment = self.segments.get_mut(by);
         segment.lsn = segment.lsn.max(entry.lsn);
@@ -257,7 +258,7 @@ impl Replayed {
                 self.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
                 for (token, first) in assign.each() {
                     let Some((address, staged, _)) = self.staged.remove(&token) else {
-                        // What has marks may be gone without a trim.
+                        // An append with marks may have been removed without a trim.
                         if !codec::is_marked(body, nth) {
                             self.absent.push(Absent { by, at, color: assign.color, first, records: assign.records });
                         }
@@ -265,11 +266,11 @@ impl Replayed {
                     };
                     let marks = self.waiting.remove(&token);
                     let slot = layout::slot_of(staged.entry, self.segment_bytes);
-                    // Moved or not, its marks are to be told as long as no checkpoint covers the entry.
+                    // Even if it moved, its marks must be reported until a checkpoint covers the entry.
                     self.segments.get_mut(slot).numbered = entry.lsn;
                     let tags = marks.as_ref().map_or(&[][..], |marks| &marks.tags);
                     if self.moved.get(&address.generation).is_some_and(|upto| entry.lsn <= *upto) {
-                        self.departed.push(Departed { slot, by, append: staged, first, tags: tags.to_vec() });
+                        self.moved_appends.push(MovedAppend { slot, by, append: staged, first, tags: tags.to_vec() });
                     } else {
                         self.index.insert(assign.color, first, staged.records, staged.entry);
                         self.index.tag_all(assign.color, first, tags);

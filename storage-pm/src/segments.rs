@@ -1,18 +1,19 @@
-//! The segments of an area: which are in use, what keeps each of them so, and which can be given back.
+//! The segments of an area: which are in use, what pins them, and which can be freed.
 //!
-//! A segment is *held* by records that have a number in the index (not trimmed, not moved to an SSD file), by the
-//! `Assign`s of such numbers, by staged records, by a repaired record whose damaged original still exists elsewhere,
-//! and by shard-log entries until a checkpoint elsewhere covers them. Appends that were numbered above the checkpoint
-//! hold their segments too: recovery must report their conditions and tags. Entries that were rolled back hold nothing,
-//! as long as checkpoints record that. A segment that nothing holds is free once the checkpoint that omits it is
-//! durable. Order plays no part: an old color does not keep the segments after its own.
+//! A segment is *pinned* by indexed records (neither trimmed nor moved to an SSD file), by the `Assign`s of such
+//! records, by staged records, by a repaired record whose damaged original still exists, and by shard-log entries until
+//! a checkpoint covers them. Appends that were numbered after the checkpoint pin their segments too, because recovery
+//! must report their conditions and tags. Truncated entries pin nothing, as long as checkpoints list the truncation.
+//!
+//! An unpinned segment is free once a checkpoint that omits it is durable. Segments are freed in any order, so an old
+//! color does not pin the segments after its own.
 
 use flexlog_protocol::{Color, Lsn, SeqNum};
 use rustc_hash::FxHashMap;
 
 use crate::layout::LogAddress;
 
-/// Numbers of one color, both ends included.
+/// An inclusive range of one color's numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
     pub(crate) low: SeqNum,
@@ -20,21 +21,21 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// `count` numbers from `first` on, one at least.
+    /// `count` numbers from `first` on. `count` must be at least 1.
     #[inline]
     pub(crate) fn new(first: SeqNum, count: u32) -> Self {
         Self { low: first, high: first.plus(count - 1).unwrap_or(first) }
     }
 
-    fn and(self, other: Self) -> Self {
+    fn union(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
 }
 
-/// For each color the numbers that hold a segment, as one span.
+/// For each color, one span that covers the numbers which pin a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Spans {
-    /// The color that was seen last; not in `rest`.
+    /// The most recently added color, which is not in `rest`.
     last: Option<(Color, Span)>,
     rest: FxHashMap<Color, Span>,
 }
@@ -43,14 +44,14 @@ impl Spans {
     #[inline]
     pub(crate) fn add(&mut self, color: Color, span: Span) {
         match &mut self.last {
-            Some((last, held)) if *last == color => *held = held.and(span),
-            _ => self.change(color, span),
+            Some((last, held)) if *last == color => *held = held.union(span),
+            _ => self.switch_color(color, span),
         }
     }
 
-    fn change(&mut self, color: Color, span: Span) {
+    fn switch_color(&mut self, color: Color, span: Span) {
         let held = self.rest.remove(&color);
-        if let Some((last, before)) = self.last.replace((color, held.map_or(span, |held| held.and(span)))) {
+        if let Some((last, before)) = self.last.replace((color, held.map_or(span, |held| held.union(span)))) {
             self.rest.insert(last, before);
         }
     }
@@ -64,9 +65,9 @@ impl Spans {
     }
 }
 
-/// Whether a segment is in use.
+/// The state of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Use {
+pub(crate) enum SegmentState {
     /// It can be written.
     #[default]
     Free,
@@ -79,13 +80,13 @@ pub(crate) enum Use {
 /// One segment.
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
-    pub(crate) used: Use,
+    pub(crate) used: SegmentState,
     pub(crate) generation: u32,
-    /// Where its entries end.
+    /// The offset at which its entries end.
     pub(crate) end: u32,
-    /// The numbers of records in it.
+    /// The numbers of the records that it holds.
     pub(crate) own: Spans,
-    /// The numbers that entries in it give to records.
+    /// The numbers that its entries assign to records in other segments.
     pub(crate) given: Spans,
     /// Bytes of the staged appends in it that have no number.
     pub(crate) staged_bytes: u32,
@@ -93,16 +94,16 @@ pub(crate) struct Segment {
     pub(crate) assigned: Spans,
     /// The highest LSN in it.
     pub(crate) lsn: Lsn,
-    /// The highest LSN of an entry that gave a record in it its number.
+    /// The highest lsn of an entry that numbered one of its records.
     pub(crate) numbered: Lsn,
-    /// Its records are on their way to an SSD file.
+    /// Its records are being moved to an SSD file.
     pub(crate) moving: bool,
-    /// Its records could not be read to be moved: they stay.
+    /// It has an unreadable record, so it cannot move.
     pub(crate) stuck: bool,
-    /// Generations of segments that have damaged records which records in this one stand in for: as long as one of those
-    /// is in use, recovery must find these.
+    /// Generations of the segments whose damaged records were repaired in this one. While any of them is live, recovery
+    /// must find the repairs.
     pub(crate) stands_in_for: Vec<u32>,
-    /// Some of its shard-log entries were taken back.
+    /// Some of its shard-log entries were truncated.
     pub(crate) taken_back: bool,
 }
 
@@ -110,22 +111,22 @@ pub(crate) struct Segment {
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     list: Vec<Segment>,
-    /// Free ones, the next to be used last.
+    /// A stack of the free slots.
     free: Vec<usize>,
     leaving: usize,
 }
 
 impl Segments {
-    /// The area has so many now.
+    /// Extends the area to `count` segments.
     pub(crate) fn grow(&mut self, count: usize) {
-        // Used before those that were free already, whose pages are not allocated yet.
+        // New slots go to the bottom of the stack, so that segments that were used before are reused first.
         for slot in self.list.len()..count {
             self.list.push(Segment::default());
             self.free.insert(0, slot);
         }
     }
 
-    /// How many the area has.
+    /// The total number of segments.
     pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
@@ -134,7 +135,7 @@ impl Segments {
         self.free.len()
     }
 
-    /// Those that are in use or leave.
+    /// The number of segments that are live or waiting to be freed.
     pub(crate) fn used(&self) -> usize {
         self.list.len() - self.free.len()
     }
@@ -149,7 +150,7 @@ impl Segments {
         &mut self.list[slot]
     }
 
-    /// Records in the segment `slot` got these numbers from an entry in the segment `by`.
+    /// Notes that an entry in the segment `by` assigned these numbers to records in the segment `slot`.
     #[inline]
     pub(crate) fn number(&mut self, slot: usize, by: usize, color: Color, span: Span) {
         self.list[slot].own.add(color, span);
@@ -160,11 +161,11 @@ impl Segments {
 
     /// The colors that have numbers in a segment which is not free. They may repeat.
     pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
-        let used = self.list.iter().filter(|segment| segment.used != Use::Free);
+        let used = self.list.iter().filter(|segment| segment.used != SegmentState::Free);
         used.flat_map(|segment| segment.own.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
     }
 
-    /// The entries above `upto` were taken back.
+    /// Notes that the entries above `upto` were truncated.
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         for segment in self.list.iter_mut().filter(|segment| segment.lsn > upto) {
             segment.lsn = upto;
@@ -175,30 +176,30 @@ impl Segments {
         }
     }
 
-    /// Whether one of those in use, but for `leaving`, has entries that were taken back by what stands at `address`.
+    /// Whether a live segment that is not in `leaving` has entries that the truncation at `address` may have cancelled.
     pub(crate) fn any_taken_back(&self, address: LogAddress, leaving: &[usize]) -> bool {
         let mut list = self.list.iter().enumerate();
         list.any(|(slot, segment)| {
-            let stays = segment.used == Use::Live && !leaving.contains(&slot);
+            let stays = segment.used == SegmentState::Live && !leaving.contains(&slot);
             stays && segment.taken_back && segment.generation <= address.generation
         })
     }
 
-    /// Takes a free one into use.
+    /// Allocates a free segment.
     pub(crate) fn take(&mut self, generation: u32) -> Option<usize> {
         let slot = self.free.pop()?;
-        self.list[slot] = Segment { used: Use::Live, generation, ..Segment::default() };
+        self.list[slot] = Segment { used: SegmentState::Live, generation, ..Segment::default() };
         Some(slot)
     }
 
-    /// Takes this one into use; for recovery.
+    /// Marks a recovered segment as live.
     pub(crate) fn adopt(&mut self, slot: usize, address: LogAddress) {
         self.free.retain(|free| *free != slot);
         let LogAddress { generation, offset: end } = address;
-        self.list[slot] = Segment { used: Use::Live, generation, end, ..Segment::default() };
+        self.list[slot] = Segment { used: SegmentState::Live, generation, end, ..Segment::default() };
     }
 
-    /// A record in the segment `slot` stands in for a damaged one in the segment of this generation.
+    /// Notes that a record in the segment `slot` repairs one in the segment of `generation`.
     pub(crate) fn stand_in(&mut self, slot: usize, generation: u32) {
         let segment = &mut self.list[slot];
         if segment.generation != generation && !segment.stands_in_for.contains(&generation) {
@@ -207,47 +208,48 @@ impl Segments {
     }
 
     fn is_live(&self, generation: u32) -> bool {
-        self.list.iter().any(|segment| segment.used == Use::Live && segment.generation == generation)
+        self.list.iter().any(|segment| segment.used == SegmentState::Live && segment.generation == generation)
     }
 
-    /// Those but `head` that a checkpoint up to `upto` would leave out. `here`: the area has records of these numbers.
+    /// The segments other than `head` that a checkpoint up to `upto` would free. `has_records` says whether the area
+    /// has live records in a span.
     pub(crate) fn removable(
         &self,
         head: usize,
         upto: Lsn,
-        here: impl Fn(Color, Span) -> bool,
+        has_records: impl Fn(Color, Span) -> bool,
     ) -> impl Iterator<Item = usize> {
-        self.drained(head, upto, here).filter(|slot| self.list[*slot].staged_bytes == 0)
+        self.drained(head, upto, has_records).filter(|slot| self.list[*slot].staged_bytes == 0)
     }
 
-    /// Those that would be [removable](Self::removable) without their staged appends.
+    /// The segments that would be [removable](Self::removable) without their staged appends.
     pub(crate) fn drained(
         &self,
         head: usize,
         upto: Lsn,
-        here: impl Fn(Color, Span) -> bool,
+        has_records: impl Fn(Color, Span) -> bool,
     ) -> impl Iterator<Item = usize> {
         self.list.iter().enumerate().filter_map(move |(slot, segment)| {
-            let held = slot == head
-                || segment.used != Use::Live
+            let is_pinned = slot == head
+                || segment.used != SegmentState::Live
                 || segment.moving
                 || segment.lsn > upto
-                // What counted when an entry above the checkpoint numbered them is to be told by recovery.
+                // Recovery must report the marks of appends that were numbered after the checkpoint.
                 || segment.numbered > upto
                 || segment.stands_in_for.iter().any(|other| self.is_live(*other))
-                || segment.own.iter().chain(segment.given.iter()).any(|(color, span)| here(color, span));
-            (!held).then_some(slot)
+                || segment.own.iter().chain(segment.given.iter()).any(|(color, span)| has_records(color, span));
+            (!is_pinned).then_some(slot)
         })
     }
 
-    /// Those whose records can move to SSD files, in the order of the log: durable, written to the end, and all their
-    /// numbers given at or below `upto`.
+    /// The segments whose records can move to SSD files, in log order: closed, durable, and numbered at or below
+    /// `upto`.
     pub(crate) fn movable(&self, head: usize, fenced: LogAddress, upto: Lsn) -> Vec<usize> {
-        let sealed = |(_, segment): &(usize, &Segment)| {
+        let is_closed = |(_, segment): &(usize, &Segment)| {
             let end = LogAddress::new(segment.generation, segment.end);
-            segment.used == Use::Live && end <= fenced && !segment.own.is_empty()
+            segment.used == SegmentState::Live && end <= fenced && !segment.own.is_empty()
         };
-        let list = self.list.iter().enumerate().filter(|(slot, _)| *slot != head).filter(sealed);
+        let list = self.list.iter().enumerate().filter(|(slot, _)| *slot != head).filter(is_closed);
         let mut slots: Vec<usize> = list
             .filter(|(_, segment)| !segment.moving && !segment.stuck && segment.numbered <= upto)
             .map(|(slot, _)| slot)
@@ -259,7 +261,7 @@ impl Segments {
     /// The live segments other than `head`, without those whose records are unreadable.
     pub(crate) fn closed(&self, head: usize) -> impl Iterator<Item = &Segment> {
         let others = self.list.iter().enumerate().filter(move |(slot, _)| *slot != head);
-        others.map(|(_, segment)| segment).filter(|segment| segment.used == Use::Live && !segment.stuck)
+        others.map(|(_, segment)| segment).filter(|segment| segment.used == SegmentState::Live && !segment.stuck)
     }
 
     /// Bytes of all staged appends.
@@ -267,28 +269,28 @@ impl Segments {
         self.list.iter().map(|segment| u64::from(segment.staged_bytes)).sum()
     }
 
-    /// Those that are free once a checkpoint is durable.
+    /// The number of segments that are freed once a checkpoint is durable.
     pub(crate) fn leaving(&self) -> usize {
         self.leaving
     }
 
-    /// Those in use, in the order of the log, with their ends.
+    /// The end addresses of the live segments, in log order.
     pub(crate) fn live(&self) -> Vec<LogAddress> {
-        let live = self.list.iter().filter(|segment| segment.used == Use::Live);
+        let live = self.list.iter().filter(|segment| segment.used == SegmentState::Live);
         let mut live: Vec<LogAddress> = live.map(|segment| LogAddress::new(segment.generation, segment.end)).collect();
         live.sort_unstable();
         live
     }
 
-    /// These are free once what was written up to `address` is durable.
+    /// Schedules segments to be freed once the log is durable up to `address`.
     pub(crate) fn leave(&mut self, slots: &[usize], address: LogAddress) {
         for slot in slots {
-            self.list[*slot].used = Use::Leaving(address);
+            self.list[*slot].used = SegmentState::Leaving(address);
         }
         self.leaving += slots.len();
     }
 
-    /// Everything below `fenced` is durable. Returns how many became free.
+    /// Frees the segments that waited for an address up to `fenced`. Returns their number.
     #[inline]
     pub(crate) fn fenced(&mut self, fenced: LogAddress) -> usize {
         if self.leaving == 0 {
@@ -296,7 +298,7 @@ impl Segments {
         }
         let mut freed = 0;
         for (slot, segment) in self.list.iter_mut().enumerate() {
-            if matches!(segment.used, Use::Leaving(address) if address <= fenced) {
+            if matches!(segment.used, SegmentState::Leaving(address) if address <= fenced) {
                 *segment = Segment::default();
                 self.free.push(slot);
                 freed += 1;
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn each_holder_alone_keeps_a_segment() {
+    fn each_pin_alone_keeps_a_segment() {
         let mut segments = Segments::default();
         segments.grow(5);
         let slots: Vec<usize> = (1..=4).map(|generation| segments.take(generation).unwrap()).collect();
@@ -333,8 +335,8 @@ mod tests {
         assert_eq!(spans, [(Color(2), Span { low: n(6), high: n(7) }), (Color(1), Span { low: n(2), high: n(5) })]);
         let with = |lsn, one, two| {
             let trims = [n(0), n(one), n(two)];
-            let here = move |color: Color, span: Span| span.high > trims[color.0 as usize];
-            segments.removable(head, Lsn(lsn), here).collect::<Vec<_>>()
+            let has_records = move |color: Color, span: Span| span.high > trims[color.0 as usize];
+            segments.removable(head, Lsn(lsn), has_records).collect::<Vec<_>>()
         };
         assert_eq!(with(8, 4, 7), Vec::<usize>::new());
         assert_eq!(with(8, 5, 6), Vec::<usize>::new());
@@ -342,11 +344,11 @@ mod tests {
         assert_eq!(with(9, 5, 7), [1, 2]);
         segments.get_mut(1).moving = true;
         let none = segments.removable(head, Lsn(9), |_, _| false).collect::<Vec<_>>();
-        assert_eq!(none, [2], "what moves stays until it has moved");
+        assert_eq!(none, [2], "a segment is pinned during its move");
     }
 
     #[test]
-    fn what_can_move_is_sealed_durable_and_numbered_by_committed_entries() {
+    fn movable_segments_are_closed_durable_and_numbered_by_committed_entries() {
         let mut segments = Segments::default();
         segments.grow(5);
         let slots: Vec<usize> = [4, 3, 2, 5].map(|generation| segments.take(generation).unwrap()).to_vec();
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_is_free_only_behind_the_fence() {
+    fn a_segment_is_freed_only_after_the_fence() {
         let mut segments = Segments::default();
         segments.grow(2);
         let slot = segments.take(1).unwrap();

@@ -1,9 +1,8 @@
 //! The store of one replica: [`LogStore`] over any [`Device`].
 //!
-//! It relies on the log ([`crate::log`]) for what is durable in which order, and keeps in memory what a reader needs:
-//! the index from numbers to records, the staged tokens, and what holds each segment. All of that is made anew from the
-//! area when the store is opened, and grows with what is in the area; what moved on to SSD files ([`crate::offload`]) costs
-//! no memory a record.
+//! The log ([`crate::log`]) determines the order in which writes become durable. The store keeps in memory what readers
+//! need: the index from numbers to records, the staged tokens, and what pins each segment. Opening rebuilds this state
+//! from the area, and it grows only with the area: records in SSD files ([`crate::offload`]) take no memory each.
 
 mod blockers;
 mod final_trims;
@@ -48,19 +47,19 @@ use overflow::Overflow;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
-/// The most bytes of a checkpoint in one part.
+/// The maximum size of one checkpoint part, in bytes.
 const PART_BYTES: usize = 1 << 20;
 /// Segments that staging leaves for entries and checkpoints.
 const RESERVE: usize = 2;
-/// Segments written since the last checkpoint after which a new one is worth its bytes: so few that recovery can keep them in
-/// memory, but more of them where a checkpoint would be a large part of what is written.
-const LONG: RangeInclusive<u64> = 3..=16;
-/// Entries after which it is looked again whether a checkpoint would free anything.
-const LOOK_AGAIN: u64 = 256;
+/// Bounds on the number of segments between checkpoints: few enough for recovery to keep in memory, but more if
+/// checkpoints would otherwise be a large share of all writes.
+const CHECKPOINT_INTERVAL_SEGMENTS: RangeInclusive<u64> = 3..=16;
+/// The number of log entries after which the store checks again whether a checkpoint would free space.
+const RECHECK_ENTRIES: u64 = 256;
 
-/// What happened since the last checkpoint.
+/// Activity since the last checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
-struct Since {
+struct SinceCheckpoint {
     lsns: u64,
     trims: u64,
     segments: u64,
@@ -72,47 +71,48 @@ pub struct Store<D> {
     log: Log<D>,
     index: Index,
     staged: StagedMap,
-    /// The tags of those that have any, or a condition: which record, and the tag.
+    /// The tags of staged appends that have tags or a condition, each with the index of its record.
     marked: FxHashMap<Token, Vec<(u32, Tag)>>,
-    /// Appends whose numbers named copied records before an entry gave them: that entry, and the byte of the area where they are.
-    /// The index does not know that, should the entry be taken back.
+    /// Appends that were assigned numbers which copied records already had: the assigning entry's lsn, and the append's
+    /// area offset. The index lacks them, but a truncation of that entry must find them.
     shadowed: FxHashMap<Token, (Lsn, u64)>,
-    /// What is gone, as soon as what says so is durable: with the end of the log when it was told.
+    /// Removals that take effect once the log is durable up to the given address, its end when they were requested.
     going: VecDeque<(LogAddress, Gone)>,
     /// The newest `Fence` in the log.
     fence: Option<Incarnation>,
-    /// What was taken back in segments that are in use, in the order of the log.
+    /// Truncations that affect live segments, in log order.
     taken_back: Vec<TakenBack>,
-    /// Entries of which some records were damaged when the store was opened, by their bytes of the area.
+    /// Area offsets of the entries that had damaged records when the store was opened.
     spoiled: Vec<u64>,
     blockers: Vec<Blocker>,
-    since: Since,
+    since: SinceCheckpoint,
+    /// A checkpoint should be written now.
     wanted: bool,
-    /// A checkpoint would give space back once more is committed.
+    /// A checkpoint would free space once more entries are committed.
     wanted_later: bool,
-    /// Those two were computed after the last commit, and after space became short.
+    /// The two flags above were computed after the last commit, and after space became short.
     is_considered: bool,
-    /// Bytes of the last checkpoint: the next one will be about as long.
+    /// Size of the last checkpoint, as an estimate for the next.
     checkpoint_bytes: usize,
-    /// Everything up to here is committed and durable, as far as the store was told.
+    /// The highest lsn known to be both committed and durable.
     committed: Lsn,
-    /// What was said last, and where the log ended then, until that is durable.
+    /// A reported commit lsn that is not yet durable, with the end of the log at that time.
     committing: Option<(Lsn, LogAddress)>,
-    /// Whether the store is told what is committed, other than with checkpoints.
+    /// The caller reports commits through `background`, not only through checkpoints.
     told: bool,
     offload: Option<Offload>,
     overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
-    /// Of records in SSD files. The area is memory or mapped: looking a record up and putting it here would cost about as
-    /// much as reading it.
+    /// Caches only records from SSD files. The area is memory or mapped, so a lookup and an insertion would cost about
+    /// as much as reading from it.
     cache: Option<Arc<Cache>>,
-    /// Held as long as the store is.
+    /// Held for the lifetime of the store.
     _lock: Option<FolderLock>,
 }
 
 impl<D: Device> Store<D> {
-    /// The store that goes on in `log` with what recovery found there, and what its replica starts from.
+    /// Builds the store from the results of recovery, and returns it with the state that its replica starts from.
     pub(crate) fn resume(
         log: Log<D>,
         found: Found,
@@ -137,8 +137,8 @@ impl<D: Device> Store<D> {
             taken_back,
             spoiled,
             blockers: Vec::new(),
-            // What was trimmed before is not known here, so a look is worth its while.
-            since: Since { lsns: 0, trims: 1, segments: segments as u64 },
+            // Earlier trims are unknown, so assume that a checkpoint may free space.
+            since: SinceCheckpoint { lsns: 0, trims: 1, segments: segments as u64 },
             wanted: false,
             wanted_later: false,
             is_considered: false,
@@ -154,12 +154,11 @@ impl<D: Device> Store<D> {
             index,
             _lock: lock,
         };
-        // Allocated now, so that the first append does not wait for it. Where that fails, staging says so.
+        // Allocate now, so that the first append does not wait. If there is no space, staging reports it.
         store.log.want_free(store.reserve())?;
-        // Each opening may have taken a segment: without a checkpoint now and then, openings alone would fill the area.
+        // Each opening may use a segment, so without checkpoints restarts alone would fill the area.
         store.consider();
-        // What was read may be in a cache only, where the machine outlived the process: it is not reported before it is
-        // durable.
+        // After a process crash, recovered bytes may be only in a cache. Make them durable before reporting them.
         let now = store.fence()?;
         store.wait(now)?;
         let staged = staged.into_iter().map(|(_, _, staged)| staged).collect();
@@ -168,24 +167,25 @@ impl<D: Device> Store<D> {
         Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks }))
     }
 
-    /// Closes the store as if this opening had not got to [`crate::Intended::advance`]: the next one goes on with its nonce. For
-    /// one that was recovered, and found to be none that may be used now. It MUST NOT have accepted or reported anything.
+    /// Closes the store as if this opening had not reached [`crate::Intended::advance`], so that the next opening
+    /// reuses its nonce. This is for a store that was recovered but may not be used now. It MUST NOT have accepted or
+    /// reported anything.
     ///
     /// # Errors
-    /// Those of writing. The opening may be counted then.
+    /// A write error. The opening may then still count.
     pub fn retract(mut self) -> Result<(), StoreError> {
         self.log.retract()
     }
 
-    /// Has `wake` called, from any thread, each time a memory fence is done or failed after it was started.
+    /// Registers `wake`, which is called from any thread whenever a started memory fence completes or fails.
     pub fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {
         self.log.device.on_fenced(wake);
     }
 
-    /// Waits until `fence` is done. For callers that have nothing else to do.
+    /// Blocks until `fence` completes.
     ///
     /// # Errors
-    /// `Failed`, final.
+    /// `Failed`, which is final.
     pub fn wait(&mut self, fence: FenceId) -> Result<(), StoreError> {
         self.log.wait(fence)
     }
@@ -196,32 +196,32 @@ impl<D: Device> Store<D> {
         &self.log.device
     }
 
-    /// Bytes that are left in the segment that is written.
+    /// Bytes left in the head segment.
     #[cfg(test)]
     pub(crate) fn rest(&self) -> usize {
         self.log.rest() as usize
     }
 
-    /// The byte of the area at which the entry of a record begins, if it is there.
+    /// The area offset of a record's entry, if the record is in the area.
     #[cfg(test)]
     pub(crate) fn entry_of(&self, color: Color, number: SeqNum) -> Option<u64> {
         self.index.find(color, number).map(|loc| loc.entry())
     }
 
-    /// The bytes of the area at which the staged appends begin.
+    /// The area offsets of the staged appends.
     #[cfg(test)]
     pub(crate) fn staged_entries(&self) -> Vec<u64> {
         self.staged.values().map(|staged| staged.entry).collect()
     }
 
-    /// Free segments that staging must leave: for the numbers of all that is staged, and for checkpoints.
+    /// Free segments that staging must leave for checkpoints and for the entries that number all staged appends.
     #[inline]
     fn reserve(&self) -> usize {
         let bytes = self.staged.len() * ONE_ASSIGN_ENTRY + 2 * self.checkpoint_bytes;
         RESERVE + bytes / self.log.segment_bytes() as usize
     }
 
-    /// Puts an entry whose body `fill` appends, `len` bytes of it.
+    /// Writes an entry. `fill` must append its body of `len` bytes.
     #[inline]
     fn put_entry(&mut self, kind: Kind, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), StoreError> {
         self.log.check()?;
@@ -236,13 +236,13 @@ impl<D: Device> Store<D> {
         self.log.finish(kind)
     }
 
-    /// An entry in the segment `by` gave staged appends their numbers.
+    /// Applies an `Assign` from the entry `lsn`, which is in the segment `by`.
     #[inline]
     fn assign(&mut self, assign: &Assign, by: usize, lsn: Lsn) {
         self.log.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
         for (token, first) in assign.each() {
             let Some(staged) = self.staged.remove(token) else {
-                // What was written again, or had moved, stayed when the entry before this one was taken back.
+                // Repaired and moved records keep their numbers when the entry that first assigned them is truncated.
                 let stayed = self.index.find(assign.color, first).is_some();
                 debug_assert!(stayed || self.may_have_moved(lsn), "{token} was given numbers and is not staged");
                 continue;
@@ -261,7 +261,7 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// An append that was put at `entry` waits for numbers.
+    /// Registers a written append as staged.
     #[inline]
     fn note_staged(&mut self, token: Token, staged: StagedAt) {
         if let Some(old) = self.staged.insert(token, staged) {
@@ -271,34 +271,36 @@ impl<D: Device> Store<D> {
         self.log.segment_of(staged.entry).staged_bytes += staged.bytes;
     }
 
-    /// Looks whether a checkpoint would be of use.
+    /// Recomputes whether a checkpoint is wanted.
     fn consider(&mut self) {
         let max = self.log.max_segments();
         let segment = self.log.segment_bytes();
-        let long = (8 * self.checkpoint_bytes as u64 / segment).clamp(*LONG.start(), *LONG.end());
+        let interval = (8 * self.checkpoint_bytes as u64 / segment)
+            .clamp(*CHECKPOINT_INTERVAL_SEGMENTS.start(), *CHECKPOINT_INTERVAL_SEGMENTS.end());
         // The last free segment is only for a checkpoint that frees others.
         let has_space = self.log.available() >= RESERVE || !self.told;
-        if has_space && self.since.segments >= long.min(max as u64 / 4 + 1) {
+        if has_space && self.since.segments >= interval.min(max as u64 / 4 + 1) {
             self.wanted = true;
             return;
         }
         let low = self.log.available() < (max / 2).max(self.reserve() + 2) || self.above_mark();
-        // What can be used again is, before the area grows; unless the checkpoint that it takes is worth a segment itself.
+        // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
         let grows = self.log.segments.free() <= self.reserve() && 4 * (self.checkpoint_bytes as u64) < segment;
-        let changed = self.since.trims > 0 || self.since.lsns >= LOOK_AGAIN || self.is_tight();
-        // Where it is known what a checkpoint could cover, one that frees nothing is not asked for.
+        let changed = self.since.trims > 0 || self.since.lsns >= RECHECK_ENTRIES || self.is_tight();
+        // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
         let upto = if self.told { self.committed } else { Lsn(u64::MAX) };
         self.wanted = (low || grows) && changed && self.would_free(upto);
         self.wanted_later = !self.wanted && self.is_tight() && self.would_free(Lsn(u64::MAX));
     }
 
-    /// Whether a checkpoint up to `upto` would give any segment back.
+    /// Whether a checkpoint up to `upto` would free any segment.
     fn would_free(&self, upto: Lsn) -> bool {
-        let here = |color, span: Span| self.index.any(color, span.low, span.high);
-        self.log.segments.removable(self.log.head(), upto, here).next().is_some() || self.relocatable(upto).is_some()
+        let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
+        self.log.segments.removable(self.log.head(), upto, has_records).next().is_some()
+            || self.relocatable(upto).is_some()
     }
 
-    /// Segments that a checkpoint of so many bytes needs besides the current one, and the bytes of each of its parts.
+    /// Returns the number of new segments that a checkpoint of `bytes` needs, and the payload size of each part.
     fn split_checkpoint(&self, bytes: usize) -> (usize, usize) {
         let piece = PART_BYTES.min(self.log.capacity() / 4) - ENTRY_HEADER - PART_META;
         let parts = bytes.div_ceil(piece).max(1);
@@ -307,8 +309,7 @@ impl<D: Device> Store<D> {
         (parts.div_ceil(in_one), piece)
     }
 
-    /// Puts an append as an entry of this kind, as long as that leaves what is kept back. Returns the byte of the area that
-    /// it begins at.
+    /// Writes an append as an entry of `kind`, unless that would use the reserve. Returns the entry's area offset.
     #[inline]
     fn put_append(&mut self, kind: Kind, append: &Append) -> Result<u64, StoreError> {
         self.log.check()?;
@@ -334,32 +335,33 @@ impl<D: Device> Store<D> {
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
         let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.taken_back.len());
-        let most = CHECKPOINT_META + lists + state.len();
-        let (segments, piece) = self.split_checkpoint(most);
-        let first = ENTRY_HEADER + PART_META + piece.min(most);
-        // One that fits into the head needs no free segment. It may be the only way to free any.
-        let fits = self.log.fits(most + most.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
+        let max_bytes = CHECKPOINT_META + lists + state.len();
+        let (segments, piece) = self.split_checkpoint(max_bytes);
+        let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
+        // A checkpoint that fits into the head needs no free segment. It may be the only way to free any.
+        let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
         if !fits && !self.require_free(segments + self.log.keep)? {
-            // Until something changes the next one would meet the same.
+            // A retry would fail too until something changes.
             self.wanted = false;
             return Err(self.log.full());
         }
         self.log.make_room_in_reserve(first)?;
-        let (head, name) = (self.log.head(), self.log.next());
-        let here = |color, span: Span| self.index.any(color, span.low, span.high);
-        let leaving: Vec<usize> = self.log.segments.removable(head, upto, here).collect();
-        let gone: Vec<u32> = leaving.iter().map(|slot| self.log.segments.get(*slot).generation).collect();
+        let head = self.log.head();
+        let name = self.log.next();
+        let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
+        let leaving: Vec<usize> = self.log.segments.removable(head, upto, has_records).collect();
+        let freed_generations: Vec<u32> = leaving.iter().map(|slot| self.log.segments.get(*slot).generation).collect();
         let mut live = self.log.segments.live();
-        live.retain(|end| end.generation < name.generation && !gone.contains(&end.generation));
+        live.retain(|end| end.generation < name.generation && !freed_generations.contains(&end.generation));
         let mut staged: Vec<LogAddress> =
             self.staged.values().map(|staged| self.log.address_of(staged.entry)).collect();
         staged.sort_unstable();
-        // Truncations that concern only segments that leave need not be kept.
+        // Drop truncations that affect only the segments being freed.
         let mut taken_back = self.taken_back.clone();
         taken_back.retain(|taken| self.log.segments.any_taken_back(taken.address, &leaving));
         let truncates = taken_back.clone();
         let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists + state.len());
-        // The state is the replica's and may be long, so it is not copied on the way.
+        // The replica's state may be large, so append it directly instead of copying it into the struct.
         Checkpoint { upto, fence: self.fence, live, staged, trims, truncates, state: Bytes::new() }.put(&mut bytes);
         bytes.extend_from_slice(state);
         let parts = bytes.len().div_ceil(piece);
@@ -376,7 +378,7 @@ impl<D: Device> Store<D> {
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
         self.checkpoint_bytes = bytes.len();
         self.committing.get_or_insert((upto, self.log.next()));
-        self.since = Since::default();
+        self.since = SinceCheckpoint::default();
         self.wanted = false;
         Ok(())
     }
@@ -419,7 +421,7 @@ impl<D: Device> LogStore for Store<D> {
             }
         }
         self.since.lsns += 1;
-        if self.since.lsns.is_multiple_of(LOOK_AGAIN) {
+        if self.since.lsns.is_multiple_of(RECHECK_ENTRIES) {
             self.consider();
         }
         Ok(())
@@ -447,8 +449,8 @@ impl<D: Device> LogStore for Store<D> {
         self.log.check()?;
         self.settle_gone();
         self.relocate_staged(upto)?;
-        // The last free segment is the next opening's, except for a checkpoint that gives others back: without it, an area
-        // that is full to the brim could not make use of a trim.
+        // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
+        // a completely full area could not benefit from a trim.
         self.log.keep = usize::from(!self.would_free(upto));
         let result = self.write_checkpoint(upto, state);
         self.log.keep = 1;
@@ -526,7 +528,7 @@ impl<D: Device> LogStore for Store<D> {
             self.committed = self.committed.max(upto);
             self.is_considered = false;
         }
-        // Without a look after space became short, a segment that is already empty would stay in use.
+        // Check again once space becomes short, or a segment that is already empty would stay in use.
         let is_tight = self.is_tight();
         if !std::mem::replace(&mut self.is_considered, is_tight) && is_tight && !self.wanted {
             self.consider();
@@ -579,7 +581,7 @@ impl<D: Device> LogStore for Store<D> {
         match self.log.available().cmp(&self.reserve()) {
             cmp::Ordering::Less => 0,
             cmp::Ordering::Equal => self.log.rest(),
-            // Another segment at least, wherever in this one they stop to fit.
+            // At least one more segment is free, however little of the head can be used.
             cmp::Ordering::Greater => self.log.capacity() as u64,
         }
     }
@@ -609,8 +611,10 @@ impl<D: Device> LogStore for Store<D> {
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {
         let Some(staged) = self.staged.get(token) else { return Ok(None) };
-        // It has no number yet; the address says which it is.
-        let (color, number, end, at) = (staged.color, SeqNum::MIN, SeqNum::MIN, staged.entry);
+        // A staged append has no number yet, so the error identifies it by its offset.
+        let color = staged.color;
+        let at = staged.entry;
+        let (number, end) = (SeqNum::MIN, SeqNum::MIN);
         match self.load_staged(token, at) {
             Ok(Some(append)) => Ok(Some(append)),
             Ok(None) => Err(ReadError::Damaged { what: self.log.what.clone(), color, number, end, at }),

@@ -1,30 +1,30 @@
-//! The superblock: whose store this is, how often it was opened, and which generations are spoken for.
+//! The superblock: the store's owner, its number of openings, and the generations reserved so far.
 //!
-//! There are two copies, at 0 and at 4096, written in turn with a memory fence between, so that one of them is whole at
-//! any time. The good copy of the higher sequence counts.
+//! There are two copies, at 0 and at 4096. They are written alternately with a memory fence in between, so that one is
+//! always intact. The valid copy with the higher sequence is used.
 //!
-//! The version is that of the whole store: of the superblock, of the entries and checkpoints in the area with what the replica
-//! keeps in them, and of the SSD files. It goes up when any of them has a new form, so that a program that does not know that form
-//! refuses the store before it has written anything. What was written in the old form stays, and is read as such: an entry
-//! of a new form has a new kind, and SSD files have versions of their own. The magic, the version and the checksum stay where they are.
+//! The version covers the whole store: the superblock, the area's entries and checkpoints with the replica's state, and
+//! the SSD files. It rises when any of them takes a new form, so that an older program refuses the store before it
+//! writes anything. Data in an old form stays readable: a new form of entry has a new kind, and SSD files have their
+//! own versions. The magic, the version and the checksum never move.
 //!
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
-//!   version           8..12    5; 6 from the first append with an extended guard on; 7 from the first record with attributes on
+//!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
 //!   store            40..56
 //!   replica          56..60
-//!   intent           60..64    1: an opening is under way
+//!   intent           60..64    1: an opening is in progress
 //!   opened           64..72    how many times the store was opened
-//!   nonce            72..88    of the opening under way, else of the last one
+//!   nonce            72..88    of the opening in progress, else of the last one
 //!   segment_bytes    88..96
 //!   generation_limit 96..100   no segment has this generation or one above it
 //!   tiered          100..104   1: there is a manifest of SSD files
 //!   segments        104..108   the area had so many segments at least, all durable: a shorter file lost some
 //!   zero            108..124
-//!   crc             124..128   CRC32C over what stands before it
+//!   crc             124..128   CRC32C over the preceding bytes
 //! ```
 
 use flexlog_protocol::checksum::crc32c;
@@ -37,59 +37,59 @@ use crate::layout::{is_zero, u32_at, u64_at, uuid_at};
 pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
-/// The versions of a store that this code reads. A store has the oldest one that can hold what is in it.
+/// The store versions that this code reads. A store has the oldest one that can hold its contents.
 pub(crate) const VERSIONS: Versions = Versions::new(5, flexlog_protocol::transfer::STORE_VERSION);
-/// The version from which on records may have attributes.
+/// The first version in which records may have attributes.
 pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 
 const _: () = assert!(BYTES as u64 <= STRIDE && 2 * STRIDE == crate::layout::HEAD_BYTES);
 
-/// What a superblock says.
+/// The decoded contents of a superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     /// The format's version.
     pub version: u32,
     pub(crate) sequence: u64,
-    /// Of which cluster.
+    /// The cluster that the store belongs to.
     pub cluster: ClusterId,
-    /// Which store.
+    /// The store's id.
     pub store: StoreId,
-    /// Of which replica.
+    /// The replica that the store belongs to.
     pub replica: ReplicaId,
     /// An opening began and was not counted.
     pub intent: bool,
-    /// How often it was opened.
+    /// The number of openings.
     pub opened: u64,
-    /// Of the opening that began, else of the last.
+    /// The nonce of the opening in progress, or else of the last one.
     pub nonce: Uuid,
     /// Bytes of a segment.
     pub segment_bytes: u64,
     /// No segment has this generation or one above it.
     pub generation_limit: u32,
-    /// There is a manifest of SSD files, and the store is nothing without it.
+    /// There is a manifest of SSD files, without which the store cannot open.
     pub tiered: bool,
-    /// The area was so many segments long, and that was durable.
+    /// The number of segments that the area is known to have had durably.
     pub(crate) segments: u32,
 }
 
-/// What the two copies are.
+/// The result of examining both copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
-    /// The one that counts.
+    /// The newest valid copy.
     Superblock(Superblock),
-    /// Nothing was ever accepted here: all zero, or a first write that did not end.
+    /// The area is unused: all zero, or with a torn first write.
     Nothing,
-    /// Something else than a store.
+    /// The file is not a store.
     Foreign,
     /// A store in a format that this code does not know.
     Version(UnknownVersion),
-    /// A store, but neither copy is whole.
+    /// A store, but neither copy is intact.
     Damaged,
 }
 
-/// The version of a copy, of whichever it is; `None` where the copy is not whole.
+/// The version of a copy, known or not. `None` if the copy is damaged.
 fn version(copy: &[u8; BYTES]) -> Option<u32> {
     (copy[..8] == MAGIC && u32_at(copy, CRC_AT) == crc32c(&copy[..CRC_AT])).then(|| u32_at(copy, 8))
 }
@@ -115,7 +115,7 @@ impl Superblock {
         bytes
     }
 
-    /// Reads a copy; `None` where it is not whole.
+    /// Decodes a copy. `None` if it is damaged or has an unknown version.
     pub(crate) fn decode(bytes: &[u8; BYTES]) -> Option<Self> {
         Some(Self {
             version: version(bytes).filter(|version| VERSIONS.has(*version))?,
@@ -133,12 +133,13 @@ impl Superblock {
         })
     }
 
-    /// Where this write of the superblock goes.
+    /// The area offset of the copy that this sequence number is written to.
     pub(crate) fn offset(&self) -> u64 {
         self.sequence % 2 * STRIDE
     }
 
-    /// Looks at both copies. `rest_is_zero`: the area has nothing behind them; asked only where it decides.
+    /// Examines both copies. `rest_is_zero` says whether the area after them is all zeros, and is called only if that
+    /// matters.
     pub(crate) fn find(copies: [&[u8; BYTES]; 2], rest_is_zero: impl FnOnce() -> bool) -> Found {
         for copy in copies {
             if let Some(Err(unknown)) = version(copy).map(|version| VERSIONS.check(version)) {
@@ -149,12 +150,12 @@ impl Superblock {
         if let Some(good) = good {
             return Found::Superblock(good);
         }
-        let ours = copies.iter().all(|copy| copy[..8] == MAGIC || is_zero(&copy[..8]));
-        if !ours {
+        let has_our_magic = copies.iter().all(|copy| copy[..8] == MAGIC || is_zero(&copy[..8]));
+        if !has_our_magic {
             return Found::Foreign;
         }
-        // The second copy is written before anything is accepted, and behind a fence over the first. Where it is zero
-        // nothing was accepted, so a torn first copy may be written again.
+        // The second copy is written after a fence over the first, and before the store accepts anything. If it is zero
+        // the store is unused, so a torn first copy may be overwritten.
         if is_zero(copies[1]) && rest_is_zero() { Found::Nothing } else { Found::Damaged }
     }
 }
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_good_copy_counts() {
+    fn the_newer_valid_copy_is_used() {
         let (a, b) = (sample(8), sample(7));
         let zero = [0; BYTES];
         assert_eq!(Superblock::find([&a.encode(), &b.encode()], || false), Found::Superblock(a));
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_never_used_is_taken_for_new() {
+    fn only_an_unused_area_counts_as_new() {
         let zero = [0; BYTES];
         let mut torn = sample(0).encode();
         torn[32..40].fill(0);
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_from_a_damaged_one() {
+    fn an_unknown_version_is_distinguished_from_damage() {
         let (good, mut copy) = (sample(1), sample(2).encode());
         for found in [4, VERSIONS.newest + 1] {
             copy[8] = found as u8;
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn its_bytes_are_fixed() {
+    fn the_encoding_is_stable() {
         let bytes = sample(8).encode();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(

@@ -1,19 +1,19 @@
 //! The tags of a color's records in the area: for each tag its numbers, and for each number its tags.
 //!
-//! It costs about 32 bytes for each tag of a record, and the tag itself with as much once. Tags are told apart by their bytes,
-//! so what is found under one has it.
+//! It takes about 32 bytes for each tag of a record, and each distinct tag once with as much overhead. Tags are
+//! compared by their bytes, so a lookup has no false positives.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use flexlog_protocol::tag_map::{TagId, TagMap};
 use flexlog_protocol::{SeqNum, Tag};
 
-/// What an entry of a B-tree takes, with its share of nodes that are not full.
-const POST_BYTES: usize = 24;
+/// Memory per B-tree entry, including its share of partly filled nodes.
+const POSTING_BYTES: usize = 24;
 
 /// The numbers of a tag, ascending. Most tags have one.
 #[derive(Debug)]
-#[expect(clippy::box_collection, reason = "the one number that most tags have is to take no more than itself")]
+#[expect(clippy::box_collection, reason = "keeps the common single-number case small")]
 enum Numbers {
     One(SeqNum),
     Many(Box<VecDeque<SeqNum>>),
@@ -40,7 +40,7 @@ impl Numbers {
         }
     }
 
-    /// How many are below `number`.
+    /// The count of numbers below `number`.
     fn below(&self, number: SeqNum) -> usize {
         match self {
             Self::One(only) => usize::from(*only < number),
@@ -52,7 +52,7 @@ impl Numbers {
         }
     }
 
-    /// Puts in one that is not there.
+    /// Inserts a number, which must be absent.
     fn insert(&mut self, number: SeqNum) {
         let at = self.below(number);
         if let Self::One(only) = self {
@@ -63,7 +63,7 @@ impl Numbers {
         }
     }
 
-    /// Takes out one that is there and not alone.
+    /// Removes a number, which must be present and not the only one.
     fn remove(&mut self, number: SeqNum) {
         let at = self.below(number);
         if let Self::Many(numbers) = self {
@@ -80,22 +80,22 @@ impl Numbers {
 pub(crate) struct Tagged {
     tags: TagMap<Numbers>,
     /// Each number with each of its tags.
-    posts: BTreeSet<(SeqNum, TagId)>,
+    postings: BTreeSet<(SeqNum, TagId)>,
 }
 
 impl Tagged {
     pub(crate) fn is_empty(&self) -> bool {
-        self.posts.is_empty()
+        self.postings.is_empty()
     }
 
-    /// The record of this number has the tag.
+    /// Adds a tag to a record.
     pub(crate) fn insert(&mut self, number: SeqNum, tag: &Tag) {
         let Some(id) = self.tags.find(tag) else {
             let id = self.tags.insert(tag, Numbers::One(number));
-            self.posts.insert((number, id));
+            self.postings.insert((number, id));
             return;
         };
-        if self.posts.insert((number, id))
+        if self.postings.insert((number, id))
             && let Some(numbers) = self.tags.get_mut(id)
         {
             numbers.insert(number);
@@ -110,7 +110,7 @@ impl Tagged {
     }
 
     fn ids_of(&self, number: SeqNum) -> impl Iterator<Item = TagId> {
-        self.posts.range((number, 0)..=(number, TagId::MAX)).map(|(_, id)| *id)
+        self.postings.range((number, 0)..=(number, TagId::MAX)).map(|(_, id)| *id)
     }
 
     /// The tags of a record.
@@ -122,32 +122,32 @@ impl Tagged {
     pub(crate) fn forget(&mut self, number: SeqNum) {
         let ids: Vec<TagId> = self.ids_of(number).collect();
         for id in ids {
-            self.posts.remove(&(number, id));
+            self.postings.remove(&(number, id));
             self.unlist(number, id);
         }
     }
 
     /// Forgets the numbers up to and including `upto`.
     pub(crate) fn trim(&mut self, upto: SeqNum) {
-        while let Some((number, id)) = self.posts.first().copied().filter(|(number, _)| *number <= upto) {
-            self.posts.pop_first();
+        while let Some((number, id)) = self.postings.first().copied().filter(|(number, _)| *number <= upto) {
+            self.postings.pop_first();
             self.unlist(number, id);
         }
     }
 
     /// Forgets the numbers up to and including `upto` under this tag. Returns those that have no other tag.
     pub(crate) fn trim_tag(&mut self, tag: &Tag, upto: SeqNum) -> Vec<SeqNum> {
-        let mut gone = Vec::new();
-        let Some(id) = self.tags.find(tag) else { return gone };
+        let mut removed = Vec::new();
+        let Some(id) = self.tags.find(tag) else { return removed };
         let first = |tags: &TagMap<Numbers>| tags.get(id)?.at(0);
         while let Some(number) = first(&self.tags).filter(|number| *number <= upto) {
-            self.posts.remove(&(number, id));
+            self.postings.remove(&(number, id));
             self.unlist(number, id);
             if self.ids_of(number).next().is_none() {
-                gone.push(number);
+                removed.push(number);
             }
         }
-        gone
+        removed
     }
 
     /// The numbers of a tag from `from` on, up to but not including `upto`, ascending.
@@ -164,14 +164,14 @@ impl Tagged {
         numbers.at(after.checked_sub(1)?)
     }
 
-    /// Bytes of memory that it takes, about.
+    /// Approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let many = |numbers: &Numbers| match numbers {
             Numbers::One(_) => 0,
             Numbers::Many(numbers) => size_of::<VecDeque<SeqNum>>() + numbers.capacity() * size_of::<SeqNum>(),
         };
         let many: usize = self.tags.iter().map(|(_, numbers)| many(numbers)).sum();
-        many + self.tags.memory() + self.posts.len() * POST_BYTES
+        many + self.tags.memory() + self.postings.len() * POSTING_BYTES
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_gone_with_the_last_of_its_tags() {
+    fn a_record_is_removed_with_its_last_tag() {
         let mut tagged = Tagged::default();
         for (number, name) in [(1, 0), (1, 1), (2, 0), (3, 0)] {
             tagged.insert(n(number), &tag(name));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_given_back() {
+    fn memory_is_released() {
         let mut tagged = Tagged::default();
         for number in 0..1000 {
             tagged.insert(n(number), &tag(number as u8));
@@ -214,10 +214,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set_of_pairs(steps in proptest::collection::vec((0u8..12, 0u32..40, 0u8..4), 1..80), upto in 0u32..42) {
+        fn behaves_like_a_set_of_pairs(steps in proptest::collection::vec((0u8..12, 0u32..40, 0u8..4), 1..80), upto in 0u32..42) {
             let (mut tagged, mut model) = (Tagged::default(), BTreeSet::new());
-            for (what, number, name) in steps {
-                match what {
+            for (action, number, name) in steps {
+                match action {
                     0 => {
                         tagged.forget(n(number));
                         model.retain(|(other, _)| *other != number);
@@ -229,8 +229,8 @@ mod tests {
                     2 => {
                         let before: BTreeSet<u32> = model.iter().map(|(number, _)| *number).collect();
                         model.retain(|(other, of)| *other > number || *of != name);
-                        let gone = before.into_iter().filter(|number| model.iter().all(|(other, _)| other != number));
-                        prop_assert_eq!(tagged.trim_tag(&tag(name), n(number)), gone.map(n).collect::<Vec<_>>());
+                        let removed = before.into_iter().filter(|number| model.iter().all(|(other, _)| other != number));
+                        prop_assert_eq!(tagged.trim_tag(&tag(name), n(number)), removed.map(n).collect::<Vec<_>>());
                     }
                     _ => {
                         tagged.insert(n(number), &tag(name));

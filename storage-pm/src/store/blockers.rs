@@ -10,14 +10,14 @@ use flexlog_protocol::{Color, SeqNum};
 use super::Store;
 use crate::offload::Moved;
 
-/// The most blockers of one segment. The next move finds the others.
+/// The maximum number of blockers tracked per segment. The next move finds the others.
 const MAX_PER_SEGMENT: usize = 64;
 
 /// A damaged record that a move has found.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blocker {
     record: Moved,
-    /// It is reported once a write of so many bytes fits. `None` after that.
+    /// The blocker is reported once a write of this size fits. `None` after the report.
     report_at_bytes: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl<D: Device> Store<D> {
         });
     }
 
-    /// Notes that the repair of a record, an entry of so many bytes, did not fit.
+    /// Records that a repair entry of `bytes` did not fit.
     pub(super) fn on_repair_refused(&mut self, color: Color, number: SeqNum, bytes: u64) {
         let is_refused = |blocker: &&mut Blocker| (blocker.record.color, blocker.record.number) == (color, number);
         if let Some(blocker) = self.blockers.iter_mut().find(is_refused) {
@@ -50,7 +50,7 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// See [`LogStore::take_damage`].
+    /// Implements [`LogStore::take_damage`].
     pub(super) fn report_blockers(&mut self) -> Vec<ReadError> {
         if self.blockers.is_empty() {
             return Vec::new();

@@ -1,7 +1,7 @@
-//! Records that are gone though their color was not trimmed: void, or trimmed under all of their tags.
+//! Records that are removed without a trim of their color: void, or trimmed under all of their tags.
 //!
-//! They keep no segment, and do not move to SSD files. Until their segment is given up they can be read, since a member that
-//! catches up may still have to ask for them; readers are not shown them, whichever members have them.
+//! They pin no segment and do not move to SSD files. They stay readable until their segment is freed, because a learner
+//! may still ask for them. Readers never see them, whichever members have them.
 
 use flexlog_protocol::media::Device;
 #[cfg(doc)]
@@ -11,7 +11,7 @@ use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 use super::Store;
 use crate::offload::Moved;
 
-/// What is gone.
+/// A request to remove records.
 #[derive(Clone, Debug)]
 pub(super) enum Gone {
     /// See [`LogStore::trim_tag`].
@@ -21,7 +21,8 @@ pub(super) enum Gone {
 }
 
 impl<D: Device> Store<D> {
-    /// Takes in what is gone and durable. What is left out of a file must not come back when a crash takes back what said so.
+    /// Applies the removals that are durable. Waiting ensures that a crash cannot revive a record that a move has
+    /// omitted.
     pub(super) fn settle_gone(&mut self) {
         let durable = self.log.durable();
         while let Some((_, gone)) = self.going.pop_front_if(|(address, _)| *address <= durable) {
@@ -37,15 +38,16 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// Forgets where the gone records of a segment are: it has no others.
+    /// Drops a segment's removed records from the index. The segment must have no others.
     pub(super) fn forget_gone(&mut self, gone: &[Moved]) {
         for &Moved { color, number, loc } in gone {
-            debug_assert!(loc.is_gone(), "{color}/{number} is in a segment that is given up");
+            debug_assert!(loc.is_gone(), "{color}/{number} is in a segment that is being freed");
             self.index.forget(color, number, loc);
         }
     }
 
-    /// Which of the `Assign`s number appends that may be gone one day without a trim; nothing where none does.
+    /// For each `Assign`, whether it numbers an append that may be removed without a trim. Empty if no staged append
+    /// has marks.
     #[inline]
     pub(super) fn marked_assigns(&self, body: &Body) -> Vec<bool> {
         match body {

@@ -1,5 +1,5 @@
-//! When records move from the area to SSD files, which, and what the store knows of them afterwards. The work itself is that of
-//! [`crate::offload`].
+//! Decides when and which records move from the area to SSD files, and applies the result. [`crate::offload`] does the
+//! I/O.
 
 use std::io;
 use std::sync::Arc;
@@ -13,27 +13,28 @@ use crate::offload::{Batch, Moved, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
 
-/// The most segments that move into one SSD file.
-const MAX_MOVED: usize = 4;
+/// The maximum number of segments that move into one SSD file.
+const MAX_SEGMENTS_PER_MOVE: usize = 4;
 
 impl<D: Device> Store<D> {
-    /// What moves its SSD files on to the archive, if it has one: for one thread to run as long as the store lives.
+    /// The worker that moves SSD files to the archive, if one is configured. One thread should run it for the lifetime
+    /// of the store.
     pub fn archiver(&self) -> Option<Archiver> {
         self.offload.as_ref()?.tier.archiver()
     }
 
-    /// Whether so much of the area is in use that records are to move to SSD files.
+    /// Whether the area's usage is above the high mark, so that records should move to SSD files.
     pub(super) fn above_mark(&self) -> bool {
         let used = self.log.segments.used();
         self.offload.is_some() && used * 100 > (used + self.log.available()) * usize::from(self.high_mark)
     }
 
-    /// Whether records can move to SSD files, as far as is known.
+    /// Whether the store has SSD files and knows of nothing that prevents a move.
     pub(super) fn may_move(&self) -> bool {
         self.offload.as_ref().is_some_and(|offload| offload.refusal().is_none())
     }
 
-    /// Whether they do, or are going to once what numbers them is committed and durable.
+    /// Whether a move is running, or will start once the entries that number its records are committed and durable.
     pub(super) fn will_move(&self) -> bool {
         let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.own.is_empty());
         self.may_move() && (self.offload.as_ref().is_some_and(Offload::busy) || has_records())
@@ -44,33 +45,33 @@ impl<D: Device> Store<D> {
         let mut records = Vec::new();
         for (color, Span { low, high }) in self.log.segments.get(slot).own.iter() {
             let numbers = self.index.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high);
-            let here = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
-            records.extend(here.map(|(number, loc)| Moved { color, number, loc }));
+            let in_segment = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
+            records.extend(in_segment.map(|(number, loc)| Moved { color, number, loc }));
         }
         records
     }
 
-    /// Picks records to move and starts that.
+    /// Selects segments and starts to move their records.
     pub(super) fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
-        let most = (self.log.max_segments() / 8).clamp(1, MAX_MOVED);
+        let max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
         let (mut records, mut held, mut sources) = (Vec::new(), Vec::new(), Vec::new());
         for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
-            let mut here = self.records_in(slot);
+            let mut in_segment = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).own);
-            if here.iter().all(|moved| moved.loc.is_gone()) {
-                self.forget_gone(&here);
-                // All was trimmed.
+            if in_segment.iter().all(|moved| moved.loc.is_gone()) {
+                self.forget_gone(&in_segment);
+                // The segment has no live records.
                 self.since.trims += 1;
                 continue;
             }
-            // What is gone stays behind, and is forgotten with the others.
-            records.append(&mut here);
+            // Removed records are not written to the file, but leave the index with the others.
+            records.append(&mut in_segment);
             let segment = self.log.segments.get_mut(slot);
             segment.moving = true;
             sources.push(Source { slot, generation: segment.generation, end: segment.end });
             held.push((slot, spans));
-            if sources.len() == most {
+            if sources.len() == max_segments {
                 break;
             }
         }
@@ -87,13 +88,13 @@ impl<D: Device> Store<D> {
         Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto)))
     }
 
-    /// Background work has ended.
+    /// Applies the outcome of finished background work.
     pub(super) fn take_in(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
         if let Outcome::Moved { left } = outcome {
-            self.moved(batch, &left);
+            self.apply_move(batch, &left);
             return Ok(());
         }
-        batch.held.into_iter().for_each(|(slot, spans)| self.stays(slot, spans));
+        batch.held.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
         match outcome {
             Outcome::Failed(why) => return Err(self.log.fail(&io::Error::other(why))),
             Outcome::Full(why) => warn!(why, "records stay in the area"),
@@ -105,21 +106,21 @@ impl<D: Device> Store<D> {
         Ok(())
     }
 
-    /// What was to move from a segment is where it was.
-    fn stays(&mut self, slot: usize, spans: Spans) {
+    /// Restores the spans of a segment whose records did not move.
+    fn cancel_move(&mut self, slot: usize, spans: Spans) {
         let segment = self.log.segments.get_mut(slot);
         segment.moving = false;
         spans.iter().for_each(|(color, span)| segment.own.add(color, span));
     }
 
-    /// The batch is on SSD, but for what was in the segments that are `left`.
-    fn moved(&mut self, batch: Batch, left: &[usize]) {
+    /// Applies a successful move. The records of the segments in `left` stayed in the area.
+    fn apply_move(&mut self, batch: Batch, left: &[usize]) {
         for moved in batch.records.iter().filter(|moved| !left.contains(&self.log.slot_of(moved.loc.entry()))) {
             self.index.forget(moved.color, moved.number, moved.loc);
         }
         for (slot, spans) in batch.held {
             if left.contains(&slot) {
-                self.stays(slot, spans);
+                self.cancel_move(slot, spans);
                 self.log.segments.get_mut(slot).stuck = true;
                 self.find_blockers(slot, &batch.records);
             } else {

@@ -14,7 +14,8 @@ use super::Store;
 const DELAY_MICROS: u64 = 2_000_000;
 /// The same while many appends are staged. They usually wait for another member, but some are never numbered.
 const STAGED_DELAY_MICROS: u64 = 20_000_000;
-/// The most segments beyond the limit: enough for five members that each have another append of the largest size.
+/// The maximum number of segments beyond the limit: enough for five members that each have another append of the
+/// largest size.
 const MAX_EXTRA_SEGMENTS: usize = 4;
 
 /// Tracks for how long the area has been blocked. It is reset whenever records are written or move.
@@ -71,8 +72,8 @@ impl<D: Device> Store<D> {
         Ok(())
     }
 
-    /// Tries to have `count` free segments for a log entry or checkpoint, which cannot wait for records to move: a
-    /// refusal may stop the replica. Returns whether there are so many.
+    /// Tries to provide `count` free segments for a log entry or checkpoint, which cannot wait for records to move: a
+    /// refusal may stop the replica. Returns whether it succeeded.
     #[cold]
     pub(super) fn require_free(&mut self, count: usize) -> Result<bool, StoreError> {
         while !self.log.want_free(count)? {

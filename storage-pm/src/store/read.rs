@@ -14,14 +14,14 @@ use crate::index::{ColorIndex, Loc};
 use crate::layout::{self, ENTRY_HEADER, Header, Kind};
 use crate::offload::Offload;
 
-/// How much of an entry is called for before its header is looked at: a small record with all that stands before it.
+/// Bytes of an entry that are fetched before its header is parsed: enough for the head and a small record.
 const READ_BYTES: usize = 1024;
 
-/// What records are read for.
+/// The purpose of a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Reader,
-    /// Without the cache and the archive.
+    /// Bypasses the cache and the archive.
     Scrub,
 }
 
@@ -38,45 +38,47 @@ impl<D: Device> Store<D> {
         self.offload.as_ref().and_then(|offload| Some((offload, offload.tier.highest(color)?)))
     }
 
-    /// See [`LogStore::read`](flexlog_protocol::media::LogStore::read).
+    /// Implements [`LogStore::read`](flexlog_protocol::media::LogStore::read).
     pub(super) fn read_with(
         &self,
         mut query: Query<'_>,
         purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
-        let of = self.index.get(query.color);
-        if let Some(trim) = of.and_then(ColorIndex::trim_point) {
+        let color_index = self.index.get(query.color);
+        if let Some(trim) = color_index.and_then(ColorIndex::trim_point) {
             query.from = query.from.max(trim.above());
         }
         if query.from >= query.upto || query.max_records == 0 {
             return Ok(Reading::Done { covered: query.from.min(query.upto) });
         }
         match query.tag {
-            None => self.read_numbers(query, of, purpose, into),
+            None => self.read_numbers(query, color_index, purpose, into),
             Some(tag) => {
-                let here = of.into_iter().flat_map(|of| of.range_tagged(tag, query.from, query.upto));
-                self.read_tagged(query, here, purpose, into)
+                let in_area = color_index
+                    .into_iter()
+                    .flat_map(|color_index| color_index.range_tagged(tag, query.from, query.upto));
+                self.read_tagged(query, in_area, purpose, into)
             }
         }
     }
 
-    /// Reads on as long as the area or the cache has the very next number that there is.
+    /// Reads by number for as long as the area or the cache has the next existing record.
     fn read_numbers(
         &self,
         query: Query<'_>,
-        of: Option<&ColorIndex>,
+        color_index: Option<&ColorIndex>,
         purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
         let (mut next, mut bytes, mut count) = (from, 0, 0);
         let cache = self.cache.as_ref().filter(|_| purpose == Purpose::Reader);
-        // Asked for only where the area lacks a number: that takes a lock.
+        // Look up the files only if the area lacks a number, because that takes a lock.
         let files = LazyCell::new(|| self.files_of(color));
         while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
-            let here = of.and_then(|of| of.first(next, upto));
-            let first = here.map(|(number, _)| number);
+            let in_area = color_index.and_then(|color_index| color_index.first(next, upto));
+            let first = in_area.map(|(number, _)| number);
             let files = if first == Some(next) { None } else { files.filter(|(_, highest)| next <= *highest) };
             let (number, record) = match files {
                 Some((offload, highest)) => match cache.and_then(|cache| cache.get(color, next)) {
@@ -88,7 +90,7 @@ impl<D: Device> Store<D> {
                     }
                 },
                 None => {
-                    let Some((number, loc)) = here else { return Ok(Reading::Done { covered: upto }) };
+                    let Some((number, loc)) = in_area else { return Ok(Reading::Done { covered: upto }) };
                     (number, self.read_at(color, number, loc)?)
                 }
             };
@@ -106,25 +108,26 @@ impl<D: Device> Store<D> {
         Ok(Reading::Done { covered: next })
     }
 
-    /// Reads `here`, the records with the query's tag in the area, as long as no SSD file may have one in between.
+    /// Reads `in_area`, the area's records with the query's tag, until an SSD file may have a record in between.
     fn read_tagged(
         &self,
         query: Query<'_>,
-        here: impl Iterator<Item = (SeqNum, Loc)>,
+        in_area: impl Iterator<Item = (SeqNum, Loc)>,
         purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
-        let (files, mut here) = (self.files_of(color), here.peekable());
+        let files = self.files_of(color);
+        let mut in_area = in_area.peekable();
         if let Some((offload, highest)) = files {
-            let upto = here.peek().map_or(upto, |(first, _)| *first).min(highest.above());
+            let upto = in_area.peek().map_or(upto, |(first, _)| *first).min(highest.above());
             if from < upto {
                 return Ok(Reading::Later(self.read_files(offload, Query { upto, ..query }, purpose)));
             }
         }
         let may_be_on_ssd = |number| files.is_some_and(|(_, highest)| number <= highest);
         let (mut next, mut bytes, mut count) = (from, 0, 0);
-        for (number, loc) in here {
+        for (number, loc) in in_area {
             if next < number && may_be_on_ssd(next) {
                 return Ok(Reading::Done { covered: next });
             }
@@ -143,7 +146,7 @@ impl<D: Device> Store<D> {
         Ok(Reading::Done { covered: if may_be_on_ssd(next) { next.min(upto) } else { upto } })
     }
 
-    /// See [`LogStore::prev`](flexlog_protocol::media::LogStore::prev).
+    /// Implements [`LogStore::prev`](flexlog_protocol::media::LogStore::prev).
     pub(super) fn read_last(
         &self,
         color: Color,
@@ -151,19 +154,20 @@ impl<D: Device> Store<D> {
         upto: SeqNum,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
-        let of = self.index.get(color);
-        let from = of.and_then(ColorIndex::trim_point).map_or(SeqNum::MIN, SeqNum::above);
-        let here = of.and_then(|of| of.prev(tag, upto)).filter(|(number, _)| *number >= from);
+        let color_index = self.index.get(color);
+        let from = color_index.and_then(ColorIndex::trim_point).map_or(SeqNum::MIN, SeqNum::above);
+        let in_area =
+            color_index.and_then(|color_index| color_index.prev(tag, upto)).filter(|(number, _)| *number >= from);
         let read = |(number, loc)| Ok((number, self.read_at(color, number, loc)?));
-        let mut found = here.map(read);
-        let from = here.map_or(from, |(number, _)| number.above());
+        let mut found = in_area.map(read);
+        let from = in_area.map_or(from, |(number, _)| number.above());
         if from <= upto
             && let Some((offload, _)) = self.files_of(color).filter(|(_, highest)| *highest >= from)
         {
-            // The cache knows records by their numbers alone.
+            // The cache is keyed by number only.
             let cache = self.cache.as_ref().filter(|_| tag.is_none());
             let Some(record) = cache.and_then(|cache| cache.get(color, upto)) else {
-                // What is here now is read now: should it move meanwhile, it is there twice.
+                // The area's candidate was read above, so it is not missed if it moves meanwhile.
                 return Ok(Reading::Later(offload.last(color, tag.cloned(), from..=upto, found, cache.cloned())));
             };
             found = Some(Ok((upto, record)));
@@ -174,7 +178,8 @@ impl<D: Device> Store<D> {
 
     #[inline]
     pub(super) fn read_at(&self, color: Color, number: SeqNum, loc: Loc) -> Result<Record, ReadError> {
-        let (what, end) = (|| self.log.what.clone(), number.above());
+        let what = || self.log.what.clone();
+        let end = number.above();
         match self.load(color, loc) {
             Ok(Some(record)) => Ok(record),
             Ok(None) => Err(ReadError::Damaged { what: what(), color, number, end, at: loc.entry() }),
@@ -182,43 +187,43 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// The bytes of the area at `at`: all `len` of them, or as many as can be had cheaply, at least `least`. Only those of
-    /// the entry that `at` is in count.
+    /// Returns up to `len` bytes at the area offset `at`: as many as are cheap to get, but at least `min_len`. Only
+    /// bytes within the entry at `at` are meaningful.
     #[inline]
-    pub(super) fn bytes(&self, at: u64, least: usize, len: usize) -> io::Result<Cow<'_, [u8]>> {
+    pub(super) fn bytes(&self, at: u64, min_len: usize, len: usize) -> io::Result<Cow<'_, [u8]>> {
         if let Some(bytes) = self.log.buffered(at) {
             return Ok(Cow::Borrowed(&bytes[..len.min(bytes.len())]));
         }
         if let Some(bytes) = self.log.device.slice(at, len) {
             return Ok(Cow::Borrowed(bytes));
         }
-        let mut bytes = vec![0; least.max(len.min(READ_BYTES))];
+        let mut bytes = vec![0; min_len.max(len.min(READ_BYTES))];
         self.log.device.read(at, &mut bytes)?;
         Ok(Cow::Owned(bytes))
     }
 
-    /// Reads one record. `Ok(None)`: it is damaged.
+    /// Reads one record. Returns `Ok(None)` if it is damaged.
     pub(super) fn load(&self, color: Color, loc: Loc) -> io::Result<Option<Record>> {
         let at = loc.entry();
         let slot = self.log.slot_of(at);
         let end = layout::start_of(slot + 1, self.log.segment_bytes());
-        let within = (end - at) as usize;
-        let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, within)?;
+        let available = (end - at) as usize;
+        let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, available)?;
         if let Cow::Borrowed(bytes) = bytes {
-            // Where the record is follows from the header: without this its lines would be waited for after that one.
+            // The record's position depends on the header. Without a prefetch, their cache misses would be sequential.
             prefetch(&bytes[..bytes.len().min(READ_BYTES)]);
         }
-        // The entry's own checksum would have to go over the whole table of a batch. What an old entry in this place
-        // could have left is told by the generation, damage by the record's checksum.
-        let sound = Header::peek(&bytes)
+        // Skip the entry's checksum, which covers the whole table of a batch. The generation detects a stale entry, and
+        // the record's checksum detects damage.
+        let valid_meta = Header::peek(&bytes)
             .filter(|header| header.kind.has_records() && header.generation == self.log.segments.get(slot).generation)
             .and_then(|_| StagedMeta::decode(bytes.get(ENTRY_HEADER..)?))
             .filter(|meta| meta.staged.color == color && loc.index() < meta.staged.records);
-        let Some(meta) = sound else { return Ok(None) };
+        let Some(meta) = valid_meta else { return Ok(None) };
         let index = loc.index() as usize;
         let table = ENTRY_HEADER + meta.table_at();
         let records = ENTRY_HEADER + meta.records_at();
-        if records > within {
+        if records > available {
             return Ok(None);
         }
         let fetch = |from: usize, len: usize| -> io::Result<Cow<'_, [u8]>> {
@@ -232,7 +237,7 @@ impl<D: Device> Store<D> {
         let from = if index == 0 { Some(0) } else { codec::row(&rows, 0).map(|(end, _)| end as usize) };
         let (Some(from), Some((to, crc))) = (from, codec::row(&rows, index - first_row)) else { return Ok(None) };
         let to = to as usize;
-        if from > to || to > within - records {
+        if from > to || to > available - records {
             return Ok(None);
         }
         Ok(decode_record(fetch(records + from, to - from)?.into_owned().into(), crc))

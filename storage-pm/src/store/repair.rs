@@ -1,9 +1,9 @@
-//! A record that is damaged here and whole on another member: it is written again, and takes the place of the damaged one.
+//! Repair of a damaged record with an intact copy from another member.
 //!
-//! The new one is an entry of its own in the area, wherever the damaged bytes are: in an older entry, or in an SSD file.
-//! The index names it from then on; recovery does the same when it meets the entry, which always stands behind the one
-//! that gave the number, and the segment of the new one stays as long as that of the damaged one. From there it moves to
-//! an SSD file like any other; where two files have the number, reading takes the whole one.
+//! The copy is a new entry in the area, whether the damaged bytes are in an older entry or in an SSD file. The index
+//! points to it from then on. Recovery does the same, because the copy always follows the entry that assigned the
+//! number, and its segment lives as long as the damaged one. It moves to an SSD file like any other record; if two
+//! files have the number, a read takes the intact copy.
 
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
@@ -16,24 +16,24 @@ use crate::index::Loc;
 use crate::layout::{ENTRY_HEADER, Kind, padded};
 use crate::segments::Span;
 
-/// The most damaged records that are named after an opening.
-const MAX_NAMED: usize = 1024;
+/// The maximum number of damaged records reported after an opening.
+const MAX_REPORTED: usize = 1024;
 
 impl<D: Device> Store<D> {
-    /// Numbers in the area whose records were found to be damaged when the store was opened, as far as they still are: some of
-    /// them, if they are many. What else is damaged is found by reading.
+    /// The area's records that were damaged when the store was opened and are not yet repaired, at most 1024. Other
+    /// damage is found by reading.
     pub fn damaged(&self) -> Vec<ReadError> {
         if self.spoiled.is_empty() {
             return Vec::new();
         }
-        let in_spoiled = self.index.all().filter(|(_, _, loc)| self.spoiled.binary_search(&loc.entry()).is_ok());
-        in_spoiled.filter_map(|(color, number, loc)| self.read_at(color, number, loc).err()).take(MAX_NAMED).collect()
+        let suspects = self.index.all().filter(|(_, _, loc)| self.spoiled.binary_search(&loc.entry()).is_ok());
+        suspects.filter_map(|(color, number, loc)| self.read_at(color, number, loc).err()).take(MAX_REPORTED).collect()
     }
 
-    /// See [`LogStore::repair`].
+    /// Implements [`LogStore::repair`].
     pub(super) fn put_repaired(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
         self.log.check()?;
-        if self.index.trim_point(color).is_some_and(|point| point >= number) || self.is_whole(color, number) {
+        if self.index.trim_point(color).is_some_and(|point| point >= number) || self.is_intact(color, number) {
             return Ok(false);
         }
         let token = codec::copied_token(number);
@@ -42,14 +42,14 @@ impl<D: Device> Store<D> {
             debug_assert!(false, "{color}/{number} is not a record's number");
             return Ok(false);
         };
-        let before = self.log.head();
+        let old_head = self.log.head();
         let bytes = padded(ENTRY_HEADER + codec::staged_len(&append)) as u64;
         let written = self.put_append(Kind::Repaired, &append);
         let entry = written.inspect_err(|_| self.on_repair_refused(color, number, bytes))?;
         let slot = self.log.slot_of(entry);
         if let Some(damaged) = self.index.replace(color, number, Loc::new(entry, 0)) {
             let old = self.log.segment_of(damaged.entry());
-            // It was this record that kept the others from moving, or there is another one that does.
+            // Let the segment try to move again. The move finds any other damaged record.
             old.stuck = false;
             let generation = old.generation;
             self.log.segments.stand_in(slot, generation);
@@ -57,20 +57,21 @@ impl<D: Device> Store<D> {
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
         self.log.segments.get_mut(slot).own.add(color, Span { low: number, high: number });
-        if before != self.log.head() {
+        if old_head != self.log.head() {
             self.since.segments += 1;
         }
         self.consider();
         Ok(true)
     }
 
-    /// Whether the record of a number can be read where it is. Waits for a disk, if need be: it is asked only of what
-    /// could not be read before. It does not wait for the archive: to write a record once more does no harm.
-    fn is_whole(&self, color: Color, number: SeqNum) -> bool {
+    /// Whether the record is readable. This may block on the disk, which is acceptable because it is only called after
+    /// a failed read. It does not wait for the archive, since a redundant repair is harmless.
+    fn is_intact(&self, color: Color, number: SeqNum) -> bool {
         if let Some(loc) = self.index.find(color, number) {
             return matches!(self.load(color, loc), Ok(Some(_)));
         }
-        let (query, mut found) = (Query::new(color, number..number.above()).limit(1, usize::MAX), Vec::new());
+        let query = Query::new(color, number..number.above()).limit(1, usize::MAX);
+        let mut found = Vec::new();
         self.offload.as_ref().is_some_and(|offload| offload.tier.read_local(query, &mut found).is_ok())
             && !found.is_empty()
     }
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_an_earlier_program_numbered_without_having_them_are_damaged_until_they_are_written_again() {
+    fn missing_records_numbered_by_an_earlier_release_are_damaged_until_repaired() {
         let media = SimMedia::new(1 << 20);
         let mut store = open(&media);
         let session = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
@@ -113,7 +114,7 @@ mod tests {
                 body: Body::Assign(vec![Assign::one(token(1), C, n(0), 1)]),
             })
             .unwrap();
-        // As it did: two records, and none of them in the area.
+        // Imitate an earlier release: number two records that are not in the area.
         let body = Body::Assign(vec![Assign::one(token(2), C, n(1), 2)]);
         let entry = Entry { lsn: Lsn(2), epoch: Epoch(1), body };
         store.put_entry(Kind::Entry, codec::entry_len(&entry), |bytes| codec::put_entry(bytes, &entry)).unwrap();
@@ -132,7 +133,7 @@ mod tests {
         let mut found = Vec::new();
         assert!(
             store.read_through(Query::new(C, n(0)..SeqNum::MAX).limit(9, 99), &mut found).is_err(),
-            "what it lacks is not passed by"
+            "missing records must not be skipped"
         );
         assert_eq!(found, [(n(0), record("a"))]);
         for (number, text) in [(n(1), "b"), (n(2), "c")] {

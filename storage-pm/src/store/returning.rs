@@ -1,8 +1,8 @@
-//! What only a returning member asks of its store: copies of records that settled elsewhere, and the rollback of
-//! entries that never settled.
+//! Catch-up of a returning member: copies of records that settled elsewhere, and the rollback of entries that never
+//! settled.
 //!
-//! Nothing on the media is erased for it. A `Truncate` says which entries are cancelled, their effects in memory are
-//! undone here, and recovery skips them ([`crate::recover`]).
+//! Nothing on the media is erased. A `Truncate` entry cancels earlier entries. Their effects in memory are undone here,
+//! and recovery skips them ([`crate::recover`]).
 
 use std::sync::Arc;
 
@@ -18,18 +18,19 @@ use crate::layout::{ENTRY_HEADER, Header, Kind, LogAddress, padded};
 use crate::segments::Span;
 
 impl<D: Device> Store<D> {
-    /// See [`LogStore::copy`].
+    /// Implements [`LogStore::copy`].
     pub(super) fn put_copies(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError> {
         if records.is_empty() {
             return self.log.check();
         }
-        let sound = first.plus(records.len() as u32).is_some();
-        let append = Append::new(codec::copied_token(first), color, None, records.to_vec()).ok().filter(|_| sound);
+        let is_in_range = first.plus(records.len() as u32).is_some();
+        let append =
+            Append::new(codec::copied_token(first), color, None, records.to_vec()).ok().filter(|_| is_in_range);
         let Some(append) = append else {
             debug_assert!(false, "{} records from {color}/{first} on are not an append", records.len());
             return Err(self.log.full());
         };
-        let before = self.log.head();
+        let old_head = self.log.head();
         let entry = self.put_append(Kind::Copied, &append)?;
         self.index.insert(color, first, append.count(), entry);
         for (at, record) in (0..).zip(records) {
@@ -37,14 +38,14 @@ impl<D: Device> Store<D> {
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
         self.log.segment_of(entry).own.add(color, Span::new(first, append.count()));
-        if before != self.log.head() {
+        if old_head != self.log.head() {
             self.since.segments += 1;
             self.consider();
         }
         Ok(())
     }
 
-    /// See [`LogStore::truncate`].
+    /// Implements [`LogStore::truncate`].
     pub(super) fn take_back(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError> {
         let Some(last) = entries.last().map(|entry| entry.lsn) else { return self.log.check() };
         debug_assert_eq!((entries[0].lsn, last.0), (upto.next(), upto.0 + entries.len() as u64));
@@ -63,14 +64,14 @@ impl<D: Device> Store<D> {
         Ok(())
     }
 
-    /// The entry that gave these numbers was taken back.
+    /// Undoes an `Assign` of the truncated entry `lsn`.
     fn unassign(&mut self, assign: &Assign, lsn: Lsn) {
         for (token, first) in assign.each() {
-            let named = self.index.find(assign.color, first).filter(|loc| loc.index() == 0).map(Loc::entry);
-            let named = self.shadowed.remove(&token).map(|(_, entry)| entry).or(named);
-            let Some(entry) = named.filter(|entry| self.is_staged_at(token, *entry)) else {
-                // Only what is settled is written again, so what takes the place of a damaged record stays: the same entry will
-                // give the number once more. So does what was copied before the store was opened, and what moved to SSD files.
+            let offset = self.index.find(assign.color, first).filter(|loc| loc.index() == 0).map(Loc::entry);
+            let offset = self.shadowed.remove(&token).map(|(_, entry)| entry).or(offset);
+            let Some(entry) = offset.filter(|entry| self.is_staged_at(token, *entry)) else {
+                // Only settled records are repaired, so a repaired record stays: the same entry will assign its number
+                // again. So do records that were copied before this opening or that moved to SSD files.
                 let repaired = (0..assign.records).filter_map(|i| first.plus(i));
                 let repaired = repaired.filter_map(|number| self.index.find(assign.color, number));
                 debug_assert!(
@@ -94,12 +95,13 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// Whether what an entry numbered may be in SSD files. It was committed then, which a replica need not know after a crash.
+    /// Whether the records that the entry `lsn` numbered may be in SSD files. If so it was committed, which a replica
+    /// may not know after a crash.
     pub(super) fn may_have_moved(&self, lsn: Lsn) -> bool {
         self.offload.iter().flat_map(|offload| offload.tier.files()).any(|file| lsn <= file.upto)
     }
 
-    /// Whether this byte of the area is that of a record that was copied, or written again.
+    /// Whether the entry at this area offset is a copy or a repair, or is unreadable.
     fn is_repaired_at(&self, entry: u64) -> bool {
         self.header_at(entry).is_none_or(|header| matches!(header.kind, Kind::Repaired | Kind::Copied))
     }
@@ -108,15 +110,15 @@ impl<D: Device> Store<D> {
         Header::peek(&self.bytes(entry, ENTRY_HEADER, ENTRY_HEADER).ok()?)
     }
 
-    /// Whether the append whose entry is at this byte of the area has a condition, or tags; as far as that can be read.
+    /// Whether the append at this area offset has a condition or tags. True if it is unreadable.
     fn is_marked_at(&self, entry: u64) -> bool {
         let bytes = self.bytes(entry, ENTRY_HEADER + STAGED_META, ENTRY_HEADER + STAGED_META).ok();
         let meta = bytes.and_then(|bytes| StagedMeta::decode(bytes.get(ENTRY_HEADER..)?));
         meta.is_none_or(|meta| meta.is_marked())
     }
 
-    /// Whether the append under `token` is the entry at this byte of the area. Where that cannot be read the index is trusted:
-    /// reading the append will say what is wrong.
+    /// Whether the entry at this area offset is the append of `token`. After an I/O error the index is trusted: a read
+    /// of the append will report the fault.
     fn is_staged_at(&self, token: Token, entry: u64) -> bool {
         let Ok(bytes) = self.bytes(entry, ENTRY_HEADER + STAGED_META, ENTRY_HEADER + STAGED_META) else { return true };
         let meta = bytes.get(ENTRY_HEADER..).and_then(StagedMeta::decode);
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_whose_records_moved_are_taken_back_and_written_again() {
+    fn entries_whose_records_moved_can_be_truncated_and_rewritten() {
         let (media, ssd) = (SimMedia::new(1 << 20), SimFolder::new());
         let mut store = open(&media, &ssd);
         let (mut entries, mut records) = (Vec::new(), Vec::new());
@@ -171,7 +173,7 @@ mod tests {
         assert!(store.usage().ssd_records > 0);
         drop(store);
 
-        // That they were committed is not written down.
+        // The commit lsn was never persisted.
         let mut store = open(&media, &ssd);
         store.truncate(Lsn(0), &entries).unwrap();
         entries.iter().for_each(|entry| store.append(entry).unwrap());

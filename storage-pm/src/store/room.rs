@@ -1,4 +1,4 @@
-//! How much room a store has for appends, and whether more will come.
+//! The space that a store has for appends, and whether more will be freed.
 
 use flexlog_protocol::media::Device;
 
@@ -6,27 +6,28 @@ use super::{RESERVE, Store};
 use crate::segments::Segment;
 
 impl<D: Device> Store<D> {
-    /// Bytes that can be staged; not counting what the medium refused to give.
+    /// Bytes that can be staged, excluding space that the medium has refused to allocate.
     pub(super) fn left(&self) -> u64 {
         let segments = self.log.available().checked_sub(self.reserve());
         segments.map_or(0, |segments| segments as u64 * self.log.segment_bytes() + self.log.rest())
     }
 
-    /// A bit more than half a segment: no append is longer.
-    pub(super) fn one_append(&self) -> u64 {
+    /// An upper bound on the size of an append: a little more than half a segment.
+    pub(super) fn max_append_bytes(&self) -> u64 {
         self.log.segment_bytes() / 8 * 5
     }
 
-    /// Whether appends had better wait for room, if some will come: records move while two more segments are filled, or half of
-    /// what a small area has for staging.
+    /// Whether space is so short that appends should wait if some will be freed. The threshold gives a move the time in
+    /// which two segments fill, or half of a small area's staging space.
     pub(super) fn is_tight(&self) -> bool {
-        let most = self.log.max_segments().saturating_sub(RESERVE) as u64;
-        self.left() <= (self.log.segment_bytes() * most.min(4) / 2).max(self.one_append())
+        let staging_segments = self.log.max_segments().saturating_sub(RESERVE) as u64;
+        self.left() <= (self.log.segment_bytes() * staging_segments.min(4) / 2).max(self.max_append_bytes())
     }
 
-    /// What is left for appends where no room will come: some is for records that other members have taken already.
+    /// Bytes left for new appends if no space will be freed. Some is held back for records that other members have
+    /// already accepted.
     pub(super) fn left_at_last(&self) -> u64 {
-        self.left().saturating_sub(self.one_append())
+        self.left().saturating_sub(self.max_append_bytes())
     }
 
     /// Whether a checkpoint or a move will free space, once the entries written so far are committed.

@@ -1,4 +1,4 @@
-//! The appends that wait for their numbers, by token.
+//! The staged appends, by token.
 //!
 //! A session's appends are staged and numbered in the order of their tokens, so the newest run of consecutive tokens is
 //! a queue, which takes no hashing. All others are in a map.
@@ -13,7 +13,7 @@ use crate::layout::{ENTRY_HEADER, padded};
 /// An append that waits for its numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StagedAt {
-    /// The byte of the area at which its entry begins.
+    /// The area offset of its entry.
     pub(crate) entry: u64,
     pub(crate) color: Color,
     pub(crate) records: u32,
@@ -33,19 +33,19 @@ pub(super) struct StagedMap {
     /// The token of the run's front.
     first: Token,
     run: VecDeque<StagedAt>,
-    /// None of the run's tokens is in it.
-    rest: FxHashMap<Token, StagedAt>,
+    /// The appends that are not in the run.
+    others: FxHashMap<Token, StagedAt>,
 }
 
 impl StagedMap {
-    /// The place that a token has in the run, or would have.
+    /// The index that a token has, or would have, in the run.
     #[inline]
-    fn place(&self, token: Token) -> Option<usize> {
+    fn run_index(&self, token: Token) -> Option<usize> {
         let same_session = (token.shard, token.session) == (self.first.shard, self.first.session);
         usize::try_from(token.seq.wrapping_sub(self.first.seq)).ok().filter(|_| same_session)
     }
 
-    /// Takes the front off the run.
+    /// Removes the front of the run.
     #[inline]
     fn pop(&mut self) -> Option<(Token, StagedAt)> {
         let front = (self.first, self.run.pop_front()?);
@@ -53,65 +53,65 @@ impl StagedMap {
         Some(front)
     }
 
-    /// Moves so many from the front of the run to the map.
+    /// Moves `count` appends from the front of the run to the map.
     fn spill(&mut self, count: usize) {
         for _ in 0..count {
             let Some((token, staged)) = self.pop() else { return };
-            self.rest.insert(token, staged);
+            self.others.insert(token, staged);
         }
     }
 
-    /// Returns what was under the token before.
+    /// Inserts an append, and returns the token's previous one.
     #[inline]
     pub(super) fn insert(&mut self, token: Token, staged: StagedAt) -> Option<StagedAt> {
-        if self.place(token) != Some(self.run.len()) {
+        if self.run_index(token) != Some(self.run.len()) {
             self.spill(self.run.len());
             self.first = token;
         }
         self.run.push_back(staged);
-        if self.rest.is_empty() { None } else { self.rest.remove(&token) }
+        if self.others.is_empty() { None } else { self.others.remove(&token) }
     }
 
     #[inline]
     pub(super) fn remove(&mut self, token: Token) -> Option<StagedAt> {
-        let Some(place) = self.place(token).filter(|place| *place < self.run.len()) else {
-            return self.rest.remove(&token);
+        let Some(run_index) = self.run_index(token).filter(|run_index| *run_index < self.run.len()) else {
+            return self.others.remove(&token);
         };
-        if place > 0 {
-            self.spill(place);
+        if run_index > 0 {
+            self.spill(run_index);
         }
         self.pop().map(|(_, staged)| staged)
     }
 
     pub(super) fn get(&self, token: Token) -> Option<&StagedAt> {
-        self.place(token).and_then(|place| self.run.get(place)).or_else(|| self.rest.get(&token))
+        self.run_index(token).and_then(|run_index| self.run.get(run_index)).or_else(|| self.others.get(&token))
     }
 
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.run.len() + self.rest.len()
+        self.run.len() + self.others.len()
     }
 
-    /// In no order.
+    /// The appends, in arbitrary order.
     pub(super) fn values(&self) -> impl Iterator<Item = &StagedAt> {
-        self.run.iter().chain(self.rest.values())
+        self.run.iter().chain(self.others.values())
     }
 
-    /// In no order.
+    /// The tokens and their appends, in arbitrary order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Token, &StagedAt)> {
         let tokens = (0..).map(|nth| Token { seq: self.first.seq.wrapping_add(nth), ..self.first });
-        tokens.zip(&self.run).chain(self.rest.iter().map(|(token, staged)| (*token, staged)))
+        tokens.zip(&self.run).chain(self.others.iter().map(|(token, staged)| (*token, staged)))
     }
 
-    /// Bytes of memory that it takes, about.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.run.capacity() * size_of::<StagedAt>() + self.rest.capacity() * size_of::<(Token, StagedAt)>()
+        self.run.capacity() * size_of::<StagedAt>() + self.others.capacity() * size_of::<(Token, StagedAt)>()
     }
 }
 
 impl FromIterator<(Token, StagedAt)> for StagedMap {
     fn from_iter<I: IntoIterator<Item = (Token, StagedAt)>>(staged: I) -> Self {
-        Self { rest: staged.into_iter().collect(), ..Self::default() }
+        Self { others: staged.into_iter().collect(), ..Self::default() }
     }
 }
 
@@ -126,9 +126,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(steps in proptest::collection::vec((any::<bool>(), 0u64..2, 0u64..8, 1u64..5), 1..40)) {
+        fn behaves_like_a_map(steps in proptest::collection::vec((any::<bool>(), 0u64..2, 0u64..8, 1u64..5), 1..40)) {
             let (mut map, mut model) = (StagedMap::default(), BTreeMap::new());
-            // Around the end of the numbers, which a client may send.
+            // Straddle the wraparound of `seq`, since a client may send such values.
             let token = |session, seq: u64| {
                 let session = SessionId { lsn: Lsn(session), ..SessionId::default() };
                 Token { session, seq: seq.wrapping_sub(4), ..Token::default() }

@@ -1,4 +1,5 @@
-//! Power cuts at every step of adding and trimming: the tier opens, and what was reported added is whole.
+//! Power cuts at every step of adding and trimming files. The tier must open, and every acknowledged file must be
+//! intact.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,14 +14,14 @@ use flexlog_storage_pm::ssd::SimFolder;
 struct Expected {
     /// Files that were reported added.
     reported: Vec<Model>,
-    /// The one under way: there or not.
-    under_way: Option<Model>,
-    /// Trim points that are committed: what is at or below them may be gone.
+    /// The file being added, which may or may not survive.
+    in_flight: Option<Model>,
+    /// Committed trim points. Records at or below them may be missing.
     points: BTreeMap<Color, SeqNum>,
 }
 
 impl Expected {
-    /// What is wrong with an image.
+    /// Checks a crash image against the expectation.
     fn check(&self, image: &SimFolder) -> Result<(), String> {
         let tier = open(image).map_err(|error| error.to_string())?;
         let trim = |color: Color| self.points.get(&color).copied();
@@ -37,38 +38,38 @@ impl Expected {
                 return Err(format!("{color}/{at} is {found:?}"));
             }
         }
-        // Of the one under way all or nothing.
-        let under_way = self.under_way.iter().flat_map(|model| model.iter());
-        let mut there = 0;
-        for ((color, at), record) in under_way.clone() {
+        // The file in flight must survive entirely or not at all.
+        let in_flight = self.in_flight.iter().flat_map(|model| model.iter());
+        let mut survivors = 0;
+        for ((color, at), record) in in_flight.clone() {
             match read_one(&tier, color.0, *at).map_err(|error| error.to_string())? {
-                Some(found) if found == *record => there += 1,
+                Some(found) if found == *record => survivors += 1,
                 Some(found) => return Err(format!("{color}/{at} is {found:?}")),
                 None => {}
             }
         }
-        if there != 0 && there != under_way.count() {
-            return Err(format!("{there} records of a file that is not whole"));
+        if survivors != 0 && survivors != in_flight.count() {
+            return Err(format!("{survivors} records of a file that is incomplete"));
         }
-        // What is left of the folder is enough to go on with.
+        // The recovered folder must accept further files.
         add(&tier, &run(77, 0, 3), 99).map_err(|error| error.to_string())?;
         match read_all(&open(image).map_err(|error| error.to_string())?, 77) {
             Ok(found) if found.len() == 3 => Ok(()),
-            other => Err(format!("after going on: {other:?}")),
+            other => Err(format!("after adding a file: {other:?}")),
         }
     }
 }
 
 #[derive(Default)]
-struct Found {
+struct Findings {
     images: usize,
     exhaustive: usize,
-    bad: Vec<String>,
+    errors: Vec<String>,
 }
 
-/// Looks at crash images of `folder` after each of its steps.
-fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc<Mutex<Found>> {
-    let found = Arc::new(Mutex::new(Found::default()));
+/// Checks crash images of `folder` after each of its steps.
+fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc<Mutex<Findings>> {
+    let found = Arc::new(Mutex::new(Findings::default()));
     let (view, expected, into) = (folder.clone(), expected.clone(), found.clone());
     folder.on_step(Box::new(move || {
         let expected = expected.lock().unwrap().clone();
@@ -76,7 +77,7 @@ fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc
         let atoms = view.atoms();
         let mut images: Vec<SimFolder> = (0..seeds).map(|seed| view.crash(seed)).collect();
         images.push(view.copy());
-        // All choices where they are few.
+        // Try every subset if there are few.
         if atoms <= 8 {
             found.exhaustive += 1;
             images.extend((0..1u64 << atoms).map(|choice| view.crash_with(choice)));
@@ -84,7 +85,7 @@ fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc
         for image in images {
             found.images += 1;
             if let Err(error) = expected.check(&image) {
-                found.bad.push(error);
+                found.errors.push(error);
             }
         }
     }));
@@ -93,7 +94,7 @@ fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc
 
 /// A few rounds of adding and trimming, with a crash at each step. `skips_sync` plants a bug: the manifest lists files
 /// whose data was never made durable.
-fn story(seed: u64, skips_sync: bool, holes: bool) -> Found {
+fn run_workload(seed: u64, skips_sync: bool, holes: bool) -> Findings {
     let folder = SimFolder::new();
     if !holes {
         folder.without_holes();
@@ -117,12 +118,12 @@ fn story(seed: u64, skips_sync: bool, holes: bool) -> Found {
             }
             *next = to;
         }
-        expected.lock().unwrap().under_way = Some(model.clone());
+        expected.lock().unwrap().in_flight = Some(model.clone());
         let meta = add(&tier, &model, round).unwrap();
         assert_eq!(meta.records, model.len() as u64);
         {
             let mut expected = expected.lock().unwrap();
-            expected.under_way = None;
+            expected.in_flight = None;
             expected.reported.push(model);
         }
         let color = draw.draw() % 3;
@@ -144,23 +145,23 @@ fn story(seed: u64, skips_sync: bool, holes: bool) -> Found {
 fn a_power_cut_at_any_step_loses_nothing_that_was_reported() {
     let (mut images, mut exhaustive) = (0, 0);
     for seed in 0..6 {
-        let found = story(seed, false, seed % 3 != 2);
+        let found = run_workload(seed, false, seed % 3 != 2);
         assert!(
-            found.bad.is_empty(),
+            found.errors.is_empty(),
             "seed {seed}: {} of {} images, first {}",
-            found.bad.len(),
+            found.errors.len(),
             found.images,
-            found.bad[0]
+            found.errors[0]
         );
         images += found.images;
         exhaustive += found.exhaustive;
     }
-    eprintln!("{images} images, at {exhaustive} steps all there are");
+    eprintln!("{images} images, {exhaustive} steps checked exhaustively");
     assert!(images > 1000 && exhaustive > 50, "{images} {exhaustive}");
 }
 
 #[test]
 fn a_manifest_before_its_data_is_caught() {
-    let found = story(1, true, true);
-    assert!(!found.bad.is_empty(), "{} images", found.images);
+    let found = run_workload(1, true, true);
+    assert!(!found.errors.is_empty(), "{} images", found.images);
 }
