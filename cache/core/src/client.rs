@@ -76,7 +76,7 @@ pub enum Input<'a> {
     Reconnect,
 }
 
-/// What a cache's driver must do, in order.
+/// An action for a cache's driver. Outputs must be performed in order.
 #[derive(Debug)]
 pub enum Output {
     /// Connect to the site with this index, and get a token.
@@ -187,8 +187,8 @@ pub struct CacheCore {
     /// The run of the last transaction since the start, and its count.
     run: Option<(Run, u64)>,
     /// The number of random values derived from the seed.
-    draws: u64,
-    /// A site has said that the token belongs to another user than the disk.
+    random_draws: u64,
+    /// A site has reported that the token belongs to another user than the disk.
     is_locked: bool,
     outputs: Vec<Output>,
 }
@@ -231,7 +231,7 @@ impl CacheCore {
             links: Links::default(),
             outbox: Outbox::default(),
             calls: Calls::default(),
-            draws: 0,
+            random_draws: 0,
             is_locked: false,
             outputs: Vec::new(),
         }
@@ -240,8 +240,8 @@ impl CacheCore {
     /// Handles an input.
     pub fn handle(&mut self, now: Millis, input: Input<'_>) {
         match input {
-            Input::Opened(connection, token) => self.opened(now, connection, token),
-            Input::Frame(connection, frame) => self.frame(now, connection, frame),
+            Input::Opened(connection, token) => self.on_opened(now, connection, token),
+            Input::Frame(connection, frame) => self.on_frame(now, connection, frame),
             Input::Closed(connection, why) => self.fail(now, connection, why),
             Input::Saved(outcome) => self.journal.saved(now, outcome),
             Input::DiskLost => self.journal.rewrite(),
@@ -259,13 +259,13 @@ impl CacheCore {
             let omitted = self.omitted_scopes(extent);
             self.outputs.push(Output::Save(self.journal.next_save(&self.state, omitted)));
         }
-        self.ask_for_created(now);
+        self.request_created(now);
         self.send_transactions(now);
         self.send_presences(now);
         std::mem::take(&mut self.outputs)
     }
 
-    /// When [`CacheCore::outputs`] must be called if there is no input.
+    /// The time at which [`CacheCore::outputs`] must be called if no input arrives.
     #[must_use]
     pub fn deadline(&self) -> Millis {
         if self.tabs.is_following {
@@ -309,7 +309,7 @@ impl CacheCore {
         self.announce_changed(names);
     }
 
-    /// Why transactions that are not saved can be neither saved nor sent. Until that ends, commits fail.
+    /// The reason why unsaved transactions can be neither saved nor sent. Commits fail while there is one.
     #[must_use]
     pub fn stall(&self) -> Option<String> {
         if self.tabs.is_following {
@@ -320,7 +320,7 @@ impl CacheCore {
         Some(["writes cannot be saved or sent (", why, "): free some space, and keep the cache open"].concat())
     }
 
-    /// Whether a site has said that the token belongs to another user than the disk.
+    /// Whether a site has reported that the token belongs to another user than the disk.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         self.is_locked
@@ -356,7 +356,7 @@ impl CacheCore {
         let (run, count) = match self.run {
             Some((run, count)) if run.day == day => (run, count + 1),
             _ if self.state.runs().len() >= MAX_RUNS => return Err(Stop::Full),
-            _ => (Run::new(Secret(self.draw()), day), 1),
+            _ => (Run::new(Secret(self.draw_random()), day), 1),
         };
         self.run = Some((run, count));
         let ticket = Ticket(self.state.last.0 + 1);
@@ -370,9 +370,9 @@ impl CacheCore {
         self.state.apply(change);
     }
 
-    fn draw(&mut self) -> [u8; 16] {
-        self.draws += 1;
-        self.config.seed.derive(&self.draws.to_le_bytes())
+    fn draw_random(&mut self) -> [u8; 16] {
+        self.random_draws += 1;
+        self.config.seed.derive(&self.random_draws.to_le_bytes())
     }
 
     fn announce_changed(&mut self, names: Vec<Name>) {
@@ -413,7 +413,7 @@ impl CacheCore {
         if self.tabs.is_following { self.tabs.head.is_offline } else { self.links.is_offline(self.config.sites) }
     }
 
-    /// The stable vector that its objects are as of.
+    /// The stable vector of the cached objects.
     #[must_use]
     pub fn vector(&self) -> &Vector {
         &self.state.point.vector
@@ -425,7 +425,7 @@ impl CacheCore {
         self.state.time
     }
 
-    /// The transactions on top of its vector, the oldest first: ticket, run, count and what each does.
+    /// The queued transactions, oldest first: the ticket, run, count and body of each.
     pub fn queue(&self) -> impl Iterator<Item = (Ticket, crate::RunId, u64, &Body)> {
         self.state.queue.iter().map(|entry| (entry.ticket, entry.run.id, entry.count, &entry.body))
     }

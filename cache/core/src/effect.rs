@@ -3,7 +3,7 @@
 use crate::reserved::{self, Key};
 use crate::{Blob, Op, Table};
 
-/// What an operation does. Values are canonical JSON.
+/// The effect of an operation. Values are canonical JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the variants describe their fields")]
@@ -57,7 +57,7 @@ impl<'a> Effect<'a> {
 }
 
 impl crate::Write {
-    /// What this write does. A deletion comes first, since it replaces the transaction's earlier operations.
+    /// The effects of this write. A deletion comes first, since it replaces the transaction's earlier operations.
     #[must_use]
     pub fn effects(&self) -> Vec<Effect<'_>> {
         let mut effects = Vec::new();

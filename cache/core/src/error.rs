@@ -13,7 +13,9 @@ pub enum Stop {
     #[error("'{0}' needs a site, and none answers: try again when the cache is online, or hold it beforehand")]
     Offline(String),
     /// The user may not read or write this name, or only procedures may write it.
-    #[error("no right to '{0}': reconnect with a token that has it, or call a procedure if the name is strict")]
+    #[error(
+        "no right to '{0}': reconnect with a token that grants it (for a write to a strict name, call a procedure)"
+    )]
     Denied(String),
     /// Too many transactions or calls wait for a site.
     #[error("too many writes are waiting for a site: try again once earlier transactions are durable")]
@@ -50,7 +52,7 @@ pub enum Refusal {
     )]
     TooLarge(String),
     /// The transaction is malformed.
-    #[error("the site refused a write, as {0}: correct it, and write again")]
+    #[error("the site refused a write, because {0}: correct it, and write again")]
     Invalid(String),
     /// It was in flight when the cache went offline, and the sites no longer know whether they accepted it.
     #[error(

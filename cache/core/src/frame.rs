@@ -24,7 +24,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 /// The frames of a message.
 pub fn split<T: Serialize>(message: &T) -> impl Iterator<Item = Vec<u8>> + use<T> {
-    let (bytes, part_bytes) = (encode(message), MAX_FRAME_BYTES - 1);
+    let bytes = encode(message);
+    let part_bytes = MAX_FRAME_BYTES - 1;
     (0..bytes.len().max(1)).step_by(part_bytes).map(move |start| {
         let end = bytes.len().min(start + part_bytes);
         [&[u8::from(end < bytes.len())], &bytes[start..end]].concat()

@@ -31,7 +31,7 @@ fn value(text: &str, depth: usize) -> Option<&str> {
     loop {
         if close == "}" {
             let mut key = Vec::new();
-            rest = string(rest, &mut |letter| key.extend_from_slice(letter.encode_utf16(&mut [0; 2])))?;
+            rest = string(rest, &mut |character| key.extend_from_slice(character.encode_utf16(&mut [0; 2])))?;
             rest = rest.strip_prefix(":")?;
             if previous_key.is_some_and(|previous| previous >= key) {
                 return None;
@@ -48,13 +48,13 @@ fn value(text: &str, depth: usize) -> Option<&str> {
 
 /// Passes the characters of a string to `each`, and returns the text after it.
 fn string<'a>(text: &'a str, each: &mut dyn FnMut(char)) -> Option<&'a str> {
-    let mut letters = text.strip_prefix("\"")?.chars();
+    let mut characters = text.strip_prefix("\"")?.chars();
     loop {
-        each(match letters.next()? {
-            '"' => return Some(letters.as_str()),
+        each(match characters.next()? {
+            '"' => return Some(characters.as_str()),
             '\0'..' ' => return None,
-            '\\' => match letters.next()? {
-                letter @ ('"' | '\\') => letter,
+            '\\' => match characters.next()? {
+                character @ ('"' | '\\') => character,
                 'b' => '\x08',
                 't' => '\t',
                 'n' => '\n',
@@ -63,13 +63,14 @@ fn string<'a>(text: &'a str, each: &mut dyn FnMut(char)) -> Option<&'a str> {
                 'u' => {
                     let mut code = 0;
                     for _ in 0..4 {
-                        code = code * 16 + letters.next().filter(|digit| !digit.is_ascii_uppercase())?.to_digit(16)?;
+                        code =
+                            code * 16 + characters.next().filter(|digit| !digit.is_ascii_uppercase())?.to_digit(16)?;
                     }
                     char::from_u32(code).filter(|_| matches!(code, 0..=7 | 11 | 14..32))?
                 }
                 _ => return None,
             },
-            letter => letter,
+            character => character,
         });
     }
 }

@@ -14,7 +14,7 @@ use crate::{Access, Day, Json, Name, Object, Refusal, RunId, Scope, Secret, Stam
 /// The version of these messages.
 pub const VERSION: u32 = 1;
 
-/// A cache that knows lists, deletions and presence adds this to [`Resume::hashes`]. A site that knows them too removes
+/// A cache with lists, deletions and presence adds this to [`Resume::hashes`]. A site that supports them too removes
 /// it, while an older one returns it in [`Welcome::stale`], like any hash that it does not know.
 pub(crate) const EXTENSIONS: [u8; 8] = *b"extended";
 
@@ -133,16 +133,16 @@ pub struct Resume {
     /// The runs that it waits for.
     pub runs: Vec<Secret>,
     /// The scopes that it follows.
-    #[serde(deserialize_with = "few_scopes")]
+    #[serde(deserialize_with = "bounded_scopes")]
     pub scopes: Vec<Scope>,
     /// [`Object::hash`] of each object that it has.
     pub hashes: Vec<[u8; 8]>,
 }
 
 /// A decoded scope takes many times its encoded size, so the count is checked while decoding.
-fn few_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::Error> {
-    struct Few;
-    impl<'de> Visitor<'de> for Few {
+fn bounded_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::Error> {
+    struct BoundedScopes;
+    impl<'de> Visitor<'de> for BoundedScopes {
         type Value = Vec<Scope>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -155,7 +155,7 @@ fn few_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, 
             if all.len() > MAX_RESUMED_SCOPES.0 { Err(de::Error::invalid_length(all.len(), &self)) } else { Ok(all) }
         }
     }
-    deserializer.deserialize_seq(Few)
+    deserializer.deserialize_seq(BoundedScopes)
 }
 
 impl ToSite {

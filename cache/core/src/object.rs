@@ -155,7 +155,7 @@ impl Fingerprint {
 impl Object {
     /// Applies an operation of the transaction with this stamp.
     pub fn apply(&mut self, stamp: Stamp, op: &Op) {
-        let removed_items = self.apply_alone(stamp, op);
+        let removed_items = self.apply_keeping_orphans(stamp, op);
         let item = if let Op::Put { table, key, .. } = op { reserved::item_key(*table, key) } else { None };
         // An item's id is never used again, so once it is removed, concurrent moves and updates can be dropped.
         for item in removed_items.into_iter().chain(item.map(Arc::from)) {
@@ -171,7 +171,7 @@ impl Object {
 
     /// Applies an operation, but keeps the moves and updates of list items that this object lacks, as a patch must.
     /// Returns the keys of the items that a deletion has removed.
-    pub(crate) fn apply_alone(&mut self, stamp: Stamp, op: &Op) -> Vec<Arc<str>> {
+    pub(crate) fn apply_keeping_orphans(&mut self, stamp: Stamp, op: &Op) -> Vec<Arc<str>> {
         let mut removed_items = Vec::new();
         if let Some(stamps) = reserved::deleted_stamps(op) {
             let deleted: Vec<Slot> = self.puts.keys().filter(|slot| stamps.contains(&slot.2)).cloned().collect();

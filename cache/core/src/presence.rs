@@ -48,12 +48,12 @@ pub struct Peer {
     pub state: Json,
 }
 
-/// What to encode in order to send a presence message.
+/// Prefixes a presence message with its tag, ready to be encoded.
 pub fn tagged<T: Serialize>(message: &T) -> (u8, &T) {
     (TAG, message)
 }
 
-/// Decodes a whole message if it is one of presence.
+/// Decodes a whole message if it is a presence message.
 #[must_use]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     frame::decode(bytes.strip_prefix(&[TAG])?)

@@ -7,12 +7,12 @@
 //! the process before it is in the history, and a process that finds another's records there is [`End::Deposed`] and
 //! reloads the snapshot.
 
+mod admission;
+mod bootstrap;
 mod erasure;
-mod founding;
 mod group;
 mod history;
 mod home;
-mod judge;
 mod ledger;
 mod legacy;
 mod parts;
@@ -33,11 +33,11 @@ use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 
+pub use self::admission::canonical;
+pub use self::bootstrap::Beginning;
 pub use self::erasure::Erasure;
-pub use self::founding::Beginning;
 pub use self::group::{Group, Member};
 use self::history::History;
-pub use self::judge::canonical;
 pub use self::ledger::Ledger;
 pub use self::parts::Parts;
 use self::peers::Peer;
@@ -46,7 +46,7 @@ use self::pruning::Pruning;
 use self::recent::Recent;
 pub use self::record::{FormatError, Mark, Position, Record, Transaction};
 use self::sessions::Sessions;
-use self::upgrade::Obstacle;
+use self::upgrade::UpgradeBlocker;
 pub use self::upgrade::writer_id;
 use self::users::Users;
 use crate::limits::{HEARTBEAT, REMEMBERED_DAYS};
@@ -163,7 +163,7 @@ pub enum Input {
     Resign,
 }
 
-/// What a site's driver must do, in order.
+/// An action for a site's driver. Outputs must be performed in order.
 #[derive(Debug)]
 pub enum Output {
     /// Read this site's history from this position to its tail. If part of that was trimmed, reload the snapshot.
@@ -245,12 +245,12 @@ pub struct SiteCore {
     /// The newest mark in the history or its queue, updated with later changes.
     mark: Mark,
     /// When the next mark is due.
-    mark_at: Millis,
+    next_mark_at: Millis,
     /// The dots whose append is confirmed.
     durable: Vector,
     peers: BTreeMap<SiteId, Peer>,
-    /// Why records that older sites cannot read must wait.
-    obstacle: Option<Obstacle>,
+    /// The site that delays records which older releases cannot read.
+    upgrade_blocker: Option<UpgradeBlocker>,
     streams: u64,
     pruning: Pruning,
     sessions: Sessions,
@@ -275,9 +275,9 @@ impl SiteCore {
             pruning: Pruning::new(ledger.bytes()),
             ledger,
             mark: first,
-            mark_at: 0,
+            next_mark_at: 0,
             peers: BTreeMap::new(),
-            obstacle: None,
+            upgrade_blocker: None,
             streams: 0,
             sessions: Sessions::default(),
             users: Users::default(),
@@ -291,20 +291,20 @@ impl SiteCore {
 
     /// Handles an input.
     pub fn handle(&mut self, now: Millis, input: Input) {
-        if self.history.is_over() {
+        if self.history.is_stopped() {
             return;
         }
         match input {
             Input::Day(day) => self.advance_day(day),
-            Input::Record(position, bytes) => self.own_record(now, position, &bytes),
-            Input::ReadDone(outcome) => self.read_done(now, outcome),
-            Input::Appended(outcome) => self.appended(now, outcome),
-            Input::Peer(stream, position, bytes) => self.peer_record(now, stream, position, bytes),
-            Input::PeerFailed(stream, why) => self.peer_failed(now, stream, why),
-            Input::SnapshotDone(outcome) => self.snapshot_done(now, outcome),
-            Input::Compacted(name, count, merged) => self.compacted(name, count, merged),
-            Input::Entered(session, user) => self.entered(now, session, user),
-            Input::Message(session, message, length) => self.message(now, session, message, length),
+            Input::Record(position, bytes) => self.on_own_record(now, position, &bytes),
+            Input::ReadDone(outcome) => self.on_read_done(now, outcome),
+            Input::Appended(outcome) => self.on_appended(now, outcome),
+            Input::Peer(stream, position, bytes) => self.on_peer_record(now, stream, position, bytes),
+            Input::PeerFailed(stream, why) => self.on_peer_failed(now, stream, why),
+            Input::SnapshotDone(outcome) => self.on_snapshot_done(now, outcome),
+            Input::Compacted(name, count, merged) => self.on_compacted(name, count, merged),
+            Input::Entered(session, user) => self.on_session_start(now, session, user),
+            Input::Message(session, message, length) => self.on_message(now, session, message, length),
             Input::Left(session) => self.forget_session(session),
             Input::Resign => self.hand_over(End::Resigned),
         }
@@ -312,13 +312,13 @@ impl SiteCore {
 
     /// Returns the outputs that are due.
     pub fn outputs(&mut self, now: Millis) -> Vec<Output> {
-        if !self.history.is_over() {
+        if !self.history.is_stopped() {
             if self.is_writing() {
                 self.follow_peers(now);
-                self.obstacle = self.find_obstacle(now);
+                self.upgrade_blocker = self.find_upgrade_blocker(now);
                 self.answer_calls();
                 self.prune(now);
-                if now >= self.mark_at && !self.history.is_stuck(now) {
+                if now >= self.next_mark_at && !self.history.is_stalled(now) {
                     self.queue_mark(now);
                 }
             }
@@ -337,7 +337,7 @@ impl SiteCore {
     /// Whether [`SiteCore::outputs`] has more to do at once.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.has_calls_to_answer() || self.sessions.work >= serving::WORK_AT_ONCE
+        self.has_calls_to_answer() || self.sessions.work >= serving::MAX_BATCH_WORK_BYTES
     }
 
     /// The site's state.
@@ -428,7 +428,7 @@ impl SiteCore {
     }
 
     fn queue_mark(&mut self, now: Millis) {
-        self.mark_at = now + HEARTBEAT;
+        self.next_mark_at = now + HEARTBEAT;
         self.mark.group.set_strict(self.mark.site, &self.config.strict);
         // No site accepts a transaction of such a run any more, and all accepted ones have been copied.
         let days = self.peers.values().map(|peer| peer.last_mark.as_ref().map_or(Day(0), |last_mark| last_mark.day));

@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// Makes a change that concerns only this write's keys, and keeps the order of its list up to date.
-    fn keeping_order(&mut self, write: &Write, change: &mut dyn FnMut(&mut Self)) {
+    fn with_order_updated(&mut self, write: &Write, change: &mut dyn FnMut(&mut Self)) {
         let name = &write.name;
         let mut is_deletion = false;
         let mut places = Vec::new();
@@ -175,21 +175,21 @@ impl Store {
 
     /// Applies a stable write.
     pub(crate) fn apply(&mut self, stamp: Stamp, write: &Write) {
-        self.keeping_order(write, &mut |store| {
+        self.with_order_updated(write, &mut |store| {
             store.change(&write.name, |object| write.ops.iter().for_each(|op| object.apply(stamp, op)));
         });
     }
 
     /// Adds an unstable write to its object's patch.
     pub(crate) fn push(&mut self, stamp: Stamp, write: &Write) {
-        self.keeping_order(write, &mut |store| store.add_to_patch(stamp, write));
+        self.with_order_updated(write, &mut |store| store.add_to_patch(stamp, write));
     }
 
     fn add_to_patch(&mut self, stamp: Stamp, write: &Write) {
         let patch = self.patches.entry(write.name.clone()).or_default();
         patch.writes += 1;
         for op in &write.ops {
-            patch.added.apply_alone(stamp, op);
+            patch.added.apply_keeping_orphans(stamp, op);
             if let Some(stamps) = reserved::deleted_stamps(op) {
                 patch.deleted.extend(&stamps);
             } else if let Op::Put { table, key, seen, .. } = op {
@@ -200,10 +200,10 @@ impl Store {
 
     /// Removes a write from its patch, after it and its dependencies were applied to the stable object.
     pub(crate) fn retire(&mut self, stamp: Stamp, write: &Write) {
-        self.keeping_order(write, &mut |store| store.take_from_patch(stamp, write));
+        self.with_order_updated(write, &mut |store| store.remove_from_patch(stamp, write));
     }
 
-    fn take_from_patch(&mut self, stamp: Stamp, write: &Write) {
+    fn remove_from_patch(&mut self, stamp: Stamp, write: &Write) {
         let Some(patch) = self.patches.get_mut(&write.name) else { return };
         patch.writes -= 1;
         if patch.writes == 0 {
@@ -225,7 +225,7 @@ impl Store {
     }
 
     /// Removes all unstable writes.
-    pub(crate) fn clear_top(&mut self) {
+    pub(crate) fn clear_overlay(&mut self) {
         std::mem::take(&mut self.patches).keys().for_each(|name| self.sort_list(name));
     }
 }

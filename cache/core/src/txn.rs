@@ -12,7 +12,7 @@ use crate::validate::validate;
 use crate::view::View;
 use crate::{Author, Blob, Json, Name, Op, Scope, Stamp, Stop, Store, Table, Write, Writes, gather, reserved};
 
-/// What a transaction runs on: a cache, or for a procedure the home site.
+/// The data source of a transaction: a cache, or the home site for a procedure.
 pub trait Source {
     /// Its objects.
     fn store(&self) -> &Store;

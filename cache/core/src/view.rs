@@ -1,4 +1,4 @@
-//! Reads one name through three layers: the stable object, the unstable writes on top, and a transaction's own.
+//! Reads one name through three layers: the stable object, the unstable writes, and a transaction's own writes.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl<'a> View<'a> {
         entries.iter().filter_map(|entry| Some((entry.key.clone(), entry.value?.clone()))).collect()
     }
 
-    /// Where a list item is; `None` if it is not in the list.
+    /// The position of a list item; `None` if it is not in the list.
     pub(crate) fn place(&self, key: &Arc<str>) -> Option<Place> {
         let inserted = self.get(Table::Set, key)?;
         let moved = self.get(Table::Set, &reserved::join(key, reserved::POSITION));

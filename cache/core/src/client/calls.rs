@@ -15,7 +15,7 @@ pub(super) struct Calls {
     waiting_bytes: usize,
     /// The call that is committed and has no answer.
     pub(super) open: Option<(CallId, Entry)>,
-    made: u32,
+    last_id: u32,
 }
 
 impl Calls {
@@ -25,10 +25,10 @@ impl Calls {
         if self.waiting.len() >= MAX_CALLS || self.waiting_bytes + body.size() > MAX_QUEUE_BYTES {
             return Err(Stop::Full);
         }
-        self.made = self.made.wrapping_add(1);
+        self.last_id = self.last_id.wrapping_add(1);
         self.waiting_bytes += body.size();
-        self.waiting.push_back((CallId(self.made), body));
-        Ok(CallId(self.made))
+        self.waiting.push_back((CallId(self.last_id), body));
+        Ok(CallId(self.last_id))
     }
 
     pub(super) fn open_run(&self) -> Option<Run> {
@@ -39,7 +39,8 @@ impl Calls {
 impl CacheCore {
     /// Commits the next call once there is a site for it. Offline, the waiting calls fail without effect.
     pub(super) fn commit_next_call(&mut self) {
-        let (is_offline, is_ready) = (self.is_offline(), self.day().is_some());
+        let is_offline = self.is_offline();
+        let is_ready = self.day().is_some();
         while (is_offline || is_ready && self.calls.open.is_none())
             && let Some((call, body)) = self.calls.waiting.pop_front()
         {

@@ -29,16 +29,16 @@ pub(super) struct Interests {
     weight: usize,
     capacity: usize,
     /// Created names that the site has not been asked for yet.
-    unasked: Vec<Scope>,
+    unrequested: Vec<Scope>,
 }
 
 impl Interests {
     pub(super) fn new(state: &State, capacity: usize) -> Self {
         let mut interests =
-            Self { all: BTreeMap::new(), ring: VecDeque::new(), weight: 0, capacity, unasked: Vec::new() };
+            Self { all: BTreeMap::new(), ring: VecDeque::new(), weight: 0, capacity, unrequested: Vec::new() };
         for scope in state.scopes.iter().chain(&state.created) {
             interests.all.insert(scope.clone(), Box::default());
-            interests.weigh(scope, state);
+            interests.update_weight(scope, state);
         }
         interests
     }
@@ -53,8 +53,8 @@ impl Interests {
         }
     }
 
-    /// Notes that a scope was held or released, has arrived or failed.
-    fn weigh(&mut self, scope: &Scope, state: &State) {
+    /// Recomputes the weight of a scope after it was held, released, fetched or refused.
+    fn update_weight(&mut self, scope: &Scope, state: &State) {
         let Some(interest) = self.all.get_mut(scope) else { return };
         self.weight -= std::mem::take(&mut interest.weight);
         if interest.holds > 0 {
@@ -72,7 +72,7 @@ impl Interests {
     }
 
     /// Removes and returns the next scope to evict.
-    fn victim(&mut self) -> Option<Scope> {
+    fn next_victim(&mut self) -> Option<Scope> {
         while self.weight > self.capacity {
             let scope = self.ring.pop_front()?;
             let Some(interest) = self.all.get_mut(&scope) else { continue };
@@ -91,7 +91,7 @@ impl Interests {
 }
 
 impl CacheCore {
-    /// Fetches a scope if need be, and keeps it until [`CacheCore::release`] is called with what this returns.
+    /// Fetches a scope if necessary, and keeps it until [`CacheCore::release`] is called with what this returns.
     pub fn hold(&mut self, now: Millis, scope: &Scope) -> Scope {
         // Requested even within a cached prefix: the user may lose the right to the prefix and keep this one.
         let scope = scope.clone();
@@ -99,9 +99,9 @@ impl CacheCore {
         let interest = self.interests.all.entry(scope.clone()).or_default();
         interest.holds += 1;
         if interest.failure.take().is_some() || is_new {
-            self.ask(now, &scope);
+            self.request_scope(now, &scope);
         }
-        self.interests.weigh(&scope, &self.state);
+        self.interests.update_weight(&scope, &self.state);
         self.journal.require(scope.as_str());
         scope
     }
@@ -109,7 +109,7 @@ impl CacheCore {
     /// Lets a name read as empty until it arrives, and fetches it.
     pub(super) fn create(&mut self, scope: Scope) {
         self.interests.all.entry(scope.clone()).or_default().failure = None;
-        self.interests.unasked.push(scope.clone());
+        self.interests.unrequested.push(scope.clone());
         if self.tabs.is_following {
             self.tabs.created.push(scope.clone());
         }
@@ -125,7 +125,7 @@ impl CacheCore {
     /// Evicts a scope that the leader lacks.
     pub(super) fn forget(&mut self, scope: Scope) {
         self.change(Change::Evicted(scope.clone()));
-        self.interests.weigh(&scope, &self.state);
+        self.interests.update_weight(&scope, &self.state);
         if self.interests.all.get(&scope).is_some_and(|interest| interest.holds == 0) {
             self.interests.all.remove(&scope);
             self.interests.ring.retain(|other| *other != scope);
@@ -150,14 +150,14 @@ impl CacheCore {
         omitted
     }
 
-    pub(super) fn ask_for_created(&mut self, now: Millis) {
-        std::mem::take(&mut self.interests.unasked).iter().for_each(|scope| self.ask(now, scope));
+    pub(super) fn request_created(&mut self, now: Millis) {
+        std::mem::take(&mut self.interests.unrequested).iter().for_each(|scope| self.request_scope(now, scope));
     }
 
-    /// Whether a held scope is there. It can change with each input.
+    /// Whether a held scope is cached. The result can change with each input.
     ///
     /// # Errors
-    /// Why it does not come: [`Stop::Offline`], [`Stop::Denied`], [`Stop::TooLarge`].
+    /// The reason why it cannot be fetched: [`Stop::Offline`], [`Stop::Denied`], [`Stop::TooLarge`].
     pub fn has(&self, held: &Scope) -> Result<bool, Stop> {
         match (self.locate(held.as_str()), self.interests.all.get(held).and_then(|interest| interest.failure.as_ref()))
         {
@@ -172,26 +172,27 @@ impl CacheCore {
     pub fn release(&mut self, held: &Scope) {
         let Some(interest) = self.interests.all.get_mut(held) else { return };
         interest.holds = interest.holds.saturating_sub(1);
-        let is_here = self.state.scopes.contains(held) || self.state.created.contains(held);
-        if interest.holds == 0 && !is_here && !self.links.was_asked(held) {
+        let is_cached = self.state.scopes.contains(held) || self.state.created.contains(held);
+        if interest.holds == 0 && !is_cached && !self.links.was_requested(held) {
             self.interests.all.remove(held);
         }
-        self.interests.weigh(held, &self.state);
+        self.interests.update_weight(held, &self.state);
     }
 
     /// Evicts scopes above the capacity. Call it at the end of a transaction that held a scope.
     pub fn shrink(&mut self, now: Millis) {
         while self.links.site().is_some()
-            && let Some(scope) = self.interests.victim()
+            && let Some(scope) = self.interests.next_victim()
         {
             self.send(now, &ToSite::Unfollow(scope.clone()));
             self.change(Change::Evicted(scope));
         }
     }
 
-    /// Applies an update, and notes what it says of scopes.
+    /// Applies an update, and records which scopes have arrived or failed.
     pub(super) fn apply_update(&mut self, now: Millis, update: Box<Update>) {
-        let (arrived, failed) = (update.arrived.clone(), update.failed.clone());
+        let arrived = update.arrived.clone();
+        let failed = update.failed.clone();
         let has_new = arrived.iter().any(|scope| !self.state.scopes.contains(scope));
         let has_lost = failed.iter().any(|(scope, _)| self.state.scopes.contains(scope));
         self.change(Change::Updated(update));
@@ -205,7 +206,7 @@ impl CacheCore {
         {
             self.links.answered(&scope);
             self.interests.all.entry(scope.clone()).or_default().failure = failure;
-            self.interests.weigh(&scope, &self.state);
+            self.interests.update_weight(&scope, &self.state);
         }
         if has_new {
             self.shrink(now);
@@ -213,23 +214,23 @@ impl CacheCore {
     }
 
     /// Evicts the scopes that did not fit into the `Resume` message.
-    pub(super) fn evict_unnamed(&mut self) {
-        let unnamed: Vec<Scope> =
-            self.state.scopes.iter().filter(|scope| !self.links.was_asked(scope)).cloned().collect();
-        for scope in unnamed {
+    pub(super) fn evict_unlisted(&mut self) {
+        let unlisted: Vec<Scope> =
+            self.state.scopes.iter().filter(|scope| !self.links.was_requested(scope)).cloned().collect();
+        for scope in unlisted {
             self.change(Change::Evicted(scope.clone()));
-            self.interests.weigh(&scope, &self.state);
+            self.interests.update_weight(&scope, &self.state);
         }
     }
 
     /// Requests the scopes that did not fit into the `Resume` message, or were held since.
-    pub(super) fn ask_for_missing(&mut self, now: Millis) {
+    pub(super) fn request_missing(&mut self, now: Millis) {
         let mut missing = Vec::new();
         for (scope, interest) in &self.interests.all {
             if interest.failure.is_none() && !self.state.scopes.contains(scope) {
                 missing.push(scope.clone());
             }
         }
-        missing.iter().for_each(|scope| self.ask(now, scope));
+        missing.iter().for_each(|scope| self.request_scope(now, scope));
     }
 }

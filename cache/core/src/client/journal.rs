@@ -2,7 +2,7 @@
 //! than it.
 //!
 //! A checkpoint needs space beside the one that it replaces. If it fails, smaller [extents](Extent) are tried. They
-//! omit objects only from the disk, so a failure that passes costs nothing in memory.
+//! omit objects only from the disk, so a transient failure costs nothing in memory.
 //!
 //! | bytes of a save | |
 //! |---|---|
@@ -23,13 +23,13 @@ const FORMAT: u8 = 1;
 /// Format 2 is not assigned.
 const EXTENDED_FORMAT: u8 = 3;
 /// The overhead of a save, so that a start does not read very many small ones.
-const SAVE_BYTES: usize = 1 << 10;
+const SAVE_OVERHEAD_BYTES: usize = 1 << 10;
 const MIN_CHECKPOINT_BYTES: usize = 64 << 10;
-const RETRY: Millis = 1000;
+const RETRY_DELAY: Millis = 1000;
 /// The longest time until a full checkpoint is tried again.
-const MAX_PAUSE: Millis = 60_000;
-/// After failing for so long, the disk counts as broken.
-const PATIENCE: Millis = 4000;
+const MAX_BACKOFF: Millis = 60_000;
+/// The disk counts as broken once saves have failed for this long.
+const BROKEN_AFTER: Millis = 4000;
 
 /// The objects that a checkpoint contains. It always has the queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub enum LoadError {
     )]
     Newer(u8),
     /// Its checksum or its contents are invalid.
-    #[error("it is damaged: delete it to start anew, which loses the writes that were not sent")]
+    #[error("it is damaged: delete it to start over, which loses the writes that were not sent")]
     Damaged,
 }
 
@@ -77,21 +77,21 @@ pub(super) struct Journal {
     /// Changes that no save has yet.
     buffer: Vec<u8>,
     /// The last change, if it is a heartbeat. It is saved with the next other change.
-    idle: Option<Box<Update>>,
+    last_heartbeat: Option<Box<Update>>,
     changes: u64,
     /// The save in flight, and whether it is a checkpoint.
     saving: Option<(Progress, bool)>,
     saved: Progress,
-    /// No transaction is sent until so many changes are saved.
+    /// No transaction is sent until this many changes are saved.
     barrier: u64,
     /// The bytes that may be appended before a checkpoint is due.
-    space: usize,
+    append_budget: usize,
     extent: Extent,
     /// The scopes that the last checkpoint lacks.
     omitted: BTreeSet<Scope>,
     /// When [`Extent::All`] is tried again.
     retry_at: Option<Millis>,
-    pause: Millis,
+    backoff: Millis,
     failing_since: Option<Millis>,
     is_broken: bool,
     /// Why held objects or transactions cannot be saved.
@@ -105,7 +105,8 @@ fn checksum(format: u8, bytes: &[u8]) -> [u8; 8] {
 
 impl Journal {
     pub(super) fn load(saves: &[impl AsRef<[u8]>], has_disk: bool) -> Result<(State, Self), LoadError> {
-        let (mut state, mut journal) = (State::default(), Self { has_disk, ..Self::default() });
+        let mut state = State::default();
+        let mut journal = Self { has_disk, ..Self::default() };
         let mut is_first = true;
         for save in saves.iter().map(AsRef::as_ref) {
             let mut rest = match save.split_first_chunk::<9>() {
@@ -115,7 +116,7 @@ impl Journal {
                 }
                 _ => return Err(LoadError::Damaged),
             };
-            journal.count(save.len(), is_first);
+            journal.update_budget(save.len(), is_first);
             while !rest.is_empty() {
                 let change;
                 (change, rest) = postcard::take_from_bytes(rest).map_err(|_| LoadError::Damaged)?;
@@ -135,9 +136,12 @@ impl Journal {
         Self { has_disk: true, changes: 1, saved, barrier: has_queue.into(), ..Self::default() }
     }
 
-    fn count(&mut self, bytes: usize, is_whole: bool) {
-        self.space =
-            if is_whole { bytes.max(MIN_CHECKPOINT_BYTES) } else { self.space.saturating_sub(bytes + SAVE_BYTES) };
+    fn update_budget(&mut self, bytes: usize, is_whole: bool) {
+        self.append_budget = if is_whole {
+            bytes.max(MIN_CHECKPOINT_BYTES)
+        } else {
+            self.append_budget.saturating_sub(bytes + SAVE_OVERHEAD_BYTES)
+        };
     }
 
     pub(super) fn record(&mut self, change: &Change, state: &State) {
@@ -146,7 +150,7 @@ impl Journal {
         }
         if let Change::Updated(update) = change {
             if !update.has_news() {
-                self.idle = Some(update.clone());
+                self.last_heartbeat = Some(update.clone());
                 return;
             }
             planted_bug!(TornSave => {
@@ -162,19 +166,19 @@ impl Journal {
     }
 
     fn append(&mut self, change: &Change) {
-        let idle = self.idle.take().map(Change::Updated);
+        let last_heartbeat = self.last_heartbeat.take().map(Change::Updated);
         self.changes += 1;
-        if self.space > 0 {
-            idle.iter().chain([change]).for_each(|change| self.buffer.extend(frame::encode(change)));
+        if self.append_budget > 0 {
+            last_heartbeat.iter().chain([change]).for_each(|change| self.buffer.extend(frame::encode(change)));
         }
-        if self.buffer.len() > self.space {
+        if self.buffer.len() > self.append_budget {
             self.rewrite();
         }
     }
 
     /// Makes the next save a checkpoint, so that what the state has dropped leaves the disk.
     pub(super) fn rewrite(&mut self) {
-        self.space = 0;
+        self.append_budget = 0;
         self.buffer = Vec::new();
         self.changes += u64::from(self.has_disk);
     }
@@ -186,14 +190,14 @@ impl Journal {
         }
     }
 
-    /// For changes that assume that the disk has all scopes.
+    /// Forces a checkpoint if scopes were omitted. Call it before a change that assumes that the disk has all scopes.
     pub(super) fn rewrite_if_partial(&mut self) {
         if !self.omitted.is_empty() {
             self.rewrite();
         }
     }
 
-    /// If a save is due, what it must contain. An append is [`Extent::All`].
+    /// The extent of the next save, if one is due. An append is [`Extent::All`].
     pub(super) fn due(&mut self, now: Millis) -> Option<Extent> {
         if self.saving.is_some() {
             return None;
@@ -209,20 +213,20 @@ impl Journal {
                 return None;
             }
         }
-        (!self.is_saved()).then_some(if self.space == 0 { self.extent } else { Extent::All })
+        (!self.is_saved()).then_some(if self.append_budget == 0 { self.extent } else { Extent::All })
     }
 
     pub(super) fn next_save(&mut self, state: &State, omitted: BTreeSet<Scope>) -> Save {
-        let is_whole = self.space == 0;
+        let is_whole = self.append_budget == 0;
         let mut changes = std::mem::take(&mut self.buffer);
         if is_whole {
-            self.idle = None;
+            self.last_heartbeat = None;
             state.checkpoint(&omitted).iter().for_each(|change| changes.extend(frame::encode(change)));
             self.omitted = omitted;
         }
         let format = if state.is_extended { EXTENDED_FORMAT } else { FORMAT };
         let bytes = [&[format][..], &checksum(format, &changes), &changes].concat();
-        self.count(bytes.len(), is_whole);
+        self.update_budget(bytes.len(), is_whole);
         self.saving = Some((Progress { changes: self.changes, ticket: state.last }, is_whole));
         Save { bytes, is_whole }
     }
@@ -244,12 +248,12 @@ impl Journal {
         }
         if self.extent != Extent::Queue {
             self.problem = None;
-            self.pause = 0;
+            self.backoff = 0;
         }
         if self.extent != Extent::All && self.retry_at.is_none() {
             // The small checkpoint has freed space, so the held objects may fit at once.
-            self.retry_at = Some(now + if self.extent == Extent::Queue { self.pause } else { MAX_PAUSE });
-            self.pause = (2 * self.pause).clamp(RETRY, MAX_PAUSE);
+            self.retry_at = Some(now + if self.extent == Extent::Queue { self.backoff } else { MAX_BACKOFF });
+            self.backoff = (2 * self.backoff).clamp(RETRY_DELAY, MAX_BACKOFF);
         }
     }
 
@@ -263,8 +267,8 @@ impl Journal {
             Extent::All => return self.extent = Extent::Needed,
             Extent::Needed => self.extent = Extent::Queue,
             Extent::Queue => {
-                self.retry_at = Some(now + RETRY);
-                self.is_broken = now >= since + PATIENCE;
+                self.retry_at = Some(now + RETRY_DELAY);
+                self.is_broken = now >= since + BROKEN_AFTER;
             }
         }
         self.problem = Some(why);

@@ -10,14 +10,17 @@ use crate::message::{EXTENSIONS, Resume, ToCache, ToSite, VERSION};
 use crate::{Day, Millis, Name, Scope, presence};
 
 /// The interval at which preferred sites are probed.
-const PROBE_EVERY: Millis = 30_000;
-const PING_EVERY: Millis = 15_000;
-/// The pause after all sites have failed doubles from the first to the second; a random jitter of up to half is added.
-const PAUSES: (Millis, Millis) = (100, 3200);
+const PROBE_INTERVAL: Millis = 30_000;
+const PING_INTERVAL: Millis = 15_000;
+/// The backoff after all sites have failed doubles up to the maximum. A random jitter of up to half is added.
+const MIN_BACKOFF: Millis = 100;
+const MAX_BACKOFF: Millis = 3200;
 /// A connection that ends sooner after its welcome counts as a failed attempt.
-const SETTLED: Millis = 1000;
-/// The status names a token that takes longer than the first, and the attempt fails after the second.
-const TOKEN_DELAYS: (Millis, Millis) = (1000, 60_000);
+const MIN_HEALTHY_UPTIME: Millis = 1000;
+/// The status reports a token that takes longer than this.
+const TOKEN_WARNING_DELAY: Millis = 1000;
+/// The attempt fails if the token takes this much longer.
+const TOKEN_TIMEOUT: Millis = 60_000;
 
 #[derive(Debug)]
 enum Phase {
@@ -44,7 +47,7 @@ struct Link {
     sent_at: Millis,
     assembler: Assembler,
     /// Scopes that the site will answer for.
-    asked: BTreeSet<Scope>,
+    requested: BTreeSet<Scope>,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ pub(super) struct Links {
     main: Option<Link>,
     /// A link to a preferred site, while the main link is ready.
     probe: Option<Link>,
-    dialed: u32,
+    last_connection_id: u32,
     /// The site to try next, and when; with a main link that is ready, to probe.
     next: (usize, Millis),
     /// Attempts that have failed in a row.
@@ -60,7 +63,7 @@ pub(super) struct Links {
     problem: Option<(usize, String)>,
     /// The site of the last welcome.
     last_site: Option<usize>,
-    /// Whether that site knows lists, deletions and presence.
+    /// Whether that site supports lists, deletions and presence.
     pub(super) has_extensions: bool,
 }
 
@@ -75,7 +78,7 @@ impl Links {
         self.ready().map(|(link, _)| link.site)
     }
 
-    /// Whether there is a site that knows lists, deletions and presence.
+    /// Whether the cache is connected to a site that supports lists, deletions and presence.
     pub(super) fn is_site_current(&self) -> bool {
         self.has_extensions && self.ready().is_some()
     }
@@ -98,35 +101,35 @@ impl Links {
         self.problem.clone()
     }
 
-    pub(super) fn was_asked(&self, scope: &Scope) -> bool {
-        self.main.as_ref().is_some_and(|link| link.asked.contains(scope))
+    pub(super) fn was_requested(&self, scope: &Scope) -> bool {
+        self.main.as_ref().is_some_and(|link| link.requested.contains(scope))
     }
 
-    pub(super) fn was_asked_around(&self, name: &str) -> bool {
-        self.main.as_ref().is_some_and(|link| Scope::around(name).any(|scope| link.asked.contains(scope)))
+    pub(super) fn was_requested_around(&self, name: &str) -> bool {
+        self.main.as_ref().is_some_and(|link| Scope::around(name).any(|scope| link.requested.contains(scope)))
     }
 
     pub(super) fn answered(&mut self, scope: &Scope) {
-        self.main.iter_mut().for_each(|link| _ = link.asked.remove(scope));
+        self.main.iter_mut().for_each(|link| _ = link.requested.remove(scope));
     }
 
-    fn rounds(&self, sites: usize) -> usize {
+    fn failed_rounds(&self, sites: usize) -> usize {
         self.failures / sites.max(1)
     }
 
-    /// When a link counts as dead. The handshake gets more time after each failed round, since the network may be
-    /// slow.
+    /// The time at which a link times out. The handshake gets more time after each failed round, since the network
+    /// may be slow.
     fn expiry(&self, link: &Link, sites: usize) -> Millis {
         link.received_at
             + match link.phase {
-                Phase::AwaitingToken { is_reported: false } => TOKEN_DELAYS.0,
-                Phase::AwaitingToken { is_reported: true } => TOKEN_DELAYS.1,
+                Phase::AwaitingToken { is_reported: false } => TOKEN_WARNING_DELAY,
+                Phase::AwaitingToken { is_reported: true } => TOKEN_TIMEOUT,
                 _ if self.ready().is_some() => PATIENCE,
-                _ => PATIENCE << self.rounds(sites).min(2),
+                _ => PATIENCE << self.failed_rounds(sites).min(2),
             }
     }
 
-    /// Whether `next` is to be dialed when its time comes.
+    /// Whether the site in `next` must be dialed once it is due.
     fn wants_dial(&self, sites: usize) -> bool {
         self.main.is_none() && sites > 0 || self.probe.is_none() && self.site().is_some_and(|site| site > 0)
     }
@@ -145,7 +148,7 @@ impl Links {
         let Some(link) = &mut self.main else { return (Vec::new(), None) };
         let moved = (self.last_site.replace(link.site) != Some(link.site)).then_some(link.site);
         self.problem = None;
-        self.next = (0, now + PROBE_EVERY);
+        self.next = (0, now + PROBE_INTERVAL);
         match std::mem::replace(&mut link.phase, Phase::Ready { day, since: now }) {
             Phase::Resuming(hashes) => (hashes, moved),
             _ => (Vec::new(), moved),
@@ -165,26 +168,36 @@ impl CacheCore {
         self.links.main.iter_mut().for_each(|link| link.send(now, message, &mut self.outputs));
     }
 
-    /// Asks the site for a scope, if there is one.
-    pub(super) fn ask(&mut self, now: Millis, scope: &Scope) {
-        if self.links.site().is_some() && self.links.main.as_mut().is_some_and(|link| link.asked.insert(scope.clone()))
+    /// Requests a scope, if the cache is connected.
+    pub(super) fn request_scope(&mut self, now: Millis, scope: &Scope) {
+        if self.links.site().is_some()
+            && self.links.main.as_mut().is_some_and(|link| link.requested.insert(scope.clone()))
         {
             self.send(now, &ToSite::Follow(scope.clone()));
         }
     }
 
     pub(super) fn keep_connected(&mut self, now: Millis) {
-        let (links, sites) = (&self.links, self.config.sites);
-        let silent = links.main.iter().chain(&links.probe).filter(|link| now >= links.expiry(link, sites));
-        for connection in silent.map(|link| link.connection).collect::<Vec<_>>() {
+        let links = &self.links;
+        let sites = self.config.sites;
+        let timed_out = links.main.iter().chain(&links.probe).filter(|link| now >= links.expiry(link, sites));
+        for connection in timed_out.map(|link| link.connection).collect::<Vec<_>>() {
             self.time_out(now, connection);
         }
         let links = &mut self.links;
         if links.wants_dial(sites) && now >= links.next.1 {
-            links.dialed = links.dialed.wrapping_add(1);
-            let (connection, site) = (Connection(links.dialed), links.next.0);
-            let (phase, assembler, asked) = (Phase::Dialing, Assembler::default(), BTreeSet::new());
-            let link = Some(Link { connection, site, phase, received_at: now, sent_at: now, assembler, asked });
+            links.last_connection_id = links.last_connection_id.wrapping_add(1);
+            let connection = Connection(links.last_connection_id);
+            let site = links.next.0;
+            let link = Some(Link {
+                connection,
+                site,
+                phase: Phase::Dialing,
+                received_at: now,
+                sent_at: now,
+                assembler: Assembler::default(),
+                requested: BTreeSet::new(),
+            });
             *(if links.main.is_none() { &mut links.main } else { &mut links.probe }) = link;
             self.outputs.push(Output::Dial(connection, site));
         }
@@ -217,7 +230,7 @@ impl CacheCore {
         }
     }
 
-    pub(super) fn opened(&mut self, now: Millis, connection: Connection, token: String) {
+    pub(super) fn on_opened(&mut self, now: Millis, connection: Connection, token: String) {
         if token.len() > MAX_TOKEN_BYTES {
             let size = format!("the token has {} bytes (at most {MAX_TOKEN_BYTES})", token.len());
             return self.fail(now, connection, size + ": grant rights to prefixes instead of single names");
@@ -258,16 +271,16 @@ impl CacheCore {
         };
         if let Some(link) = &mut self.links.main {
             link.phase = Phase::Resuming(hashes);
-            link.asked.extend(resume.scopes.iter().cloned());
+            link.requested.extend(resume.scopes.iter().cloned());
         }
         self.send(now, &ToSite::Resume(resume));
     }
 
-    pub(super) fn frame(&mut self, now: Millis, connection: Connection, frame: &[u8]) {
+    pub(super) fn on_frame(&mut self, now: Millis, connection: Connection, frame: &[u8]) {
         let Some(link) = self.links.find(connection) else { return };
         link.received_at = now;
         // Prompted by the site, since a browser slows the timers of a hidden tab.
-        if now >= link.sent_at + PING_EVERY {
+        if now >= link.sent_at + PING_INTERVAL {
             link.send(now, &ToSite::Ping, &mut self.outputs);
         }
         let message = match link.assembler.push_bytes(frame, MAX_REPLY_BYTES) {
@@ -285,7 +298,7 @@ impl CacheCore {
             }
         };
         match (message, &link.phase) {
-            (ToCache::Bye { renew: true, .. }, Phase::Ready { since, .. }) if now >= since + SETTLED => {
+            (ToCache::Bye { renew: true, .. }, Phase::Ready { since, .. }) if now >= since + MIN_HEALTHY_UPTIME => {
                 self.links.next = (link.site, now);
                 self.close_all();
                 self.links.failures = 0;
@@ -293,20 +306,20 @@ impl CacheCore {
             (ToCache::Bye { why, .. }, _) => self.fail(now, connection, why),
             (ToCache::Receiving, _) => {}
             (ToCache::Fit, Phase::Probing) => {
-                let better = self.links.probe.take();
+                let preferred = self.links.probe.take();
                 self.close_all();
-                self.links.main = better;
+                self.links.main = preferred;
                 self.links.failures = 0;
                 self.resume(now);
             }
             (ToCache::Welcome(welcome), Phase::Resuming(_)) => {
-                if let Err(why) = self.welcomed(now, *welcome) {
+                if let Err(why) = self.on_welcome(now, *welcome) {
                     self.fail(now, connection, why);
                 }
             }
             (ToCache::Update(update), Phase::Ready { .. }) => self.updated(now, update),
             (ToCache::Taken(run, count), Phase::Ready { .. }) => self.outbox.acknowledge(run, count),
-            (ToCache::Refused(run, count, why), Phase::Ready { .. }) => self.refused(now, run, count, &why),
+            (ToCache::Refused(run, count, why), Phase::Ready { .. }) => self.on_refusal(now, run, count, &why),
             (ToCache::Later(why), Phase::Ready { .. }) => self.outbox.pause(now, why),
             _ => {
                 self.fail(now, connection, "it breaks the protocol: check its address, or update the cache".to_owned())
@@ -336,21 +349,23 @@ impl CacheCore {
     }
 
     pub(super) fn fail(&mut self, now: Millis, connection: Connection, why: String) {
-        let (current, sites) = (self.links.site(), self.config.sites);
+        let current = self.links.site();
+        let sites = self.config.sites;
         if let Some(probe) = self.links.probe.take_if(|probe| probe.connection == connection) {
             let other = Some(probe.site + 1).filter(|other| Some(*other) < current);
-            self.links.next = other.map_or((0, now + PROBE_EVERY), |other| (other, now));
+            self.links.next = other.map_or((0, now + PROBE_INTERVAL), |other| (other, now));
             return self.outputs.push(Output::Close(connection));
         }
         let Some(link) = self.links.find(connection) else { return };
-        let (site, had_settled) =
-            (link.site, matches!(link.phase, Phase::Ready { since, .. } if now >= since + SETTLED));
+        let site = link.site;
+        let was_healthy = matches!(link.phase, Phase::Ready { since, .. } if now >= since + MIN_HEALTHY_UPTIME);
         self.close_all();
-        let [jitter, ..] = self.draw();
+        let [jitter, ..] = self.draw_random();
         let links = &mut self.links;
-        links.failures = if had_settled { 0 } else { links.failures + 1 };
+        links.failures = if was_healthy { 0 } else { links.failures + 1 };
         let is_round_over = links.failures > 0 && links.failures.is_multiple_of(sites);
-        let pause = if is_round_over { (PAUSES.0 << (links.rounds(sites) - 1).min(8)).min(PAUSES.1) } else { 0 };
+        let pause =
+            if is_round_over { (MIN_BACKOFF << (links.failed_rounds(sites) - 1).min(8)).min(MAX_BACKOFF) } else { 0 };
         links.next = ((site + 1) % sites, now + pause + pause * Millis::from(jitter) / 512);
         links.problem = Some((site, why));
     }

@@ -9,7 +9,7 @@ use crate::message::ToSite;
 use crate::{Millis, RunId};
 
 /// The pause before resending to a site that accepts no writes.
-const PAUSE: Millis = 2000;
+const RESEND_DELAY: Millis = 2000;
 const MIN_WINDOW_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Default)]
@@ -19,13 +19,13 @@ pub(super) struct Outbox {
     /// Transactions sent but not acknowledged, each with its cost.
     in_flight: VecDeque<(Ticket, usize)>,
     in_flight_bytes: usize,
-    /// By how much the window is narrower than it may be. It closes when a transaction is not accepted, so that the
+    /// The bytes by which the window is reduced. The window closes when a transaction is not accepted, so that the
     /// next refusal does not cost a whole window again, and doubles with each acknowledgement.
-    narrowed: usize,
+    window_reduction: usize,
     /// The run that was last announced to the site.
     run: Option<RunId>,
-    /// When to send again.
-    paused: Option<Millis>,
+    /// The time at which sending resumes.
+    paused_until: Option<Millis>,
     problem: Option<String>,
 }
 
@@ -57,19 +57,20 @@ impl Outbox {
 
     pub(super) fn acknowledge(&mut self, run: RunId, count: u64) {
         self.taken.add(run, count);
-        self.narrowed = self.narrowed.saturating_sub((WINDOW_BYTES - self.narrowed).max(MIN_WINDOW_BYTES));
-        if self.paused.is_none() {
+        self.window_reduction =
+            self.window_reduction.saturating_sub((WINDOW_BYTES - self.window_reduction).max(MIN_WINDOW_BYTES));
+        if self.paused_until.is_none() {
             self.problem = None;
         }
     }
 
     pub(super) fn pause(&mut self, now: Millis, why: String) {
-        self.paused = Some(now + PAUSE);
+        self.paused_until = Some(now + RESEND_DELAY);
         self.problem = Some(why);
     }
 
     pub(super) fn retry_at(&self) -> Option<Millis> {
-        self.paused
+        self.paused_until
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
@@ -78,23 +79,24 @@ impl Outbox {
 }
 
 impl CacheCore {
-    /// Begins again with the first transaction that is not acknowledged.
-    pub(super) fn send_again(&mut self, now: Millis) {
+    /// Resends the queue from the first unacknowledged transaction.
+    pub(super) fn resend(&mut self, now: Millis) {
         self.outbox.in_flight.clear();
         self.outbox.in_flight_bytes = 0;
-        self.outbox.paused = None;
-        self.outbox.narrowed = WINDOW_BYTES;
+        self.outbox.paused_until = None;
+        self.outbox.window_reduction = WINDOW_BYTES;
         self.send(now, &ToSite::Again);
     }
 
     pub(super) fn send_transactions(&mut self, now: Millis) {
-        match self.outbox.paused {
+        match self.outbox.paused_until {
             _ if self.links.site().is_none() => return,
             Some(until) if now < until => return,
-            Some(_) => self.send_again(now),
+            Some(_) => self.resend(now),
             None => {}
         }
-        let (outbox, queue) = (&mut self.outbox, &self.state.queue);
+        let outbox = &mut self.outbox;
+        let queue = &self.state.queue;
         let mut next = outbox.taken(queue);
         let first = queue.get(next).map_or(Ticket(u64::MAX), |entry| entry.ticket);
         while let Some((_, cost)) = outbox.in_flight.pop_front_if(|(ticket, _)| *ticket < first) {
@@ -103,14 +105,16 @@ impl CacheCore {
         if let Some((last, _)) = outbox.in_flight.back() {
             next = queue.partition_point(|entry| entry.ticket <= *last);
         }
-        let (sendable, mut messages) = (self.journal.sendable(&self.state), Vec::new());
+        let sendable = self.journal.sendable(&self.state);
+        let mut messages = Vec::new();
         for entry in queue.range(next..).take_while(|entry| entry.ticket <= sendable) {
             if !self.links.is_site_current() && entry.body.has_reserved() {
                 outbox.problem = Some("it has no lists or deletions, so writes wait here: update the site".to_owned());
                 break;
             }
             let cost = entry.body.cost();
-            let fits = outbox.in_flight.is_empty() || outbox.in_flight_bytes + cost <= WINDOW_BYTES - outbox.narrowed;
+            let fits =
+                outbox.in_flight.is_empty() || outbox.in_flight_bytes + cost <= WINDOW_BYTES - outbox.window_reduction;
             let Some(day) = entry.run.day.filter(|_| fits) else { break };
             if outbox.run.replace(entry.run.id) != Some(entry.run.id) {
                 messages.push(ToSite::Run { secret: entry.run.secret, day });

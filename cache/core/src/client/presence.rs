@@ -1,18 +1,18 @@
-//! A cache's presences, and what it knows of the others under their names.
+//! A cache's presences, and their peers.
 
 use super::{CacheCore, Event, Output};
 use crate::presence::{self, MAX_PRESENCES, Notice, Peer, Request};
 use crate::{Json, Millis, Name, Stop};
 
 /// Changes of state are sent at most this often. Only the newest state is sent.
-const INTERVAL: Millis = 30;
+const SEND_INTERVAL: Millis = 30;
 
 /// One of a cache's presences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PresenceId(pub u32);
 
 #[derive(Debug)]
-struct Own {
+struct LocalPresence {
     id: u32,
     name: Name,
     state: Option<Json>,
@@ -22,15 +22,15 @@ struct Own {
 
 #[derive(Debug, Default)]
 pub(super) struct Presences {
-    own: Vec<Own>,
-    /// Those of other connections.
+    own: Vec<LocalPresence>,
+    /// The presences of other connections.
     peers: Vec<(Name, Peer)>,
-    joined: u32,
+    last_id: u32,
     send_at: Millis,
 }
 
 impl Presences {
-    fn find(&mut self, id: u32) -> Option<&mut Own> {
+    fn find(&mut self, id: u32) -> Option<&mut LocalPresence> {
         self.own.iter_mut().find(|own| own.id == id)
     }
 }
@@ -49,9 +49,9 @@ impl CacheCore {
         if presences.own.len() >= MAX_PRESENCES {
             return Err(Stop::Invalid(format!("the cache has {MAX_PRESENCES} presences: leave one")));
         }
-        presences.joined = presences.joined.wrapping_add(1);
-        presences.own.push(Own { id: presences.joined, name, state: None, is_sent: false, problem: None });
-        Ok(PresenceId(presences.joined))
+        presences.last_id = presences.last_id.wrapping_add(1);
+        presences.own.push(LocalPresence { id: presences.last_id, name, state: None, is_sent: false, problem: None });
+        Ok(PresenceId(presences.last_id))
     }
 
     /// Replaces a presence's state. Without one it only watches.
@@ -74,7 +74,7 @@ impl CacheCore {
     /// Ends a presence.
     pub fn leave(&mut self, now: Millis, id: PresenceId) {
         let Some(at) = self.presences.own.iter().position(|own| own.id == id.0) else { return };
-        let Own { name, .. } = self.presences.own.remove(at);
+        let LocalPresence { name, .. } = self.presences.own.remove(at);
         // Another presence of this name must reach the site first, or the site would stop sending its peers.
         self.presences.send_at = 0;
         self.send_presences(now);
@@ -91,7 +91,7 @@ impl CacheCore {
     #[must_use]
     pub fn peers(&self, id: PresenceId) -> Vec<Peer> {
         let Presences { own, peers, .. } = &self.presences;
-        let Some(Own { name, .. }) = own.iter().find(|own| own.id == id.0) else { return Vec::new() };
+        let Some(LocalPresence { name, .. }) = own.iter().find(|own| own.id == id.0) else { return Vec::new() };
         let who = self.state.access.as_ref().map_or("", |access| &access.who);
         let mut all = Vec::new();
         for other in own.iter().filter(|other| other.id != id.0 && other.name == *name) {
@@ -120,7 +120,7 @@ impl CacheCore {
         if self.presence_deadline().is_none_or(|deadline| now < deadline) {
             return;
         }
-        self.presences.send_at = now + INTERVAL;
+        self.presences.send_at = now + SEND_INTERVAL;
         for at in 0..self.presences.own.len() {
             let own = &mut self.presences.own[at];
             if std::mem::replace(&mut own.is_sent, true) {

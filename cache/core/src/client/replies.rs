@@ -1,4 +1,4 @@
-//! How a cache handles a site's welcome, updates and refusals.
+//! A cache's handlers for a site's welcome, updates and refusals.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::{Access, Day, Millis, Name, Object, Op, Refusal, RunId, Stamp, Stop, 
 impl CacheCore {
     /// # Errors
     /// Why this site cannot be used.
-    pub(super) fn welcomed(&mut self, now: Millis, welcome: Welcome) -> Result<(), String> {
+    pub(super) fn on_welcome(&mut self, now: Millis, welcome: Welcome) -> Result<(), String> {
         let Welcome { access, taken, is_rewound, stale, mut update } = welcome;
         let owner = self.state.access.as_ref().map(|access| &access.who);
         let owner = owner.filter(|owner| **owner != access.who);
@@ -35,7 +35,7 @@ impl CacheCore {
         // A welcome lists all scopes, but only the objects that differ.
         self.journal.rewrite_if_partial();
 
-        self.evict_unnamed();
+        self.evict_unlisted();
         // Objects that differ are emptied first, so that those which the site does not send are gone.
         self.links.has_extensions = !stale.contains(&EXTENSIONS);
         let sent = std::mem::take(&mut update.objects);
@@ -48,13 +48,13 @@ impl CacheCore {
             }
         }
         sent.into_iter().for_each(|object| update.objects.push(object));
-        let uprooted = if is_rewound { self.built_on_lost(&stale_names, &update) } else { Vec::new() };
+        let orphaned = if is_rewound { self.dependents_of_lost_writes(&stale_names, &update) } else { Vec::new() };
         self.take_back(
             &|entry| match entry.body.writes().iter().find(|write| !access.may_write(write.name.as_str())) {
                 _ if entry.is_stable_by(&update) => None,
                 _ if is_expired(entry, day) => Some(Refusal::Expired),
                 Some(write) => Some(Refusal::Denied(write.name.to_string())),
-                None => uprooted.binary_search(&entry.ticket).is_ok().then_some(Refusal::Lost),
+                None => orphaned.binary_search(&entry.ticket).is_ok().then_some(Refusal::Lost),
             },
         );
         let has_text = |name: &&Name| self.state.store.get(name.as_str()).is_some_and(|object| !object.text.is_empty());
@@ -64,13 +64,13 @@ impl CacheCore {
         if let Some(discarded) = discarded {
             self.rewind(discarded);
         }
-        // An object that other writes have restored to its old state is not sent, yet own writes leave its top.
+        // An object that other writes have restored to its old state is not sent, yet local writes leave its overlay.
         let settled: Vec<Entry> = self.state.stable_by(&update).cloned().collect();
         let names = self.announce_removal(&settled);
         self.updated(now, Box::new(update));
         self.announce_changed(names);
         self.fail_lost_call(&taken, day);
-        self.ask_for_missing(now);
+        self.request_missing(now);
         Ok(())
     }
 
@@ -89,14 +89,14 @@ impl CacheCore {
         self.outputs.push(Output::Event(Event::Rewound));
         // Times may repeat from here on, so they are stamped with another run.
         self.run = None;
-        // Reapplies the queue: registers and maxima on top may still be those of lost transactions.
+        // Reapplies the queue: registers and maxima in the overlay may still be those of lost transactions.
         self.change(Change::Refused(Vec::new(), Vec::new()));
         let queue: Vec<Entry> = self.state.queue.iter().cloned().collect();
         let names = self.announce_removal(&queue);
         self.announce_changed(names);
     }
 
-    /// Announces the keys of transactions that leave the top, and returns the names that they write.
+    /// Announces the keys of transactions that leave the overlay, and returns the names that they write.
     pub(super) fn announce_removal(&mut self, entries: &[Entry]) -> Vec<Name> {
         let mut names = Vec::new();
         for entry in entries {
@@ -119,35 +119,35 @@ impl CacheCore {
         }
     }
 
-    /// The transactions that may build on what was lost with sites. Its author may send that again, and it would come
-    /// after them.
-    fn built_on_lost(&self, stale: &BTreeSet<Name>, update: &Update) -> Vec<Ticket> {
+    /// The transactions that may depend on writes that were lost with sites. Their authors may resend those writes,
+    /// which would then be applied after their dependents.
+    fn dependents_of_lost_writes(&self, stale: &BTreeSet<Name>, update: &Update) -> Vec<Ticket> {
         let own: BTreeSet<Stamp> = gather(self.state.queue.iter().map(Entry::stamp));
         // The emptied objects come first, and then the site's. Both parts are sorted by name.
         let (emptied, sent) = update.objects.split_at(stale.len());
         let fresh = |name: &Name| {
             [sent, emptied].into_iter().find_map(|part| Some(&part[part.binary_search_by(|it| it.0.cmp(name)).ok()?].1))
         };
-        let is_unsure = |name: &Name, op: &Op| match op {
+        let may_depend_on_lost = |name: &Name, op: &Op| match op {
             _ if is_deletion(op) => stale.contains(name) || self.state.covering(name.as_str()).is_none(),
             Op::Put { table, key, seen, .. } => {
                 let object = fresh(name).or_else(|| self.state.store.get(name.as_str()));
                 // A move or an update of a list item also names the item's insert.
                 let keys = [key.clone(), reserved::item_key(*table, key).unwrap_or(key).into()];
-                let is_left = |put: &Stamp| {
+                let survives = |put: &Stamp| {
                     object
                         .is_some_and(|left| keys.iter().any(|key| left.puts.contains_key(&(*table, key.clone(), *put))))
                 };
-                !seen.iter().all(|put| own.contains(put) || is_left(put))
+                !seen.iter().all(|put| own.contains(put) || survives(put))
             }
             // Without a copy of the text, this cannot be decided.
             Op::Edit(_) => stale.contains(name) || self.state.covering(name.as_str()).is_none(),
             Op::Count(_) | Op::Raise(_) | Op::Assign(_) => false,
         };
-        let builds_on = |write: &Arc<Write>| write.ops.iter().any(|op| is_unsure(&write.name, op));
-        let is_uprooted =
-            |entry: &&Entry| entry.is_far_ahead_of(update.time) || entry.body.writes().iter().any(builds_on);
-        self.state.queue.iter().filter(is_uprooted).map(|entry| entry.ticket).collect()
+        let is_dependent_write = |write: &Arc<Write>| write.ops.iter().any(|op| may_depend_on_lost(&write.name, op));
+        let is_orphaned =
+            |entry: &&Entry| entry.is_far_ahead_of(update.time) || entry.body.writes().iter().any(is_dependent_write);
+        self.state.queue.iter().filter(is_orphaned).map(|entry| entry.ticket).collect()
     }
 
     pub(super) fn updated(&mut self, now: Millis, mut update: Box<Update>) {
@@ -161,7 +161,8 @@ impl CacheCore {
         }
         update.runs.iter().for_each(|(run, count)| self.outbox.acknowledge(*run, *count));
         let answers = std::mem::take(&mut update.answers);
-        let (state, mut changed) = (&self.state, Vec::new());
+        let state = &self.state;
+        let mut changed = Vec::new();
         let own = state.stable_by(&update).filter(|entry| entry.body != Body::Empty);
         let own: BTreeSet<Stamp> = gather(own.map(Entry::stamp));
         for (scope, _) in &update.failed {
@@ -179,10 +180,10 @@ impl CacheCore {
             }
         }
         // An object that the cache follows comes whole only to be compacted, or at a welcome.
-        // A welcome empties each stale object first. Of equal names the last counts.
+        // A welcome empties each stale object first. The last entry of a name wins.
         let mut announced = BTreeSet::new();
         for (name, object) in update.objects.iter().rev() {
-            let may_differ = self.links.site().is_none() || self.links.was_asked_around(name.as_str());
+            let may_differ = self.links.site().is_none() || self.links.was_requested_around(name.as_str());
             if may_differ && announced.insert(name.clone()) {
                 changed.push(name.clone());
                 self.announce_replacement(name, object);
@@ -202,28 +203,31 @@ impl CacheCore {
         answers.into_iter().for_each(|(run, count, outcome)| self.answer(run, count, outcome));
     }
 
-    pub(super) fn refused(&mut self, now: Millis, run: RunId, count: u64, why: &Refusal) {
-        let is_meant = |entry: &Entry| entry.count == count || entry.count > count && *why == Refusal::Expired;
-        self.take_back(&|entry| (entry.run.id == run && is_meant(entry)).then(|| why.clone()));
-        self.send_again(now);
+    pub(super) fn on_refusal(&mut self, now: Millis, run: RunId, count: u64, why: &Refusal) {
+        let is_refused = |entry: &Entry| entry.count == count || entry.count > count && *why == Refusal::Expired;
+        self.take_back(&|entry| (entry.run.id == run && is_refused(entry)).then(|| why.clone()));
+        self.resend(now);
     }
 
-    /// Rolls back the unacknowledged transactions that `judge` refuses, and all that depend on them.
-    pub(super) fn take_back(&mut self, judge: &dyn Fn(&Entry) -> Option<Refusal>) {
-        let (mut stamps, mut texts, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let (mut entries, mut reasons) = (Vec::new(), Vec::new());
+    /// Rolls back the unacknowledged transactions for which `refusal_of` gives a reason, and their dependents.
+    pub(super) fn take_back(&mut self, refusal_of: &dyn Fn(&Entry) -> Option<Refusal>) {
+        let mut stamps = BTreeSet::new();
+        let mut texts = BTreeSet::new();
+        let mut names = BTreeSet::new();
+        let mut entries = Vec::new();
+        let mut reasons = Vec::new();
         for entry in self.state.queue.iter().filter(|entry| self.tabs.is_following || !self.outbox.has(entry)) {
             let replaces =
                 |op: &Op| matches!(op, Op::Put { seen, .. } if seen.iter().any(|seen| stamps.contains(seen)));
-            let builds_on = |write: &Arc<Write>| {
+            let is_dependent_write = |write: &Arc<Write>| {
                 let deletes = names.contains(&write.name) && write.ops.iter().any(is_deletion);
                 deletes || is_edit_of(write, &texts) || write.ops.iter().any(replaces)
             };
-            // The leader judges the transactions that it has.
-            let is_judged_here = !self.tabs.is_following || self.tabs.is_pending(entry);
-            let is_dependent = is_judged_here && entry.body.writes().iter().any(builds_on);
+            // The leader checks the transactions that it has.
+            let is_checked_here = !self.tabs.is_following || self.tabs.is_pending(entry);
+            let is_dependent = is_checked_here && entry.body.writes().iter().any(is_dependent_write);
             planted_bug!(NoCascade => let is_dependent = false);
-            let Some(why) = judge(entry).or(is_dependent.then_some(Refusal::Dependent)) else { continue };
+            let Some(why) = refusal_of(entry).or(is_dependent.then_some(Refusal::Dependent)) else { continue };
             stamps.insert(entry.stamp());
             for write in entry.body.writes() {
                 names.insert(write.name.clone());
@@ -237,7 +241,8 @@ impl CacheCore {
         if entries.is_empty() {
             return;
         }
-        let (mut emptied, mut dropped) = (Vec::new(), Vec::new());
+        let mut emptied = Vec::new();
+        let mut dropped = Vec::new();
         texts.iter().for_each(|name| self.outputs.push(Output::Discarded(name.clone())));
         for (entry, (.., why)) in entries.iter().zip(&reasons) {
             let is_expired = *why == Refusal::Expired;

@@ -24,7 +24,7 @@ impl Run {
     }
 }
 
-/// An own transaction that is not stable yet.
+/// A local transaction that is not stable yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) ticket: Ticket,
@@ -79,7 +79,7 @@ impl Counts {
 /// Variants are encoded by index, so new ones come last.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Change {
-    /// Comes first.
+    /// A checkpoint. It is the first change of a journal.
     Whole(Box<Whole>),
     Committed(Entry),
     /// A site has sent the rights, and the day for runs that have none.
@@ -125,14 +125,15 @@ pub(super) struct State {
 }
 
 impl State {
-    /// The narrowest scope that it has around a name or a prefix.
+    /// The narrowest cached scope that contains a name or a prefix.
     pub(super) fn covering(&self, name: &str) -> Option<&Scope> {
         Scope::around(name).find_map(|scope| self.scopes.get(scope))
     }
 
     /// The runs of the queue, in order.
     pub(super) fn runs(&self) -> Vec<Run> {
-        let (mut runs, mut seen) = (Vec::new(), Counts::default());
+        let mut runs = Vec::new();
+        let mut seen = Counts::default();
         for entry in &self.queue {
             if !seen.has(entry) {
                 seen.set(entry.run.id, u64::MAX);
@@ -175,7 +176,7 @@ impl State {
     }
 
     fn take_queue(&mut self) -> VecDeque<Entry> {
-        self.store.clear_top();
+        self.store.clear_overlay();
         self.queue_bytes = 0;
         std::mem::take(&mut self.queue)
     }
@@ -248,9 +249,9 @@ impl State {
         update.runs.iter().for_each(|(run, count)| self.stable.add(*run, *count));
         self.point = update.point;
         // A transaction that was refused for its time must not advance the clock, or the next would be refused too.
-        let counts = |entry: &&Entry| entry.body != Body::Empty || !entry.is_far_ahead_of(update.time);
+        let advances_clock = |entry: &&Entry| entry.body != Body::Empty || !entry.is_far_ahead_of(update.time);
         if self.queue.is_empty() || self.time > update.time.saturating_add(MAX_TIME_STEP) {
-            self.time = self.queue.iter().filter(counts).map(|entry| entry.time).max().unwrap_or(0);
+            self.time = self.queue.iter().filter(advances_clock).map(|entry| entry.time).max().unwrap_or(0);
         }
         self.time = self.time.max(update.time);
     }

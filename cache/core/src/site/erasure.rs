@@ -69,7 +69,7 @@ impl SiteCore {
             return;
         };
         let is_next = is_erasure(run) && count == self.ledger.last(run) + 1;
-        if !is_next || !self.is_writing() || self.obstacle.is_some() || names.len() > Erasure::MAX_NAMES {
+        if !is_next || !self.is_writing() || self.upgrade_blocker.is_some() || names.len() > Erasure::MAX_NAMES {
             return;
         }
         names.sort();

@@ -91,13 +91,13 @@ impl Group {
         self.members.get(&site).is_some_and(|member| member.has_begun)
     }
 
-    pub(super) fn seal(&self, vector: &Vector) -> Point {
+    pub(super) fn sign(&self, vector: &Vector) -> Point {
         Point { vector: vector.clone(), seal: self.key.number(&frame::encode(vector)).to_le_bytes() }
     }
 
     /// Whether a site of this group has signed the point. A new cache's empty point needs no signature.
-    pub(super) fn has_sealed(&self, point: &Point) -> bool {
+    pub(super) fn has_signed(&self, point: &Point) -> bool {
         *point == Point::default()
-            || u64::from_le_bytes(self.seal(&point.vector).seal) == u64::from_le_bytes(point.seal)
+            || u64::from_le_bytes(self.sign(&point.vector).seal) == u64::from_le_bytes(point.seal)
     }
 }

@@ -14,9 +14,9 @@ use crate::limits::PATIENCE;
 use crate::{Dot, Millis};
 
 /// A standby takes over after this long without a record.
-const SILENCE: Millis = 2000;
+const TAKEOVER_TIMEOUT: Millis = 2000;
 /// The interval of a standby's reads, and of a writer's retries after its second failure.
-const POLL: Millis = 100;
+const POLL_INTERVAL: Millis = 100;
 const BATCH_RECORDS: usize = 2048;
 const BATCH_BYTES: usize = 2 << 20;
 /// Above these queue sizes, records of other sites and transactions of caches wait.
@@ -34,14 +34,14 @@ enum Role {
     Behind,
     /// A read has begun since then. If that finds no other writer, the history is an older copy.
     Checking,
-    Over,
+    Stopped,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Io {
-    WillRead,
+    ReadDue,
     Reading,
-    WillAppend,
+    ReadyToAppend,
     Appending(usize),
 }
 
@@ -61,7 +61,7 @@ pub(super) struct History {
     /// How many records have left the queue.
     confirmed: u64,
     /// When a writer's record was last read or confirmed.
-    heard_at: Millis,
+    last_contact_at: Millis,
     failures: u32,
     parts: Parts,
     problem: Option<String>,
@@ -71,14 +71,14 @@ impl History {
     pub(super) fn new(now: Millis, first: Position) -> Self {
         Self {
             role: Role::Standby,
-            io: Io::WillRead,
+            io: Io::ReadDue,
             has_read: false,
             read_at: now,
             next: first,
             queue: VecDeque::new(),
             queue_bytes: 0,
             confirmed: 0,
-            heard_at: now,
+            last_contact_at: now,
             failures: 0,
             parts: Parts::default(),
             problem: None,
@@ -101,17 +101,17 @@ impl History {
         self.role = Role::Behind;
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.role == Role::Over
+    pub(super) fn is_stopped(&self) -> bool {
+        self.role == Role::Stopped
     }
 
     pub(super) fn close(&mut self) {
-        self.role = Role::Over;
+        self.role = Role::Stopped;
     }
 
     /// Whether the log has confirmed no append for too long.
-    pub(super) fn is_stuck(&self, now: Millis) -> bool {
-        !self.queue.is_empty() && now >= self.heard_at + PATIENCE
+    pub(super) fn is_stalled(&self, now: Millis) -> bool {
+        !self.queue.is_empty() && now >= self.last_contact_at + PATIENCE
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -128,12 +128,12 @@ impl History {
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.problem.as_ref().filter(|_| self.failures > 1).map(|why| format!("the log fails: {why}"))
+        self.problem.as_ref().filter(|_| self.failures > 1).map(|why| format!("requests to the log fail: {why}"))
     }
 
     fn fail(&mut self, now: Millis, why: String) {
-        self.read_at = if self.failures == 0 { now } else { now + POLL };
-        self.io = Io::WillRead;
+        self.read_at = if self.failures == 0 { now } else { now + POLL_INTERVAL };
+        self.io = Io::ReadDue;
         self.problem = Some(why);
         self.failures = self.failures.saturating_add(1);
     }
@@ -154,21 +154,21 @@ impl SiteCore {
     }
 
     pub(super) fn drive_history(&mut self, now: Millis) {
-        let is_stuck = self.history.is_stuck(now);
-        if let Some(end) = self.end.clone().filter(|_| self.history.queue.is_empty() || is_stuck) {
+        let is_stalled = self.history.is_stalled(now);
+        if let Some(end) = self.end.clone().filter(|_| self.history.queue.is_empty() || is_stalled) {
             return self.stop(end);
         }
         let history = &mut self.history;
-        if history.role == Role::Behind && matches!(history.io, Io::WillRead | Io::WillAppend) {
+        if history.role == Role::Behind && matches!(history.io, Io::ReadDue | Io::ReadyToAppend) {
             history.role = Role::Checking;
-            history.io = Io::WillRead;
+            history.io = Io::ReadDue;
         }
         match history.io {
-            Io::WillRead if now >= history.read_at => {
+            Io::ReadDue if now >= history.read_at => {
                 history.io = Io::Reading;
                 self.outputs.push(Output::Read(history.next));
             }
-            Io::WillAppend if !history.queue.is_empty() => {
+            Io::ReadyToAppend if !history.queue.is_empty() => {
                 let mut bytes = 0;
                 let records = history.queue.iter().take(BATCH_RECORDS).map(|(record, _)| record.clone());
                 let fits = |record: &Arc<[u8]>| {
@@ -183,12 +183,12 @@ impl SiteCore {
         }
     }
 
-    pub(super) fn appended(&mut self, now: Millis, outcome: Result<(), String>) {
+    pub(super) fn on_appended(&mut self, now: Millis, outcome: Result<(), String>) {
         let Io::Appending(count) = self.history.io else { return };
         match outcome {
             Ok(()) => {
                 (0..count).for_each(|_| self.confirm(now, self.history.next));
-                self.history.io = Io::WillAppend;
+                self.history.io = Io::ReadyToAppend;
             }
             Err(why) => self.history.fail(now, why),
         }
@@ -201,7 +201,7 @@ impl SiteCore {
         history.queue_bytes -= bytes.len();
         history.confirmed += 1;
         history.next = Position(position.0 + 1);
-        history.heard_at = now;
+        history.last_contact_at = now;
         history.failures = 0;
         if history.role == Role::Candidate {
             history.role = Role::Writer;
@@ -210,7 +210,7 @@ impl SiteCore {
         self.confirm_snapshot_mark(position);
     }
 
-    pub(super) fn own_record(&mut self, now: Millis, position: Position, bytes: &[u8]) {
+    pub(super) fn on_own_record(&mut self, now: Millis, position: Position, bytes: &[u8]) {
         if self.history.queue.front().is_some_and(|(queued, _)| **queued == *bytes) {
             return self.confirm(now, position);
         }
@@ -251,12 +251,12 @@ impl SiteCore {
                 self.history.queue_bytes = 0;
                 self.history.queue.clear();
             }
-            Role::Writer | Role::Behind | Role::Checking | Role::Over => {
+            Role::Writer | Role::Behind | Role::Checking | Role::Stopped => {
                 self.stop(End::Deposed);
                 return false;
             }
         }
-        self.history.heard_at = now;
+        self.history.last_contact_at = now;
         true
     }
 
@@ -272,11 +272,14 @@ impl SiteCore {
         self.mark = mark;
     }
 
-    pub(super) fn read_done(&mut self, now: Millis, outcome: Result<Position, String>) {
+    pub(super) fn on_read_done(&mut self, now: Millis, outcome: Result<Position, String>) {
         let history = &mut self.history;
         match outcome {
             _ if history.io != Io::Reading => return,
-            Ok(tail) => (history.next, history.io) = (history.next.max(tail), Io::WillAppend),
+            Ok(tail) => {
+                history.next = history.next.max(tail);
+                history.io = Io::ReadyToAppend;
+            }
             Err(why) => return history.fail(now, why),
         }
         match history.role {
@@ -288,9 +291,9 @@ impl SiteCore {
         history.has_read = true;
         if self.mark.cluster != self.config.cluster {
             self.stop(End::Restored);
-        } else if self.mark.writer.is_some() && now < history.heard_at + SILENCE {
-            history.io = Io::WillRead;
-            history.read_at = now + POLL;
+        } else if self.mark.writer.is_some() && now < history.last_contact_at + TAKEOVER_TIMEOUT {
+            history.io = Io::ReadDue;
+            history.read_at = now + POLL_INTERVAL;
         } else {
             history.role = Role::Candidate;
             self.queue_mark(now);

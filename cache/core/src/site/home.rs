@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 
-use super::upgrade::{Obstacle, needs_upgrade};
+use super::upgrade::{UpgradeBlocker, needs_upgrade};
 use super::{Record, SiteCore};
 use crate::limits::{MAX_ANSWER_BYTES, MAX_OBJECT_BYTES};
 use crate::message::{Body, Call};
 use crate::{Dot, Draft, Json, Op, Stop, Txn, Write, Writes};
 
-/// The calls that run before caches and the log get their turn.
-const CALLS_AT_ONCE: usize = 32;
+/// The most calls that run before the core yields to caches and the log.
+const MAX_BATCH_CALLS: usize = 32;
 
 impl SiteCore {
     /// Once all removals are complete, this site has every answer of a former home.
@@ -29,14 +29,14 @@ impl SiteCore {
 
     pub(super) fn has_calls_to_answer(&self) -> bool {
         // Waiting costs at most a few seconds after a start, or else no answer could become durable anyway.
-        if self.ledger.next_call().is_none() || matches!(self.obstacle, Some(Obstacle::Unread(_))) {
+        if self.ledger.next_call().is_none() || matches!(self.upgrade_blocker, Some(UpgradeBlocker::Unread(_))) {
             return false;
         }
         self.is_writing() && self.history.has_room() && self.is_home()
     }
 
     pub(super) fn answer_calls(&mut self) {
-        for _ in 0..CALLS_AT_ONCE {
+        for _ in 0..MAX_BATCH_CALLS {
             let Some((run, count, call)) = self.ledger.next_call().filter(|_| self.has_calls_to_answer()).cloned()
             else {
                 return;
@@ -61,15 +61,17 @@ impl SiteCore {
             return Err(too_large("the answer", call));
         }
         let writes = draft.finish().map_err(|stop| match stop {
-            Stop::Invalid(why) => Stop::Invalid(format!("the procedure '{}' is wrong, as {why}", call.procedure)),
+            Stop::Invalid(why) => {
+                Stop::Invalid(format!("the procedure '{}' wrote invalid data: {why}", call.procedure))
+            }
             stop => stop,
         })?;
         // The call fails instead of waiting, since it would block all later calls.
-        if let Some(obstacle) = self.obstacle.filter(|_| needs_upgrade(&Body::Writes(writes.clone()))) {
+        if let Some(upgrade_blocker) = self.upgrade_blocker.filter(|_| needs_upgrade(&Body::Writes(writes.clone()))) {
             return Err(Stop::Invalid(format!(
                 "the procedure '{}' failed, since {}",
                 call.procedure,
-                obstacle.explain()
+                upgrade_blocker.explain()
             )));
         }
         for write in writes.iter() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::recent::{Recent, Step};
+use super::recent::{Recent, RecentWrite};
 use super::record::{self, FormatError, Record, Transaction};
 use crate::message::{Body, Call};
 use crate::{Author, Blob, Day, Dot, Json, Name, Object, RunId, Scope, Source, Stamp, Stop, Store, Vector};
@@ -197,7 +197,7 @@ impl Ledger {
                     meta.waiting_bytes += body.cost();
                     meta.calls.push_back((id, count, call.clone()));
                 }
-                self.hold(dot, Effect { stamp: Stamp { time, run: id }, run: id, count, body, answer: None });
+                self.add_unstable(dot, Effect { stamp: Stamp { time, run: id }, run: id, count, body, answer: None });
             }
             Record::Alias(dot, run, count) => {
                 meta.dots.extend(meta.named.get(&(run, count)).map(|effect| (dot, *effect)));
@@ -208,13 +208,13 @@ impl Ledger {
                     meta.waiting_bytes -= Body::Call(call).cost();
                 }
                 let stamp = Stamp { time, run: dot.site.into() };
-                self.hold(dot, Effect { stamp, run, count, body: Body::Writes(writes), answer: Some(outcome) });
+                self.add_unstable(dot, Effect { stamp, run, count, body: Body::Writes(writes), answer: Some(outcome) });
             }
             _ => {}
         }
     }
 
-    fn hold(&mut self, dot: Dot, effect: Effect) {
+    fn add_unstable(&mut self, dot: Dot, effect: Effect) {
         let meta = &mut self.meta;
         meta.effects += 1;
         meta.time = meta.time.max(effect.stamp.time);
@@ -253,7 +253,7 @@ impl Ledger {
                 let before = fingerprint(&self.store);
                 self.store.apply(effect.stamp, write);
                 let after = fingerprint(&self.store);
-                recent.push(Step { dot, stamp: effect.stamp, write: write.clone(), before, after });
+                recent.push(RecentWrite { dot, stamp: effect.stamp, write: write.clone(), before, after });
                 self.store.retire(effect.stamp, write);
             }
             meta.stable_time = meta.stable_time.max(effect.stamp.time);

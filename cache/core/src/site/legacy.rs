@@ -1,4 +1,4 @@
-//! Translates updates for caches that know neither lists nor deletions. They see no lists, and the result of deletions.
+//! Translates updates for caches without lists and deletions. They see no lists, and the result of deletions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Cuts a record that is too long for the log into parts, and puts them together again.
+//! Splits a record that is too long for the log into parts, and reassembles them.
 //!
 //! ```text
 //! part = 4  index  count  bytes of the record
@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 const FORMAT: u8 = 4;
-/// The longest record that the log takes.
+/// The longest record that the log accepts.
 const MAX_RECORD_BYTES: usize = 1 << 20;
 const PART_BYTES: usize = MAX_RECORD_BYTES - 3;
 
@@ -37,7 +37,7 @@ impl Parts {
     /// Takes the next record of the log, and returns the encoded [`Record`](super::Record) that it is or completes.
     pub fn push(&mut self, record: Vec<u8>) -> Option<Vec<u8>> {
         let [FORMAT, index, count, ref chunk @ ..] = record[..] else {
-            // An operator's record may stand between parts. A mark there is the first record of the next writer.
+            // An operator's record may appear between parts. A mark there is the first record of the next writer.
             if super::Record::is_mark(&record) {
                 *self = Self::default();
             }

@@ -7,9 +7,9 @@ use crate::limits::PATIENCE;
 use crate::message::Body;
 use crate::{Day, Millis, SiteId, Vector};
 
-const RETRY: Millis = 500;
+const RETRY_DELAY: Millis = 500;
 /// A stream that delivers nothing for this long is restarted on a new connection.
-const SILENCE: Millis = 15_000;
+const STREAM_TIMEOUT: Millis = 15_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
@@ -19,7 +19,7 @@ pub(super) struct Peer {
     is_verified: bool,
     /// When its stream began or last delivered a record; without a stream, when the next may begin.
     since: Millis,
-    heard_at: Millis,
+    last_contact_at: Millis,
     /// The dots that its history is known to have.
     pub(super) vector: Vector,
     /// Its newest mark that was read. All earlier records have been copied.
@@ -32,7 +32,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn is_silent(&self, now: Millis) -> bool {
-        self.heard_at > 0 && now >= self.heard_at + PATIENCE
+        self.last_contact_at > 0 && now >= self.last_contact_at + PATIENCE
     }
 }
 
@@ -41,7 +41,7 @@ impl SiteCore {
         let before = self.mark.group.clone();
         change(&mut self.mark.group);
         if self.mark.group != before {
-            self.mark_at = 0;
+            self.next_mark_at = 0;
             self.update_peers(0);
         }
     }
@@ -53,7 +53,7 @@ impl SiteCore {
         let gone = self.peers.extract_if(.., |site, _| !group.members.contains_key(site));
         self.outputs.extend(gone.filter(|(_, peer)| peer.stream.is_some()).map(|(site, _)| Output::Unfollow(site)));
         for site in group.members.keys().filter(|site| *site != own) {
-            self.peers.entry(*site).or_insert_with(|| Peer { heard_at: now, ..Peer::default() });
+            self.peers.entry(*site).or_insert_with(|| Peer { last_contact_at: now, ..Peer::default() });
         }
     }
 
@@ -65,16 +65,16 @@ impl SiteCore {
         self.update_peers(now);
         if self.mark.settled != self.mark.group.removed.len() && self.are_removals_complete() {
             self.mark.settled = self.mark.group.removed.len();
-            self.mark_at = 0;
+            self.next_mark_at = 0;
         }
         for (site, peer) in &mut self.peers {
             let Some((_, address)) = self.mark.group.members.get(site).map(|member| &member.address) else { continue };
-            if peer.heard_at == 0 || !self.history.has_room() {
-                peer.heard_at = now;
+            if peer.last_contact_at == 0 || !self.history.has_room() {
+                peer.last_contact_at = now;
                 peer.since = now;
             }
             let is_due = match &peer.stream {
-                Some((_, followed)) => followed != address || now >= peer.since + SILENCE,
+                Some((_, followed)) => followed != address || now >= peer.since + STREAM_TIMEOUT,
                 None => now >= peer.since,
             };
             if is_due {
@@ -107,15 +107,15 @@ impl SiteCore {
         peer.stream.as_ref().is_some_and(|(serial, _)| *serial == stream.serial).then_some(peer)
     }
 
-    pub(super) fn peer_failed(&mut self, now: Millis, stream: Stream, why: String) {
+    pub(super) fn on_peer_failed(&mut self, now: Millis, stream: Stream, why: String) {
         let Some(peer) = self.peer_of(stream) else { return };
         peer.stream = None;
-        peer.since = now + RETRY;
+        peer.since = now + RETRY_DELAY;
         peer.problem = Some(why);
         self.outputs.push(Output::Unfollow(stream.site));
     }
 
-    pub(super) fn peer_record(&mut self, now: Millis, stream: Stream, position: Position, bytes: Vec<u8>) {
+    pub(super) fn on_peer_record(&mut self, now: Millis, stream: Stream, position: Position, bytes: Vec<u8>) {
         let Some(peer) = self.peer_of(stream) else { return };
         let Some(bytes) = peer.parts.push(bytes) else {
             peer.since = now;
@@ -125,7 +125,7 @@ impl SiteCore {
         let outcome = match Record::decode(&bytes) {
             Ok(Record::Add(..) | Record::Remove(_)) | Err(FormatError::Foreign) => Ok(()),
             Err(error) => Err(format!("record {position:?} of its history {error}")),
-            Ok(Record::Mark(mark)) if mark.site == stream.site => self.peer_mark(now, position, mark),
+            Ok(Record::Mark(mark)) if mark.site == stream.site => self.on_peer_mark(now, position, mark),
             Ok(record) if is_verified && record.dot().is_some() => self.copy(stream.site, record, bytes),
             Ok(_) => {
                 Err("the history at its address is not that site's: correct the address, or remove the site".to_owned())
@@ -134,11 +134,11 @@ impl SiteCore {
         match (outcome, self.peer_of(stream)) {
             (Ok(()), Some(peer)) => peer.since = now,
             (Ok(()), None) => {}
-            (Err(why), _) => self.peer_failed(now, stream, why),
+            (Err(why), _) => self.on_peer_failed(now, stream, why),
         }
     }
 
-    fn peer_mark(&mut self, now: Millis, position: Position, mark: Box<Mark>) -> Result<(), String> {
+    fn on_peer_mark(&mut self, now: Millis, position: Position, mark: Box<Mark>) -> Result<(), String> {
         let own = self.mark.site;
         if mark.group.removed.contains(&own) {
             // That site trims without waiting for this one, so nothing more may be copied from it.
@@ -158,7 +158,7 @@ impl SiteCore {
         if let Some(peer) = self.peers.get_mut(&mark.site) {
             peer.vector.join(&mark.vector);
             if is_new {
-                peer.heard_at = now;
+                peer.last_contact_at = now;
                 peer.problem = None;
             }
             peer.is_upgraded = mark.writer.map(upgrade::is_upgraded).or(peer.is_upgraded);
@@ -227,7 +227,7 @@ impl SiteCore {
 
     /// Whether this site has recently read a new mark of every other site.
     pub(super) fn are_all_peers_reachable(&self, now: Millis) -> bool {
-        self.peers.values().all(|peer| peer.last_mark.is_some() && now < peer.heard_at + PATIENCE)
+        self.peers.values().all(|peer| peer.last_mark.is_some() && now < peer.last_contact_at + PATIENCE)
     }
 
     pub(super) fn peer_problems(&self, now: Millis) -> impl Iterator<Item = String> {

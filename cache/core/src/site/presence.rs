@@ -14,7 +14,7 @@ const MAX_PER_USER: usize = 1024;
 const MAX_SITE_BYTES: usize = 256 << 20;
 const PRESENCE_BYTES: usize = 1 << 10;
 /// A changed state is forwarded at most this often. Only the newest is.
-const INTERVAL: Millis = 20;
+const FORWARD_INTERVAL: Millis = 20;
 /// The states that one user may have forwarded in a second, counted once for each receiver.
 const USER_BYTES_PER_MILLI: usize = 2 << 10;
 /// The overhead of a notice.
@@ -155,10 +155,10 @@ impl Presences {
             let Some(mut usage) = self.users.remove(&who) else { continue };
             if now >= usage.forward_at && !usage.changed.is_empty() {
                 let mut bytes = 0;
-                while bytes < USER_BYTES_PER_MILLI * INTERVAL as usize && !usage.changed.is_empty() {
+                while bytes < USER_BYTES_PER_MILLI * FORWARD_INTERVAL as usize && !usage.changed.is_empty() {
                     bytes += self.forward(usage.changed.remove(0));
                 }
-                usage.forward_at = now + INTERVAL.max((bytes / USER_BYTES_PER_MILLI) as Millis);
+                usage.forward_at = now + FORWARD_INTERVAL.max((bytes / USER_BYTES_PER_MILLI) as Millis);
             }
             let is_waiting = !usage.changed.is_empty() || usage.presences == 0 && now < usage.forward_at;
             if is_waiting {

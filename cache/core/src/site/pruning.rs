@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{Ledger, Output, Position, SiteCore};
 use crate::{Millis, Name, Vector};
 
-const RETRY: Millis = 30_000;
+const RETRY_DELAY: Millis = 30_000;
 
 #[derive(Debug)]
 enum Stage {
@@ -47,7 +47,7 @@ impl Pruning {
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.problem.as_ref().map(|why| format!("the history is not trimmed, as no snapshot can be written: {why}"))
+        self.problem.as_ref().map(|why| format!("the history is not trimmed, since no snapshot can be written: {why}"))
     }
 }
 
@@ -74,7 +74,7 @@ impl SiteCore {
             // Use a mark that is due anyway: an extra one would grow the history, and could trigger snapshots
             // endlessly.
             Stage::Waiting(position, vector)
-                if now >= self.mark_at && self.peers.values().all(|peer| peer.vector.covers(&vector)) =>
+                if now >= self.next_mark_at && self.peers.values().all(|peer| peer.vector.covers(&vector)) =>
             {
                 self.mark.start = position;
                 self.queue_mark(now);
@@ -109,18 +109,20 @@ impl SiteCore {
         }
     }
 
-    pub(super) fn snapshot_done(&mut self, now: Millis, outcome: Result<usize, String>) {
+    pub(super) fn on_snapshot_done(&mut self, now: Millis, outcome: Result<usize, String>) {
         let pruning = &mut self.pruning;
         let Stage::Writing(position, vector) = &pruning.stage else { return };
-        (pruning.stage, pruning.problem) = match outcome {
+        match outcome {
             Ok(size) => {
                 pruning.size = size;
-                (Stage::Waiting(*position, vector.clone()), None)
+                pruning.stage = Stage::Waiting(*position, vector.clone());
+                pruning.problem = None;
             }
             Err(why) => {
                 pruning.grown_bytes = usize::MAX;
-                (Stage::Idle(now + RETRY), Some(why))
+                pruning.stage = Stage::Idle(now + RETRY_DELAY);
+                pruning.problem = Some(why);
             }
-        };
+        }
     }
 }

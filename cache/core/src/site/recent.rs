@@ -12,11 +12,11 @@ use crate::{Dot, Name, Op, Stamp, Vector, Write};
 /// The memory that recent writes may take.
 const MAX_BYTES: usize = 64 << 20;
 /// The overhead of a write.
-const STEP_BYTES: usize = 256;
+const WRITE_OVERHEAD_BYTES: usize = 256;
 
-/// A write, and what it did to its object.
+/// A write, with its object's fingerprint before and after it.
 #[derive(Debug)]
-pub(super) struct Step {
+pub(super) struct RecentWrite {
     pub(super) dot: Dot,
     pub(super) stamp: Stamp,
     pub(super) write: Arc<Write>,
@@ -26,18 +26,18 @@ pub(super) struct Step {
 
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    /// Each name's steps, with their serial numbers.
-    by_name: BTreeMap<Name, VecDeque<(u64, Step)>>,
-    /// The name and cost of each step, the oldest first.
+    /// Each name's writes, with their serial numbers.
+    by_name: BTreeMap<Name, VecDeque<(u64, RecentWrite)>>,
+    /// The name and cost of each write, the oldest first.
     order: VecDeque<(Name, usize)>,
     dropped: u64,
     bytes: usize,
 }
 
 impl Recent {
-    pub(super) fn push(&mut self, step: Step) {
+    pub(super) fn push(&mut self, step: RecentWrite) {
         let name = step.write.name.clone();
-        let cost = STEP_BYTES + step.write.size();
+        let cost = WRITE_OVERHEAD_BYTES + step.write.size();
         let serial = self.dropped + self.order.len() as u64;
         self.by_name.entry(name.clone()).or_insert_with(|| VecDeque::with_capacity(1)).push_back((serial, step));
         self.order.push_back((name, cost));

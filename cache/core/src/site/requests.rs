@@ -1,4 +1,4 @@
-//! How a site handles the messages of caches.
+//! A site's handlers for the messages of caches.
 
 use std::sync::Arc;
 
@@ -10,9 +10,8 @@ use crate::limits::{MAX_RUNS, MAX_TIME_STEP, WINDOW_BYTES};
 use crate::message::{Body, ToCache, ToSite};
 use crate::{Access, Millis, Op, Refusal};
 
-const OUT_OF_ORDER: &str = "the cache breaks the protocol: update it";
-const OTHER_GROUP: &str =
-    "the cache has been with another group of sites: correct its addresses, or give it a new disk";
+const PROTOCOL_VIOLATION: &str = "the cache breaks the protocol: update it";
+const OTHER_GROUP: &str = "the cache has used another group of sites: correct its addresses, or give it a new disk";
 
 impl SiteCore {
     /// Why it serves no caches.
@@ -23,7 +22,7 @@ impl SiteCore {
             Some("another site has more of its history, so it reads its log again".to_owned())
         } else if !self.history.is_writer() {
             Some(if self.history.is_standby() { "it is a standby" } else { "it is starting" }.to_owned())
-        } else if self.history.is_stuck(now) {
+        } else if self.history.is_stalled(now) {
             Some("its log accepts no appends".to_owned())
         } else if !self.mark.group.has_begun(self.mark.site) {
             let unaware_sites: Vec<String> = self.unaware_sites().map(|site| site.to_string()).collect();
@@ -33,7 +32,7 @@ impl SiteCore {
         }
     }
 
-    pub(super) fn entered(&mut self, now: Millis, id: SessionId, User { who, read, write }: User) {
+    pub(super) fn on_session_start(&mut self, now: Millis, id: SessionId, User { who, read, write }: User) {
         match self.unavailable(now).map_or_else(|| self.users.enter(now, &who, &self.config.limits), Err) {
             Ok(()) => {
                 let access = Access { who, read, write, strict: self.mark.group.strict() };
@@ -64,19 +63,19 @@ impl SiteCore {
         self.outputs.extend(until.map(|until| Output::Throttle(id, until)));
     }
 
-    pub(super) fn message(&mut self, now: Millis, id: SessionId, message: ToSite, length: usize) {
+    pub(super) fn on_message(&mut self, now: Millis, id: SessionId, message: ToSite, length: usize) {
         self.charge(now, id, MESSAGE_BYTES + length);
         let sessions = &mut self.sessions;
         let group = &self.mark.group;
         let Some(session) = sessions.all.get_mut(&id).filter(|_| self.end.is_none()) else { return };
         match (message, &session.phase) {
             (ToSite::Ping, _) => {}
-            (ToSite::Probe(point), Phase::Entered) if group.has_sealed(&point) => {
+            (ToSite::Probe(point), Phase::Entered) if group.has_signed(&point) => {
                 session.phase = Phase::Probing(point);
                 sessions.waiting.insert(id);
             }
             (ToSite::Resume(resume), Phase::Entered)
-                if group.has_sealed(&resume.point) && resume.runs.len() <= 2 * MAX_RUNS =>
+                if group.has_signed(&resume.point) && resume.runs.len() <= 2 * MAX_RUNS =>
             {
                 session.phase = Phase::Resuming(resume);
                 sessions.waiting.insert(id);
@@ -107,9 +106,9 @@ impl SiteCore {
                 Some((run, day)) if session.unacknowledged_bytes <= 4 * WINDOW_BYTES && count > 0 => {
                     self.submit(now, id, Transaction { run, day, count, time, body });
                 }
-                _ => self.disconnect(id, OUT_OF_ORDER, false),
+                _ => self.disconnect(id, PROTOCOL_VIOLATION, false),
             },
-            _ => self.disconnect(id, OUT_OF_ORDER, false),
+            _ => self.disconnect(id, PROTOCOL_VIOLATION, false),
         }
     }
 
@@ -119,7 +118,7 @@ impl SiteCore {
         // A duplicate takes no space while it waits for its acknowledgement.
         let is_new = count > self.ledger.last(run);
         let cost = if is_new { txn.body.cost() } else { Body::Empty.cost() };
-        let outcome = if is_new { self.take(now, id, txn) } else { Ok(()) };
+        let outcome = if is_new { self.accept(now, id, txn) } else { Ok(()) };
         let Some(session) = self.sessions.all.get_mut(&id) else { return };
         match outcome {
             Ok(()) => {
@@ -136,10 +135,10 @@ impl SiteCore {
 
     /// Assigns a transaction its dot. Any counts between the run's last and this one were lost with other sites, since
     /// a cache sends all of its unstable transactions in order.
-    fn take(&mut self, now: Millis, id: SessionId, mut txn: Transaction) -> Result<(), ToCache> {
+    fn accept(&mut self, now: Millis, id: SessionId, mut txn: Transaction) -> Result<(), ToCache> {
         let later = |why: &str| ToCache::Later(why.to_owned());
         let Some(access) = self.sessions.all.get(&id).map(|session| &session.access) else { return Ok(()) };
-        match self.judge(access, &txn) {
+        match self.check_transaction(access, &txn) {
             Ok(()) => {}
             Err(Refusal::TooLarge(name)) => {
                 if self.merge_for_space(&name) {
@@ -156,13 +155,13 @@ impl SiteCore {
         if let Some(why) = self.overload_reason(&txn.body) {
             return Err(later(why));
         }
-        if let Some(obstacle) = self.obstacle.filter(|_| upgrade::needs_upgrade(&txn.body)) {
-            return Err(ToCache::Later(format!("writes wait here, since {}", obstacle.explain())));
+        if let Some(upgrade_blocker) = self.upgrade_blocker.filter(|_| upgrade::needs_upgrade(&txn.body)) {
+            return Err(ToCache::Later(format!("writes wait here, since {}", upgrade_blocker.explain())));
         }
         // A deletion is small, but takes time in proportion to its object.
         let deletions = txn.body.writes().iter().filter(|write| write.ops.iter().any(Op::deletes_puts));
         let scanned_bytes: usize = deletions.map(|write| self.ledger.size_of(&write.name)).sum();
-        if scanned_bytes > 0 && self.users.is_in_debt(now, &access.who) {
+        if scanned_bytes > 0 && self.users.is_over_rate(now, &access.who) {
             return Err(later("the user has sent, fetched or deleted too much, so writes wait here for a moment"));
         }
         let cost = txn.body.cost() + if self.ledger.run(txn.run).is_none() { RUN_BYTES } else { 0 };

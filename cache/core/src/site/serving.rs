@@ -12,8 +12,8 @@ use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
 use crate::message::{EXTENSIONS, Point, Resume, ToCache, Update, Welcome};
 use crate::{Blob, Millis, Name, Object, Op, Scope, SiteId, Stop, Vector};
 
-/// After this many bytes of objects for caches, marks and heartbeats get their turn.
-pub(super) const WORK_AT_ONCE: usize = 32 << 20;
+/// After scanning this many bytes of objects for caches, the core yields to marks and heartbeats.
+pub(super) const MAX_BATCH_WORK_BYTES: usize = 32 << 20;
 /// The bytes that a merge must free before reconnecting caches fetch the text again.
 const MIN_REFETCH_GAIN_BYTES: usize = 64 << 10;
 
@@ -33,7 +33,7 @@ impl SiteCore {
         self.acknowledge();
         for id in self.sessions.waiting.clone() {
             if self.may_fetch(now, id) {
-                self.greet(now, id);
+                self.complete_handshake(now, id);
             }
         }
         if now >= self.sessions.heartbeat_at {
@@ -49,7 +49,7 @@ impl SiteCore {
             }
         }
         if !self.sessions.with_pending.is_empty() {
-            let point = self.mark.group.seal(self.ledger.stable());
+            let point = self.mark.group.sign(self.ledger.stable());
             for id in take(&mut self.sessions.with_pending) {
                 // Requested objects may have to wait, but the rest of the update need not.
                 let may_fetch = self.may_fetch(now, id);
@@ -60,7 +60,7 @@ impl SiteCore {
                 let update = self.update(now, id, point.clone()).map(|update| self.for_session(id, update));
                 if let Some(session) = self.sessions.all.get_mut(&id).filter(|_| !requested.is_empty()) {
                     session.pending.requested = requested;
-                    self.sessions.with_pending.extend((self.sessions.work >= WORK_AT_ONCE).then_some(id));
+                    self.sessions.with_pending.extend((self.sessions.work >= MAX_BATCH_WORK_BYTES).then_some(id));
                 }
                 self.outputs.extend(update.map(|update| Output::Send(id, ToCache::Update(Box::new(update)))));
             }
@@ -68,9 +68,9 @@ impl SiteCore {
     }
 
     fn may_fetch(&self, now: Millis, id: SessionId) -> bool {
-        let is_in_debt =
-            self.sessions.all.get(&id).is_some_and(|session| self.users.is_in_debt(now, &session.access.who));
-        self.sessions.work < WORK_AT_ONCE && !is_in_debt
+        let is_over_rate =
+            self.sessions.all.get(&id).is_some_and(|session| self.users.is_over_rate(now, &session.access.who));
+        self.sessions.work < MAX_BATCH_WORK_BYTES && !is_over_rate
     }
 
     /// Marks more dots as stable, and queues their effects for the caches that they concern.
@@ -114,7 +114,7 @@ impl SiteCore {
         self.sessions.compacting.contains(&name) || patch.is_some_and(|patch| patch.added.updates().next().is_some())
     }
 
-    pub(super) fn compacted(&mut self, name: Name, count: usize, merged: Option<Blob>) {
+    pub(super) fn on_compacted(&mut self, name: Name, count: usize, merged: Option<Blob>) {
         if self.sessions.compacting.remove(&name) {
             let before = self.ledger.size_of(&name);
             self.ledger.compact(&name, count, merged);
@@ -158,10 +158,10 @@ impl SiteCore {
     }
 
     /// Whether the site has every dot that a cache has seen, except those that are lost.
-    fn has_seen(&self, seen: &Vector) -> bool {
+    fn has_caught_up_with(&self, seen: &Vector) -> bool {
         let is_lost = |dot| self.mark.group.removed.contains(&dot) && self.are_removals_complete();
-        let has_all_it_will = |site| self.durable.get(site) == self.ledger.vector().get(site);
-        seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && has_all_it_will(dot.site))
+        let is_fully_appended = |site| self.durable.get(site) == self.ledger.vector().get(site);
+        seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && is_fully_appended(dot.site))
     }
 
     /// A site that waiting caches have seen and this site does not know, such as one added after a restored backup.
@@ -175,9 +175,11 @@ impl SiteCore {
         seen.find(|site| !group.members.contains_key(site) && !group.removed.contains(site))
     }
 
-    fn greet(&mut self, now: Millis, id: SessionId) {
+    fn complete_handshake(&mut self, now: Millis, id: SessionId) {
         let seen = match self.sessions.all.get(&id).map(|session| &session.phase) {
-            Some(Phase::Probing(point) | Phase::Resuming(Resume { point, .. })) if self.has_seen(&point.vector) => {
+            Some(Phase::Probing(point) | Phase::Resuming(Resume { point, .. }))
+                if self.has_caught_up_with(&point.vector) =>
+            {
                 point.vector.clone()
             }
             _ => return,
@@ -200,7 +202,7 @@ impl SiteCore {
         let mut stale: BTreeSet<[u8; 8]> = resume.hashes.into_iter().collect();
         let has_extensions = stale.remove(&EXTENSIONS);
         session.has_extensions = has_extensions;
-        let Some(mut update) = self.update(now, id, self.mark.group.seal(self.ledger.stable())) else { return };
+        let Some(mut update) = self.update(now, id, self.mark.group.sign(self.ledger.stable())) else { return };
         let is_rewound = !self.durable.covers(&seen);
         update.objects.retain(|(name, object)| {
             if stale.is_empty() {

@@ -21,7 +21,7 @@ pub(super) enum Phase {
 pub(super) struct Session {
     pub(super) access: Access,
     pub(super) phase: Phase,
-    /// Whether its cache knows lists and deletions.
+    /// Whether its cache supports lists and deletions.
     pub(super) has_extensions: bool,
     /// The followed scopes, each with its size when it was requested, and the sum of the sizes.
     pub(super) scopes: BTreeMap<Scope, usize>,

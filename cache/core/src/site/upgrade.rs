@@ -1,7 +1,7 @@
 //! Holds back records that an older site cannot read, so that no write halts a group while it is being upgraded.
 //!
 //! An older site stops following a history at the first list, deletion or record in parts. A mark has no field for its
-//! site's release, and older sites could not read one, so the id of its writer says it:
+//! site's release, and older sites could not read one, so the writer's id encodes it:
 //!
 //! ```text
 //! writer id = tag (24 bits)  random (40 bits)
@@ -28,16 +28,16 @@ pub(super) fn is_upgraded(writer: u64) -> bool {
     writer >> RANDOM_BITS == TAG
 }
 
-/// The site because of which new kinds of records must wait.
+/// A site that keeps new kinds of records from being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum UpgradeBlocker {
     /// Its last writer ran an older release.
     Older(SiteId),
     /// This process has not yet read a mark of one of its writers.
     Unread(SiteId),
 }
 
-impl Obstacle {
+impl UpgradeBlocker {
     pub(super) fn explain(self) -> String {
         match self {
             Self::Older(site) => format!(
@@ -57,17 +57,17 @@ pub(super) fn needs_upgrade(body: &Body) -> bool {
 }
 
 impl SiteCore {
-    pub(super) fn find_obstacle(&self, now: Millis) -> Option<Obstacle> {
+    pub(super) fn find_upgrade_blocker(&self, now: Millis) -> Option<UpgradeBlocker> {
         if !is_upgraded(self.config.writer) {
             return None;
         }
         if let Some((site, _)) = self.peers.iter().find(|(_, peer)| peer.is_upgraded == Some(false)) {
-            return Some(Obstacle::Older(*site));
+            return Some(UpgradeBlocker::Older(*site));
         }
         // A group of three must work while one site is down. Two upgraded sites suffice to make writes durable.
         let mut counting = self.peers.iter().filter(|(site, _)| self.mark.group.has_begun(**site));
         let has_partner = counting.clone().any(|(_, peer)| peer.is_upgraded == Some(true));
         let unread = counting.find(|(_, peer)| peer.is_upgraded.is_none() && !(has_partner && peer.is_silent(now)));
-        unread.map(|(site, _)| Obstacle::Unread(*site))
+        unread.map(|(site, _)| UpgradeBlocker::Unread(*site))
     }
 }

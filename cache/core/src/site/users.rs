@@ -53,7 +53,7 @@ impl Users {
     }
 
     /// Whether the user is so far above its rate that its fetches and deletions must wait too.
-    pub(super) fn is_in_debt(&self, now: Millis, who: &str) -> bool {
+    pub(super) fn is_over_rate(&self, now: Millis, who: &str) -> bool {
         self.all.get(who).is_some_and(|usage| usage.busy_until > (now + HEARTBEAT) * 1000 + BURST_MICROS)
     }
 

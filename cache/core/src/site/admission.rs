@@ -18,7 +18,7 @@ pub fn canonical(value: &Value) -> Json {
 
 impl SiteCore {
     /// Whether a write may use more space than it frees. Other writes are accepted even when there is no space.
-    fn adds(&self, write: &Write) -> bool {
+    fn may_grow(&self, write: &Write) -> bool {
         let object = self.ledger.store().get(write.name.as_str());
         let is_shorter = |old: &Json, new: &Json| new.len() <= old.len();
         write.ops.iter().any(|op| match (op, object) {
@@ -38,13 +38,13 @@ impl SiteCore {
         // Markers take space too, and so do deletions from a text until it is merged.
         let is_marker =
             |op: &Op| matches!(op, Op::Put { table, key, value: Some(_), .. } if Key::of(*table, key) == Key::Marker);
-        let leaves_traces = write.edits().next().is_some() || write.ops.iter().any(is_marker);
-        let adds = self.adds(write);
-        let limit = if adds { MAX_OBJECT_BYTES } else { 2 * MAX_OBJECT_BYTES };
-        (adds || leaves_traces) && self.ledger.size_of(&write.name) + write.size() > limit
+        let adds_metadata = write.edits().next().is_some() || write.ops.iter().any(is_marker);
+        let may_grow = self.may_grow(write);
+        let limit = if may_grow { MAX_OBJECT_BYTES } else { 2 * MAX_OBJECT_BYTES };
+        (may_grow || adds_metadata) && self.ledger.size_of(&write.name) + write.size() > limit
     }
 
-    pub(super) fn judge(&self, access: &Access, txn: &Transaction) -> Result<(), Refusal> {
+    pub(super) fn check_transaction(&self, access: &Access, txn: &Transaction) -> Result<(), Refusal> {
         let invalid = |why: &str| Err(Refusal::Invalid(why.to_owned()));
         match &txn.body {
             _ if txn.day < self.mark.day.minus(RUN_DAYS) => return Err(Refusal::Expired),
@@ -73,7 +73,7 @@ impl SiteCore {
     /// Why the site cannot accept this transaction now, from any user.
     pub(super) fn overload_reason(&self, body: &Body) -> Option<&'static str> {
         // A call counts as freeing, since its procedure may delete data.
-        let only_frees = !body.writes().iter().any(|write| self.adds(write));
+        let only_frees = !body.writes().iter().any(|write| self.may_grow(write));
         let limit = self.config.limits.site_bytes;
         if self.ledger.bytes() > if only_frees { limit.saturating_add(limit / 8) } else { limit } {
             return Some("it is full, so writes wait here: ask its operator for more space");
