@@ -86,21 +86,22 @@ impl Cache {
         &self,
         mut f: impl FnMut(&mut Txn<'_, '_>) -> Result<R, Stop>,
     ) -> Result<(R, Commit), Stop> {
-        let (mut pins, mut asked) = (Hold::new(&self.shared, true), BTreeSet::new());
+        let mut hold = Hold::new(&self.shared, true);
+        let mut requested = BTreeSet::new();
         loop {
-            let done = self.shared.act(|inner, now| {
+            let done = self.shared.with_core(|inner, now| {
                 let mut draft = Draft::default();
                 let outcome = f(&mut Txn { core: &mut core::Txn::new(&inner.core, &mut draft), who: None });
                 if !draft.has_missed() {
                     return outcome.and_then(|value| Ok(Some((value, self.shared.commit(inner, draft)?))));
                 }
-                let new = draft.needs().filter(|scope| asked.insert((*scope).clone()));
-                pins.scopes.extend(new.map(|scope| inner.core.hold(now, scope)));
+                let new = draft.needs().filter(|scope| requested.insert((*scope).clone()));
+                hold.scopes.extend(new.map(|scope| inner.core.hold(now, scope)));
                 Ok(None)
             })?;
             match done {
                 Some(done) => return Ok(done),
-                None => pins.arrival().await?,
+                None => hold.wait_until_cached().await?,
             }
         }
     }
@@ -111,9 +112,10 @@ impl Cache {
     /// # Errors
     /// [`Stop::Offline`], [`Stop::Denied`], [`Stop::TooLarge`], [`Stop::Invalid`].
     pub async fn hold(&self, name: &str) -> Result<Hold, Stop> {
-        let (scope, mut hold) = (Scope::try_from(name)?, Hold::new(&self.shared, false));
-        hold.scopes.push(self.shared.act(|inner, now| Ok(inner.core.hold(now, &scope)))?);
-        hold.arrival().await?;
+        let scope = Scope::try_from(name)?;
+        let mut hold = Hold::new(&self.shared, false);
+        hold.scopes.push(self.shared.with_core(|inner, now| Ok(inner.core.hold(now, &scope)))?);
+        hold.wait_until_cached().await?;
         Ok(hold)
     }
 
@@ -157,7 +159,7 @@ impl Cache {
             None if !inner.is_closed => None,
             next => Some(next),
         };
-        self.shared.until(next).await.map(|refused| refused.decode())
+        self.shared.wait_until(next).await.map(|refused| refused.decode())
     }
 
     /// Runs a procedure at the home site, after everything that this cache has seen and written. Procedures are
@@ -169,8 +171,10 @@ impl Cache {
     /// What the procedure returns; [`Stop::Offline`], [`Stop::Full`] and [`Stop::TooLarge`] where it was not called;
     /// [`Stop::Refused`] and [`Stop::Closed`] where it may have been.
     pub async fn call(&self, procedure: &str, input: impl Into<Value>) -> Result<Value, Stop> {
-        let (input, (answer, answered)) = (to_json(&input.into())?, oneshot::channel());
-        self.shared.act(|inner, _| inner.core.call(procedure, input).map(|call| inner.calls.insert(call, answer)))?;
+        let input = to_json(&input.into())?;
+        let (answer, answered) = oneshot::channel();
+        self.shared
+            .with_core(|inner, _| inner.core.call(procedure, input).map(|call| inner.calls.insert(call, answer)))?;
         from_json(&answered.await.unwrap_or(Err(Stop::Closed))?)
     }
 
@@ -196,11 +200,11 @@ impl Cache {
     /// The rest is sent after the next start; without a disk, unsent writes are lost.
     pub async fn close(self) -> Status {
         let is_done = |status: core::client::Status| status.undurable == 0 || status.is_offline;
-        let durable = self.shared.until(|inner| (inner.is_closed || is_done(inner.core.status())).then_some(()));
-        // What is not durable by then is in the status.
+        let durable = self.shared.wait_until(|inner| (inner.is_closed || is_done(inner.core.status())).then_some(()));
+        // The status reports the transactions that are not durable by then.
         let _ = tokio::time::timeout(Duration::from_millis(PATIENCE), durable).await;
         self.shared.close();
-        self.shared.until(|inner| inner.is_over().then_some(())).await;
+        self.shared.wait_until(|inner| inner.is_fully_closed().then_some(())).await;
         self.status()
     }
 }
@@ -210,16 +214,16 @@ impl Cache {
 pub struct Hold {
     shared: Arc<Shared>,
     scopes: Vec<Scope>,
-    /// Whether it is a transaction's, which may have taken more than the capacity.
-    shrinks: bool,
+    /// Set for a transaction's hold, which may have fetched more than the capacity.
+    evicts_on_drop: bool,
 }
 
 impl Hold {
-    fn new(shared: &Arc<Shared>, shrinks: bool) -> Self {
-        Self { shared: shared.clone(), scopes: Vec::new(), shrinks }
+    fn new(shared: &Arc<Shared>, evicts_on_drop: bool) -> Self {
+        Self { shared: shared.clone(), scopes: Vec::new(), evicts_on_drop }
     }
 
-    async fn arrival(&self) -> Result<(), Stop> {
+    async fn wait_until_cached(&self) -> Result<(), Stop> {
         let mut missing = self.scopes.iter().peekable();
         let check = |inner: &mut shared::Inner| {
             while let Some(scope) = missing.peek() {
@@ -232,7 +236,7 @@ impl Hold {
             }
             Some(Ok(()))
         };
-        self.shared.until(check).await
+        self.shared.wait_until(check).await
     }
 }
 
@@ -240,9 +244,9 @@ impl Drop for Hold {
     fn drop(&mut self) {
         if !self.scopes.is_empty() {
             // A cache that is closed holds nothing.
-            let _ = self.shared.act(|inner, now| {
+            let _ = self.shared.with_core(|inner, now| {
                 self.scopes.iter().for_each(|scope| inner.core.release(scope));
-                if self.shrinks {
+                if self.evicts_on_drop {
                     inner.core.shrink(now);
                 }
                 Ok(())
@@ -276,10 +280,10 @@ impl Commit {
         let Some((ticket, _)) = &self.outcome else { return Ok(()) };
         let check = |inner: &mut shared::Inner| match inner.core.status() {
             status if status.saved.max(status.durable) >= *ticket => Some(Ok(())),
-            _ if inner.is_over() => Some(Err(Stop::Closed)),
+            _ if inner.is_fully_closed() => Some(Err(Stop::Closed)),
             _ => inner.stall_of(*ticket).map(Err),
         };
-        self.shared.until(check).await
+        self.shared.wait_until(check).await
     }
 
     /// Waits until it is at two sites, or at the only one. From then on others see it.
@@ -294,7 +298,7 @@ impl Commit {
             None if inner.is_closed => Some(Err(Stop::Closed)),
             None => inner.stall_of(*ticket).map(Err),
         };
-        self.shared.until(check).await
+        self.shared.wait_until(check).await
     }
 
     /// The rolled-back writes, once [`Commit::durable`] has failed with [`Stop::Refused`].

@@ -40,7 +40,7 @@ use crate::Stop;
 /// The default name of a history's color.
 pub const DEFAULT_NAME: &str = "cache";
 /// Capacity of the queue from the connections to the core.
-const REQUESTS: usize = 1024;
+const REQUEST_QUEUE_CAPACITY: usize = 1024;
 
 /// Why a site cannot start or continue, or an operator's command fails.
 #[derive(Debug, thiserror::Error)]
@@ -120,12 +120,12 @@ impl Site {
         let listener = TcpListener::bind(&config.listen).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let url = format!("{}://{address}{}", if config.http.tls.is_some() { "wss" } else { "ws" }, http::PATH);
-        let (requests, requested) = mpsc::channel(REQUESTS);
+        let (requests, requested) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let (reports, report) = watch::channel(None);
         let gate: Arc<dyn Gate> = Arc::new(gate);
-        let door = connection::Door::new(gate.clone(), requests, report.clone());
+        let acceptor = connection::Acceptor::new(gate.clone(), requests, report.clone());
         let probe = Probe { metrics: config.metrics.clone(), gate, report };
-        let handler = http::handler(door, config.metrics.clone());
+        let handler = http::handler(acceptor, config.metrics.clone());
         let server = Server::spawn(listener, config.http.clone(), handler).map_err(failed)?;
         let resign = Arc::new(Notify::new());
         let driver = tokio::spawn(driver::run(config, colors, core, requested, reports, resign.clone()));

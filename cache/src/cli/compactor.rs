@@ -1,4 +1,4 @@
-//! Merges texts in a child process, so that a merge that exhausts memory or time does not take the site with it.
+//! Merges texts in a child process, so that a merge that exhausts memory or time does not crash the site.
 //!
 //! The child reads the updates from its standard input, encoded by [`frame::encode`], and prints the merged update.
 
@@ -15,7 +15,7 @@ use tokio::process::Command;
 use crate::Outcome;
 
 pub(crate) const COMMAND: &str = "compact-text";
-/// A merge gets one second of processor time, and one more for each so many bytes. Other texts wait meanwhile.
+/// A merge gets one second of processor time, and one more per this many bytes. Other texts wait meanwhile.
 const BYTES_PER_SECOND: usize = 100_000;
 
 pub(crate) async fn in_child(updates: Vec<Arc<[u8]>>) -> Option<Vec<u8>> {

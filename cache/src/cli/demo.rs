@@ -19,7 +19,7 @@ use flexlog_server::embedded::{Embedded, Options};
 use flexlog_service::http::server::{self, Config};
 use flexlog_service::lifecycle;
 
-use crate::{Outcome, compactor, say};
+use crate::{Outcome, compactor, print_line};
 
 macro_rules! files {
     ($($path:literal),*) => { &[$(($path, include_bytes!(concat!("../../web/", $path)))),*] };
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     let demo = Demo { urls, secret, web: args.web, libraries: args.libraries };
     let routes = Router::new().route("/sites", get(site_urls)).route("/token", get(token)).fallback(get(file));
     let stop = lifecycle::shutdown_signal()?;
-    say(format!("ready http://{address}/"));
+    print_line(format!("ready http://{address}/"));
     lifecycle::notify_ready();
     server::serve(listener, Config::default(), routes.with_state::<()>(Arc::new(demo)).into(), stop).await;
     for site in sites {

@@ -133,35 +133,41 @@ fn read_file(path: &Path, what: &str) -> Outcome<Vec<u8>> {
 }
 
 /// Prints a line. A closed output is not a failure.
-fn say(line: impl std::fmt::Display) {
+fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 fn print_status(status: &SiteStatus) {
-    say(format!(
+    print_line(format!(
         "site {}: {}, {} not stable",
         status.site,
         if status.running { "running" } else { "not running" },
         status.unstable
     ));
-    for (place, member) in status.sites.iter().enumerate() {
-        let role = [(place == 0, ", home"), (!member.begun, ", not begun")]
+    for (index, member) in status.sites.iter().enumerate() {
+        let role = [(index == 0, ", home"), (!member.begun, ", not begun")]
             .map(|(is, role)| if is { role } else { "" })
             .concat();
-        say(format!("  {}  {}  {} born{role}", member.site, member.address.escape_debug(), member.born));
+        print_line(format!("  {}  {}  {} born{role}", member.site, member.address.escape_debug(), member.born));
     }
-    status.removed.iter().for_each(|site| say(format!("  {site}  removed")));
-    status.problems.iter().for_each(|problem| say(format!("problem: {}", problem.replace(char::is_control, " "))));
+    status.removed.iter().for_each(|site| print_line(format!("  {site}  removed")));
+    status
+        .problems
+        .iter()
+        .for_each(|problem| print_line(format!("problem: {}", problem.replace(char::is_control, " "))));
 }
 
 async fn run(command: Command) -> Outcome<ExitCode> {
     match command {
         Command::Demo(args) => demo::run(args).await?,
         Command::Up(args) => up::run(*args).await?,
-        Command::Init(site) => say(admin::init(&site.log.connect().await?, &site.log.name, site.address()).await?),
+        Command::Init(site) => {
+            print_line(admin::init(&site.log.connect().await?, &site.log.name, site.address()).await?)
+        }
         Command::Add { site, from } => {
-            let (log, source) = (site.log.connect().await?, site.log.dial(from).await?);
-            say(admin::add(&log, &site.log.name, site.address(), &source).await?);
+            let log = site.log.connect().await?;
+            let source = site.log.dial(from).await?;
+            print_line(admin::add(&log, &site.log.name, site.address(), &source).await?);
         }
         Command::Remove { site, unknown, log } => {
             let client = log.connect().await?;
@@ -173,28 +179,30 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             };
             if !removed? {
                 return Err(format!(
-                    "the removal of {site} is noted, but the site at {log} is not running: start it, or tell another"
+                    "the removal of {site} is recorded, but the site at {log} is not running: start it, or use another"
                 )
                 .into());
             }
-            say(format!("site {site} is removed"));
+            print_line(format!("site {site} is removed"));
         }
         Command::Status { log, json } => {
             let status = admin::status(&log.connect().await?, &log.name).await?;
             if json {
-                say(serde_json::to_string(&status)?)
+                print_line(serde_json::to_string(&status)?)
             } else {
                 print_status(&status)
             }
             return Ok(ExitCode::from(u8::from(!status.problems.is_empty())));
         }
         Command::Recover { site, .. } => {
-            say(admin::recover(&site.log.connect().await?, &site.log.name, site.address()).await?)
+            print_line(admin::recover(&site.log.connect().await?, &site.log.name, site.address()).await?)
         }
         Command::Token(TokenArgs { key, who, read, write, seconds }) => {
             let rights = Rights { who, read, write, until: SystemTime::now() + Duration::from_secs(seconds.into()) };
-            say(Jwt::sign(&read_file(&key, "the secret")?, &rights)
-                .map_err(|error| format!("{}: {error}", key.display()))?);
+            print_line(
+                Jwt::sign(&read_file(&key, "the secret")?, &rights)
+                    .map_err(|error| format!("{}: {error}", key.display()))?,
+            );
         }
         Command::Objects(command) => objects::run(command).await?,
         Command::Compact => return compactor::serve(),

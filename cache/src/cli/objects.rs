@@ -10,7 +10,7 @@ use serde_json::json;
 
 use self::format::{TextForm, printable};
 use crate::connect::ConnectArgs;
-use crate::{Outcome, say, scope};
+use crate::{Outcome, print_line, scope};
 
 const EXPORT_FORMAT: &str = "flexlog-cache-export";
 const EXPORT_VERSION: u32 = 1;
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: ObjectCommand) -> Outcome {
             .map_err(|error| format!("the export is incomplete: {error}; check its destination, and repeat it").into()),
         ObjectCommand::Erase { scope, yes: false, log } => {
             let found = count(load(&log, &scope).await?.iter().len());
-            Err(format!("this would erase {found} at '{}' for good: add --yes to do it", printable(&scope)).into())
+            Err(format!("this would erase {found} at '{}' permanently: add --yes to do it", printable(&scope)).into())
         }
         ObjectCommand::Erase { scope, yes: true, log } => erase(&log, &scope).await,
     }
@@ -131,7 +131,7 @@ fn export(objects: &Objects, scope: &str) -> io::Result<()> {
 
 async fn erase(log: &ConnectArgs, scope: &str) -> Outcome {
     let erased = admin::erase(&log.connect().await?, &log.name, scope).await?;
-    say(format!("erased {}", count(erased.objects)));
+    print_line(format!("erased {}", count(erased.objects)));
     if erased.objects == 0 {
         eprintln!("{}", nothing_at(scope));
     }

@@ -11,7 +11,7 @@ use flexlog_service::lifecycle;
 
 use crate::connect::ConnectArgs;
 use crate::gate::GateArgs;
-use crate::{Outcome, compactor, say, scope};
+use crate::{Outcome, compactor, print_line, scope};
 
 fn mib(bytes: usize) -> u32 {
     (bytes >> 20) as u32
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: UpArgs) -> Outcome {
         None => None,
     };
     if let Some(monitor) = &monitor {
-        say(format!("metrics {}", monitor.address()));
+        print_line(format!("metrics {}", monitor.address()));
     }
 
     let log = Arc::new(args.log);
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: UpArgs) -> Outcome {
     }
     let running = async {
         if site.wait_for(|report| report.is_standby || report.is_writer).await.is_some() {
-            say(format!("ready {}", site.url()));
+            print_line(format!("ready {}", site.url()));
             lifecycle::notify_ready();
         }
         site.ended().await

@@ -22,13 +22,13 @@ pub enum OpenError {
     #[error("the cache has no site: name one with `site`")]
     NoSite,
     /// The string is not a valid site address.
-    #[error("'{0}' is no address of a site: give one such as wss://eu.example/cache")]
+    #[error("'{0}' is not a valid site address: use a URL such as wss://eu.example/cache")]
     BadSite(String),
     /// Another cache has this disk open.
     #[error("another cache has {} open: close that one, or give this one a file of its own", .0.display())]
     InUse(PathBuf),
-    /// The disk cannot be used. What it holds is left as it is.
-    #[error("cannot use {} for the cache, as {why}", path.display())]
+    /// The disk cannot be used. Its contents are left unchanged.
+    #[error("cannot use {} for the cache: {why}", path.display())]
     Disk {
         /// The file.
         path: PathBuf,
@@ -68,8 +68,8 @@ impl CacheBuilder {
         self
     }
 
-    /// Where the user's token comes from. It is called for each connection once the socket is open, and may take a
-    /// minute.
+    /// Sets the function that provides the user's token. It is called for each connection once the socket is open, and
+    /// may take a minute.
     pub fn token<F, E>(mut self, token: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, E>> + Send + 'static,

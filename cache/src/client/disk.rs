@@ -1,4 +1,4 @@
-//! A cache's file: the core's saves, by their order, in a table of redb.
+//! A cache's file: the core's saves, in order, in a redb table.
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ const CACHE_BYTES: usize = 1 << 20;
 
 pub(super) struct Disk {
     path: PathBuf,
-    /// None after a failure: redb takes no more writes then until it is opened again.
+    /// None after a failure: redb then accepts no writes until it is reopened.
     database: Option<Database>,
 }
 
@@ -66,7 +66,7 @@ impl Disk {
         let database = self.database.take().map_or_else(|| create(&self.path), Ok);
         let written = database.and_then(|database| write(&database, save).map(|()| database));
         written.map(|database| self.database = Some(database)).map_err(|error| {
-            format!("cannot write {} ({error}): see that its disk has room and works", self.path.display())
+            format!("cannot write {} ({error}): check that its disk works and has free space", self.path.display())
         })
     }
 }

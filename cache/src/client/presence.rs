@@ -33,7 +33,7 @@ pub struct Presence {
 
 impl Presence {
     pub(super) fn join(shared: &Arc<Shared>, name: Name) -> Result<Self, Stop> {
-        let id = shared.act(|inner, _| inner.core.join(name))?;
+        let id = shared.with_core(|inner, _| inner.core.join(name))?;
         Ok(Self { shared: shared.clone(), id, reported: Ok(Vec::new()) })
     }
 
@@ -44,7 +44,7 @@ impl Presence {
     pub fn set(&self, state: impl Into<Value>) -> Result<(), Stop> {
         let state: Option<Json> =
             Some(state.into()).filter(|state| !state.is_null()).as_ref().map(to_json).transpose()?;
-        self.shared.act(|inner, _| inner.core.set_presence(self.id, state))?;
+        self.shared.with_core(|inner, _| inner.core.set_presence(self.id, state))?;
         self.shared.wake();
         Ok(())
     }
@@ -63,7 +63,7 @@ impl Presence {
     /// As [`Presence::peers`].
     pub async fn changed(&mut self) -> Result<Vec<Peer>, Stop> {
         let check = |inner: &mut Inner| Some(self.read(inner)).filter(|now| inner.is_closed || *now != self.reported);
-        self.reported = self.shared.until(check).await;
+        self.reported = self.shared.wait_until(check).await;
         decode(self.reported.clone())
     }
 
@@ -83,7 +83,7 @@ fn decode(peers: Result<Vec<core::presence::Peer>, Stop>) -> Result<Vec<Peer>, S
 impl Drop for Presence {
     fn drop(&mut self) {
         // A closed cache has no presences.
-        let _ = self.shared.act(|inner, now| {
+        let _ = self.shared.with_core(|inner, now| {
             inner.core.leave(now, self.id);
             Ok(())
         });

@@ -28,8 +28,8 @@ pub(super) struct Shared {
     started_at: Instant,
     /// Wakes the tasks that wait for a change of the core.
     progress: Notify,
-    /// Wakes the timer, as its deadline is earlier.
-    alarm: Notify,
+    /// Wakes the timer task when the deadline has become earlier.
+    timer_wakeup: Notify,
 }
 
 pub(super) struct Inner {
@@ -41,7 +41,7 @@ pub(super) struct Inner {
     changes: ChangeFeed,
     /// Each channel's backlog is bounded by the core's window and by the user's holds.
     sockets: BTreeMap<Connection, (mpsc::UnboundedSender<Vec<u8>>, AbortHandle)>,
-    /// None while a save has it, and once all is saved after the close.
+    /// `None` during a save, and after the last save of a closed cache.
     disk: Option<Disk>,
     is_saving: bool,
     /// The slots through which commits receive their refusal, by ticket.
@@ -51,8 +51,8 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    /// Whether it is closed, and its file is too.
-    pub(super) fn is_over(&self) -> bool {
+    /// Whether the cache and its file are both closed.
+    pub(super) fn is_fully_closed(&self) -> bool {
         self.is_closed && !self.is_saving && self.disk.is_none()
     }
 
@@ -78,16 +78,17 @@ impl Shared {
             events: Some(broadcast::Sender::new(Events::CAPACITY)),
             deadline: 0,
         };
-        let (progress, alarm) = (Notify::new(), Notify::new());
+        let progress = Notify::new();
+        let timer_wakeup = Notify::new();
         let shared = Arc::new(Self {
             inner: Mutex::new(inner),
             dialer,
             runtime: Handle::current(),
             started_at: Instant::now(),
             progress,
-            alarm,
+            timer_wakeup,
         });
-        tokio::spawn(shared.clone().keep_time());
+        tokio::spawn(shared.clone().run_timer());
         shared
     }
 
@@ -95,41 +96,44 @@ impl Shared {
         self.started_at.elapsed().as_millis() as Millis
     }
 
-    async fn keep_time(self: Arc<Self>) {
-        while let Ok(()) = self.act(|_, _| Ok(())) {
+    async fn run_timer(self: Arc<Self>) {
+        while let Ok(()) = self.with_core(|_, _| Ok(())) {
             let deadline = {
                 let mut inner = self.inner.lock();
                 inner.deadline = inner.core.deadline().min(self.now() + 60_000);
                 self.started_at + Duration::from_millis(inner.deadline)
             };
             self.progress.notify_waiters();
-            // Either way the core is asked again.
-            let _ = tokio::time::timeout_at(deadline, self.alarm.notified()).await;
+            // Both a timeout and a wakeup lead to the next poll of the core.
+            let _ = tokio::time::timeout_at(deadline, self.timer_wakeup.notified()).await;
         }
     }
 
     /// Runs a function on the core, unless the cache is closed.
-    pub(super) fn act<R>(self: &Arc<Self>, act: impl FnOnce(&mut Inner, Millis) -> Result<R, Stop>) -> Result<R, Stop> {
+    pub(super) fn with_core<R>(
+        self: &Arc<Self>,
+        action: impl FnOnce(&mut Inner, Millis) -> Result<R, Stop>,
+    ) -> Result<R, Stop> {
         let mut inner = self.inner.lock();
         if inner.is_closed {
             return Err(Stop::Closed);
         }
-        let outcome = act(&mut inner, self.now());
+        let outcome = action(&mut inner, self.now());
         self.dispatch(&mut inner);
         outcome
     }
 
     pub(super) fn handle(self: &Arc<Self>, input: Input<'_>) {
-        // After the close nothing matters but the disk.
-        let _ = self.act(|inner, now| {
+        // A closed cache ignores all inputs except the results of saves.
+        let _ = self.with_core(|inner, now| {
             inner.core.handle(now, input);
             Ok(())
         });
         self.progress.notify_waiters();
     }
 
-    /// Waits until a check has an outcome.
-    pub(super) async fn until<R>(&self, mut check: impl FnMut(&mut Inner) -> Option<R>) -> R {
+    /// Waits until `check` returns a value.
+    pub(super) async fn wait_until<R>(&self, mut check: impl FnMut(&mut Inner) -> Option<R>) -> R {
         loop {
             let progress = self.progress.notified();
             if let Some(outcome) = check(&mut self.inner.lock()) {
@@ -139,8 +143,8 @@ impl Shared {
         }
     }
 
-    pub(super) fn inspect<R>(&self, look: impl FnOnce(&mut Inner) -> R) -> R {
-        look(&mut self.inner.lock())
+    pub(super) fn inspect<R>(&self, read: impl FnOnce(&mut Inner) -> R) -> R {
+        read(&mut self.inner.lock())
     }
 
     pub(super) fn commit(self: &Arc<Self>, inner: &mut Inner, draft: Draft) -> Result<Commit, Stop> {
@@ -163,7 +167,7 @@ impl Shared {
         inner.changes.subscribe()
     }
 
-    /// Wakes the tasks waiting in [`Shared::until`].
+    /// Wakes the tasks waiting in [`Shared::wait_until`].
     pub(super) fn wake(&self) {
         self.progress.notify_waiters();
     }
@@ -191,13 +195,13 @@ impl Shared {
             let unsent = inner.core.status().unsent;
             if unsent > 0 && inner.disk.is_none() && !inner.is_saving {
                 tracing::warn!(
-                    "{unsent} transactions are lost, as their cache is closed before it could send them: give it a disk"
+                    "{unsent} transactions are lost, since their cache was closed before sending them: give it a disk"
                 );
             }
             self.dispatch(&mut inner);
         }
         drop(inner);
-        self.alarm.notify_one();
+        self.timer_wakeup.notify_one();
         self.progress.notify_waiters();
     }
 
@@ -241,7 +245,7 @@ impl Shared {
             inner.disk = None;
         } else if inner.core.deadline() < inner.deadline {
             inner.deadline = inner.core.deadline();
-            self.alarm.notify_one();
+            self.timer_wakeup.notify_one();
         }
     }
 

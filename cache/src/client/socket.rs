@@ -1,4 +1,4 @@
-//! A cache's WebSocket to a site. The core says when one has been silent for too long.
+//! A cache's WebSocket to a site. The core detects timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio_tungstenite::{Connector, MaybeTlsStream, WebSocketStream, connect_asyn
 use super::shared::Shared;
 
 /// A site closes a socket without a token after 10 s, so after a token that took longer than this, another is opened.
-const FRESH_SOCKET: Duration = Duration::from_secs(3);
+const MAX_TOKEN_WAIT_ON_SOCKET: Duration = Duration::from_secs(3);
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -29,8 +29,8 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) fn site(&self, place: usize) -> &str {
-        self.sites.get(place).map_or("", String::as_str)
+    pub(super) fn site(&self, index: usize) -> &str {
+        self.sites.get(index).map_or("", String::as_str)
     }
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn run(
 ) {
     let why = match open(&shared, connection, site).await {
         Err(why) => why,
-        Ok((socket, token)) => match converse(&shared, connection, socket, token, frames).await {
+        Ok((socket, token)) => match exchange_frames(&shared, connection, socket, token, frames).await {
             Ok(()) => "it has closed the connection".to_owned(),
             Err(error) => error.to_string(),
         },
@@ -65,20 +65,20 @@ async fn connect(dialer: &Dialer, site: usize) -> Result<Socket, String> {
 /// Asks for the token only once the site has answered, so that an outage does not load the token's issuer.
 async fn open(shared: &Arc<Shared>, connection: Connection, site: usize) -> Result<(Socket, String), String> {
     let mut socket = connect(&shared.dialer, site).await?;
-    let awaiting = shared.act(|inner, now| {
+    let awaiting = shared.with_core(|inner, now| {
         inner.core.await_token(now, connection);
         Ok(())
     });
     awaiting.map_err(|closed| closed.to_string())?;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     let token = (shared.dialer.token)().await.map_err(|why| format!("there is no token for it: {why}"))?;
-    if asked.elapsed() > FRESH_SOCKET {
+    if requested_at.elapsed() > MAX_TOKEN_WAIT_ON_SOCKET {
         socket = connect(&shared.dialer, site).await?;
     }
     Ok((socket, token))
 }
 
-async fn converse(
+async fn exchange_frames(
     shared: &Arc<Shared>,
     connection: Connection,
     socket: Socket,

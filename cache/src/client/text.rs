@@ -20,10 +20,10 @@ use crate::Stop;
 const MAX_INBOX_UPDATES: usize = 4096;
 const MIN_STACK_BYTES: usize = 2 << 20;
 const STACK_BYTES_PER_TYPE: usize = 4 << 10;
-/// Up to so many shared types fit on the caller's stack, however they are nested.
-const FEW_TYPES: usize = 32;
+/// Up to this many shared types fit on the caller's stack, however they are nested.
+const MAX_TYPES_ON_CALLER_STACK: usize = 32;
 
-/// What a live document must do to catch up with the cache.
+/// The pending work that brings a live document up to date with the cache.
 #[derive(Default)]
 enum Inbox {
     /// Apply these updates.
@@ -115,12 +115,12 @@ pub(crate) fn inspect<R: Send>(
         .ok_or_else(|| Stop::Invalid(format!("yrs fails on the text '{name}': read it with Yjs")))
 }
 
-/// Runs `yrs` on a document with so many shared types. Returns `None` if it panics.
+/// Runs `yrs` on a document with this many shared types. Returns `None` if it panics.
 ///
 /// `yrs` recurses as deep as the types are nested, which other users decide. So with many types it gets a stack of its
 /// own, of which only the used part takes memory.
 fn with_stack_for<R: Send>(shared_types: usize, work: impl FnOnce() -> R + Send) -> Option<R> {
-    if shared_types <= FEW_TYPES {
+    if shared_types <= MAX_TYPES_ON_CALLER_STACK {
         return catch_unwind(AssertUnwindSafe(work)).ok();
     }
     let builder = std::thread::Builder::new().stack_size(MIN_STACK_BYTES + STACK_BYTES_PER_TYPE * shared_types);
@@ -196,7 +196,7 @@ impl Text {
     fn catch_up(&mut self) -> Result<(), Stop> {
         let shared = self.hold.shared.clone();
         let mut apply_missing = || {
-            let updates = shared.act(|inner, _| self.take_updates(inner))?;
+            let updates = shared.with_core(|inner, _| self.take_updates(inner))?;
             self.replica.apply(&self.name, &updates).inspect_err(|_| shared.inspect(|inner| self.require_reload(inner)))
         };
         // The second attempt merges all updates, and so resolves what `yrs` rejects in a single one.
@@ -221,7 +221,7 @@ impl Text {
         self.catch_up()?;
         let shared = self.hold.shared.clone();
         // Under the lock, so that no edit is committed on top of one that has been refused.
-        shared.act(|inner, _| {
+        shared.with_core(|inner, _| {
             let updates = self.take_updates(inner)?;
             // Any failure from here on, a panic too, leaves the document with content that the cache lacks.
             self.require_reload(inner);
@@ -245,7 +245,8 @@ impl Text {
     }
 
     fn outgoing(&self, update: &[u8]) -> Result<Blob, Stop> {
-        let (name, bytes) = (&self.name, update.len());
+        let name = &self.name;
+        let bytes = update.len();
         if bytes > MAX_EDIT_BYTES {
             return Err(Stop::TooLarge(format!("the text '{name}' with an edit of {bytes} bytes (at most 32 MiB)")));
         }

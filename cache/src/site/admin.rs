@@ -21,9 +21,9 @@ use super::SiteError;
 use super::colors::{Colors, failed};
 
 /// How long a site's writer may take to confirm an operator's record: a takeover, plus a margin.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A site whose newest mark is older has no writer.
-const SILENCE: Duration = Duration::from_secs(5);
+const MAX_MARK_AGE: Duration = Duration::from_secs(5);
 
 fn cluster(log: &Client) -> u128 {
     log.cluster().0.as_u128()
@@ -34,8 +34,8 @@ async fn is_original(log: &Client, colors: &Colors, newest: &Mark) -> Result<boo
     Ok(newest.cluster == cluster(log) && !colors.is_restored().await?)
 }
 
-/// The site in these colors, if there is one.
-async fn occupant(colors: &Colors) -> Result<Option<Mark>, SiteError> {
+/// The newest mark of the site in these colors, if there is one.
+async fn existing_site(colors: &Colors) -> Result<Option<Mark>, SiteError> {
     match colors.first(Position::default()).await {
         Err(SiteError::NoSite { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -43,7 +43,7 @@ async fn occupant(colors: &Colors) -> Result<Option<Mark>, SiteError> {
     }
 }
 
-fn occupied(log: &Client, name: &str, site: SiteId) -> SiteError {
+fn site_exists_error(log: &Client, name: &str, site: SiteId) -> SiteError {
     SiteError::Refused(format!(
         "the log at {} has site {site} in color '{name}' already: start it with `flexlog-cache-site up`, or for a \
          new one delete the colors '{name}' and '{name}.snap' first",
@@ -58,8 +58,8 @@ fn occupied(log: &Client, name: &str, site: SiteId) -> SiteError {
 pub async fn init(log: &Client, name: &str, address: &str) -> Result<SiteId, SiteError> {
     let colors = Colors::create(log, name).await?;
     let tail = colors.history.tail().await.map_err(failed)?;
-    if let Some(mark) = occupant(&colors).await? {
-        return Err(occupied(log, name, mark.site));
+    if let Some(mark) = existing_site(&colors).await? {
+        return Err(site_exists_error(log, name, mark.site));
     }
     let site = SiteId(rand::random());
     colors.begin(Beginning::of_group(site, cluster(log), address.to_owned(), Secret(rand::random())), tail).await?;
@@ -67,7 +67,11 @@ pub async fn init(log: &Client, name: &str, address: &str) -> Result<SiteId, Sit
 }
 
 /// Appends an operator's record, and waits for a mark that shows its effect.
-async fn order(colors: &Colors, record: Record, is_done: impl Fn(&Mark) -> bool) -> Result<Option<Mark>, SiteError> {
+async fn append_and_confirm(
+    colors: &Colors,
+    record: Record,
+    is_done: impl Fn(&Mark) -> bool,
+) -> Result<Option<Mark>, SiteError> {
     let mut marks = colors.history.subscribe(colors.history.append(record.encode()).await.map_err(failed)?);
     let done = async {
         while let Some(event) = marks.next().await {
@@ -80,7 +84,7 @@ async fn order(colors: &Colors, record: Record, is_done: impl Fn(&Mark) -> bool)
         }
         Ok(None)
     };
-    tokio::time::timeout(PATIENCE, done).await.unwrap_or(Ok(None))
+    tokio::time::timeout(CONFIRM_TIMEOUT, done).await.unwrap_or(Ok(None))
 }
 
 /// Adds a site in `log` to the group of the site in `source`, which must be running. The new site serves once it is
@@ -89,12 +93,14 @@ async fn order(colors: &Colors, record: Record, is_done: impl Fn(&Mark) -> bool)
 /// # Errors
 /// [`SiteError::Refused`] for a ninth site, a log with another site in it, or a source that is not running.
 pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Result<SiteId, SiteError> {
-    let (theirs, colors) = (Colors::open(source, name).await?, Colors::create(log, name).await?);
-    let (known, tail) = (theirs.newest().await?.0.group, colors.history.tail().await.map_err(failed)?);
-    let occupant = occupant(&colors).await?;
-    let site = match &occupant {
+    let source_colors = Colors::open(source, name).await?;
+    let colors = Colors::create(log, name).await?;
+    let known = source_colors.newest().await?.0.group;
+    let tail = colors.history.tail().await.map_err(failed)?;
+    let existing_site = existing_site(&colors).await?;
+    let site = match &existing_site {
         Some(mark) if known.members.contains_key(&mark.site) && is_original(log, &colors, mark).await? => mark.site,
-        Some(mark) => return Err(occupied(log, name, mark.site)),
+        Some(mark) => return Err(site_exists_error(log, name, mark.site)),
         None if known.members.len() >= MAX_SITES => {
             return Err(SiteError::Refused(format!(
                 "there are {MAX_SITES} sites, which is the limit: remove one first"
@@ -104,12 +110,13 @@ pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Re
     };
     let is_named = |mark: &Mark| mark.group.members.get(&site).is_some_and(|member| member.address.1 == address);
     let joining = async {
-        let Some(newest) = order(&theirs, Record::Add(site, address.to_owned()), is_named).await? else {
+        let Some(newest) = append_and_confirm(&source_colors, Record::Add(site, address.to_owned()), is_named).await?
+        else {
             let address = source.address();
             return Err(SiteError::Refused(format!("the site at {address} does not answer: start it, and try again")));
         };
-        if occupant.is_none() {
-            let ((_, first), ledger) = theirs.load_from(newest.start).await?;
+        if existing_site.is_none() {
+            let ((_, first), ledger) = source_colors.load_from(newest.start).await?;
             colors.begin(Beginning::of_member(site, cluster(log), &newest, (first, ledger)), tail).await?;
         }
         Ok(site)
@@ -117,8 +124,8 @@ pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Re
     let outcome = joining.await;
     // The others would wait for a site that never begins.
     if outcome.is_err()
-        && occupant.is_none()
-        && let Err(error) = theirs.history.append(Record::Remove(site).encode()).await
+        && existing_site.is_none()
+        && let Err(error) = source_colors.history.append(Record::Remove(site).encode()).await
     {
         tracing::warn!(
             "site {site} may have been added without a history: remove it with `flexlog-cache-site remove` ({error})"
@@ -152,7 +159,7 @@ async fn remove_if(log: &Client, name: &str, site: SiteId, must_be_known: bool) 
     if group.removed.contains(&site) {
         return Ok(true);
     } else if group.removed.contains(&own) {
-        return refuse(format!("the site at {} was removed itself: give the log of one that is left", log.address()));
+        return refuse(format!("the site at {} was itself removed: use the log of a remaining site", log.address()));
     } else if must_be_known && !group.members.contains_key(&site) {
         return refuse(format!(
             "site {own} knows no site {site}: `flexlog-cache-site status` lists those that it knows"
@@ -160,7 +167,7 @@ async fn remove_if(log: &Client, name: &str, site: SiteId, must_be_known: bool) 
     } else if !group.members.keys().any(|other| *other != site && group.has_begun(*other)) {
         return refuse(format!("site {site} is the last that has all data: add another and start it first"));
     }
-    Ok(order(&colors, Record::Remove(site), |mark| mark.group.removed.contains(&site)).await?.is_some())
+    Ok(append_and_confirm(&colors, Record::Remove(site), |mark| mark.group.removed.contains(&site)).await?.is_some())
 }
 
 /// Creates a new site from a restored history, and removes all others. Use it only when no site remains: writes after
@@ -185,7 +192,7 @@ pub async fn recover(log: &Client, name: &str, address: &str) -> Result<SiteId, 
 }
 
 fn is_running(mark: &Mark, time: Option<SystemTime>) -> bool {
-    mark.writer.is_some() && time.is_some_and(|time| time.elapsed().unwrap_or_default() < SILENCE)
+    mark.writer.is_some() && time.is_some_and(|time| time.elapsed().unwrap_or_default() < MAX_MARK_AGE)
 }
 
 /// A site's latest view of itself and the others.

@@ -2,7 +2,7 @@
 //!
 //! In the history marks have the tags `mark` and `color-ID`. The id reveals a restore, which creates another color.
 //!
-//! A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian),
+//! A snapshot is split into records. Each begins with the number of records that follow it (4 bytes, little-endian),
 //! and has the tags `chunk` and its snapshot's: `site-ID` for a site's first mark, else `mark-POSITION`.
 
 use std::fmt::Display;
@@ -144,7 +144,7 @@ impl Colors {
                         first = later;
                         continue;
                     }
-                    _ => format!("is not whole, so the history {TRIMMED}"),
+                    _ => format!("is incomplete, so the history {TRIMMED}"),
                 },
             };
             let what = format!("the snapshot '{name}' of color '{}'", self.snapshots.name());
@@ -223,8 +223,8 @@ impl Colors {
     }
 }
 
-const TRIMMED: &str =
-    "was trimmed by something else than the site: take retention off its colors, delete them, and add it as a new site";
+const TRIMMED: &str = "was trimmed by something other than the site: turn off retention on its colors, delete \
+                       them, and add it as a new site";
 
 /// Concatenates the chunks; `None` unless they are exactly one complete snapshot.
 fn join(chunks: Vec<(SeqNum, log::Record)>) -> Option<Vec<u8>> {

@@ -144,7 +144,7 @@ impl SiteConfig {
         self
     }
 
-    /// Where [`compact`](super::compact()) runs. The default is a thread. Its input comes from users, so a site
+    /// Sets where [`compact`](super::compact()) runs. The default is a thread. Its input comes from users, so a site
     /// with untrusted users should run it in a separate process, as `flexlog-cache-site` does.
     pub fn compactor<F>(mut self, compactor: impl Fn(Vec<Arc<[u8]>>) -> F + Send + Sync + 'static) -> Self
     where
@@ -159,8 +159,10 @@ impl SiteConfig {
         let procedures = self.procedures.clone();
         let run = move |core: &mut flexlog_cache_core::Txn<'_>, call: &Call| {
             let Call { procedure: name, input, who } = call;
-            let missing = || Stop::Invalid(format!("the home site has no procedure '{name}': give it to all sites"));
-            let (procedure, input) = (procedures.get(name).ok_or_else(missing)?, from_json(input)?);
+            let missing =
+                || Stop::Invalid(format!("the home site has no procedure '{name}': register it at all sites"));
+            let procedure = procedures.get(name).ok_or_else(missing)?;
+            let input = from_json(input)?;
             let outcome = catch_unwind(AssertUnwindSafe(|| procedure(&mut Txn { core, who: Some(who) }, input)));
             let panicked = |_| Stop::Own(format!("the procedure '{name}' has panicked: see the home site's log"));
             to_json(&outcome.map_err(panicked)??)

@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::Message;
 use super::{Gate, Rights};
 
 /// The timeout of each step until a cache has sent its token.
-pub(super) const GREETING: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The keepalive interval while the gate waits for keys, so that the cache does not disconnect.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// A cache that neither sends nor reads for this long is disconnected. A live one pings every 15 s.
@@ -33,10 +33,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bytes of one connection that may wait for the core, and the minimum size charged for a message or a scope.
 const INBOUND_BYTES: usize = 64 << 10;
 const MIN_BYTES: usize = 256;
-/// The bytes that may wait to be sent to one user, and to all. The latter spares users with little waiting.
+/// The bytes that may wait to be sent to one user, and to all. The latter exempts users with a small backlog.
 const USER_OUTBOUND_BYTES: usize = MAX_REPLY_BYTES;
 const OUTBOUND_BYTES: usize = 2000 << 20;
-const SPARED_USER_BYTES: usize = 1 << 20;
+const GUARANTEED_USER_BYTES: usize = 1 << 20;
 const EXPIRED: &str = "the token has expired: get a new one";
 
 /// From a connection to the driver.
@@ -133,7 +133,7 @@ impl Outboxes {
         let Some((_, user)) = self.users.get(who) else { return };
         let charge = Charge(message.size(), [user.clone(), self.waiting.clone()]);
         let [user, all] = charge.1.each_ref().map(|sum| sum.fetch_add(charge.0, Relaxed) + charge.0);
-        if user > USER_OUTBOUND_BYTES || all > OUTBOUND_BYTES && user > SPARED_USER_BYTES {
+        if user > USER_OUTBOUND_BYTES || all > OUTBOUND_BYTES && user > GUARANTEED_USER_BYTES {
             // No message may follow a dropped one. The cache catches up when it reconnects.
             outbox.sender = mpsc::unbounded_channel().0;
             outbox.signals.overflow.notify_one();
@@ -149,7 +149,7 @@ impl Outboxes {
 }
 
 /// The state that all connections share.
-pub(super) struct Door {
+pub(super) struct Acceptor {
     gate: Arc<dyn Gate>,
     requests: mpsc::Sender<Request>,
     report: watch::Receiver<Option<Report>>,
@@ -160,10 +160,10 @@ fn bye(why: impl Into<String>) -> Option<ToCache> {
     Some(ToCache::Bye { why: why.into(), renew: false })
 }
 
-/// How a connection ends: with a last message, or without.
-type Ending = Option<ToCache>;
+/// The message to send before a connection is closed, if any.
+type LastMessage = Option<ToCache>;
 
-impl Door {
+impl Acceptor {
     pub(super) fn new(
         gate: Arc<dyn Gate>,
         requests: mpsc::Sender<Request>,
@@ -179,7 +179,7 @@ impl Door {
             .map_or_else(|| Some("it is starting, or has stopped".to_owned()), |report| report.unavailable.clone())
     }
 
-    pub(super) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(super) async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: WebSocketStream<S>,
         connection: &Arc<Connection>,
@@ -187,16 +187,17 @@ impl Door {
         let (sink, stream) = socket.split();
         let mut writer = Writer(sink);
         let mut reader = Reader { stream, assembler: Assembler::default() };
-        let ending = match timeout(GREETING, self.greet(&mut reader, &mut writer)).await.unwrap_or(Err(None)) {
-            Ok((user, until)) => {
-                let _busy = connection.busy();
-                self.serve_session(user, until, &mut reader, &mut writer).await
-            }
-            Err(ending) => ending,
-        };
+        let last_message =
+            match timeout(HANDSHAKE_TIMEOUT, self.authenticate(&mut reader, &mut writer)).await.unwrap_or(Err(None)) {
+                Ok((user, until)) => {
+                    let _busy = connection.busy();
+                    self.serve_session(user, until, &mut reader, &mut writer).await
+                }
+                Err(last_message) => last_message,
+            };
         // Closing with unread input could reset the connection and discard the last message.
         let close = async {
-            writer.send(&ending?, true).await?;
+            writer.send(&last_message?, true).await?;
             writer.0.close().await.ok()?;
             while reader.stream.next().await?.is_ok() {}
             Some(())
@@ -204,17 +205,17 @@ impl Door {
         let _ = timeout(CLOSE_TIMEOUT, close).await;
     }
 
-    async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         reader: &mut Reader<S>,
         writer: &mut Writer<S>,
-    ) -> Result<(User, SystemTime), Ending> {
+    ) -> Result<(User, SystemTime), LastMessage> {
         let too_long =
             |_| format!("the token is longer than {MAX_TOKEN_BYTES} bytes: grant rights to prefixes instead of names");
         let token = match reader.next(|_| MAX_HELLO_BYTES, too_long, &Notify::new()).await?.0 {
             Inbound::Protocol(ToSite::Hello { version: VERSION, token }) => token,
             Inbound::Protocol(ToSite::Hello { version, .. }) => {
-                return Err(bye(format!("it speaks version {VERSION}, and the cache {version}: update the older")));
+                return Err(bye(format!("it uses version {VERSION}, and the cache {version}: update the older")));
             }
             _ => return Err(bye("the cache did not say hello: update it")),
         };
@@ -249,7 +250,7 @@ impl Door {
         until: SystemTime,
         reader: &mut Reader<S>,
         writer: &mut Writer<S>,
-    ) -> Ending
+    ) -> LastMessage
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -277,23 +278,23 @@ impl Door {
                 }
             }
         };
-        let ending = tokio::select! {
-            ending = write => ending,
-            Err(ending) = self.listen(session, until, reader, &signals) => ending,
+        let last_message = tokio::select! {
+            last_message = write => last_message,
+            Err(last_message) = self.forward_requests(session, until, reader, &signals) => last_message,
             () = signals.overflow.notified() => None,
         };
         // A driver that has ended knows no sessions.
         let _ = self.requests.send(Request::Leave(session)).await;
-        ending
+        last_message
     }
 
-    async fn listen<S>(
+    async fn forward_requests<S>(
         &self,
         session: SessionId,
         until: SystemTime,
         reader: &mut Reader<S>,
         signals: &Signals,
-    ) -> Result<(), Ending>
+    ) -> Result<(), LastMessage>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -341,7 +342,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
         limit_of: fn(&[u8]) -> usize,
         too_long: fn(FrameError) -> String,
         receiving: &Notify,
-    ) -> Result<(Inbound, usize), Ending> {
+    ) -> Result<(Inbound, usize), LastMessage> {
         let mut limit = None;
         loop {
             let frame = match timeout(IDLE_TIMEOUT, self.stream.next()).await {

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::SiteConfig;
-use super::connection::{Door, GREETING};
+use super::connection::{Acceptor, HANDSHAKE_TIMEOUT};
 use super::metered::Metered;
 use super::metrics::Metrics;
 
@@ -31,22 +31,22 @@ pub(super) fn default_config() -> Config {
         evict_after: Duration::ZERO,
         when_full: WhenFull::Close,
         // For the TLS handshake and the request.
-        idle_timeout: 2 * GREETING,
+        idle_timeout: 2 * HANDSHAKE_TIMEOUT,
         buffer_bytes: 32 << 10,
         ..Config::default()
     }
 }
 
-pub(super) fn handler(door: Door, metrics: Arc<Metrics>) -> Handler {
-    let door = Arc::new(door);
+pub(super) fn handler(acceptor: Acceptor, metrics: Arc<Metrics>) -> Handler {
+    let acceptor = Arc::new(acceptor);
     Handler::with_connection(move |request, connection| {
-        std::future::ready(respond(request, &door, &metrics, connection))
+        std::future::ready(respond(request, &acceptor, &metrics, connection))
     })
 }
 
 fn respond(
     mut request: Request<Incoming>,
-    door: &Arc<Door>,
+    acceptor: &Arc<Acceptor>,
     metrics: &Arc<Metrics>,
     connection: Arc<Connection>,
 ) -> Response {
@@ -54,14 +54,17 @@ fn respond(
         PATH => match create_response_with_body(&request, Default::default) {
             Ok(mut response) => {
                 let upgrade = hyper::upgrade::on(&mut request);
-                server::after_upgrade(&mut response, run_session(upgrade, door.clone(), metrics.clone(), connection));
+                server::after_upgrade(
+                    &mut response,
+                    run_session(upgrade, acceptor.clone(), metrics.clone(), connection),
+                );
                 return response;
             }
             Err(_) => {
                 response::error(StatusCode::BAD_REQUEST, "this is a WebSocket for caches: give its address to one")
             }
         },
-        "/health" | "/ready" => match door.unavailable() {
+        "/health" | "/ready" => match acceptor.unavailable() {
             None => health::with_body(true, format!("{}\n", json!({ "serving": true }))),
             Some(why) => health::with_body(false, format!("{}\n", json!({ "serving": false, "why": why }))),
         },
@@ -74,11 +77,11 @@ fn respond(
     response
 }
 
-async fn run_session(upgrade: OnUpgrade, door: Arc<Door>, metrics: Arc<Metrics>, connection: Arc<Connection>) {
+async fn run_session(upgrade: OnUpgrade, acceptor: Arc<Acceptor>, metrics: Arc<Metrics>, connection: Arc<Connection>) {
     // The upgrade fails if the client has gone.
     let Ok(stream) = upgrade.await else { return };
     let config = Some(crate::client::socket::config());
     let stream = Metered { stream: TokioIo::new(stream), metrics };
     let socket = WebSocketStream::from_raw_socket(stream, Role::Server, config).await;
-    door.converse(socket, &connection).await;
+    acceptor.serve_connection(socket, &connection).await;
 }

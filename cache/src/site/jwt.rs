@@ -27,7 +27,7 @@ use self::claims::Policy;
 use self::file::KeyFile;
 pub use self::grant::Grant;
 pub use self::key::KeyError;
-use self::rejection::{Reason, Rejection, Tally};
+use self::rejection::{Reason, Rejection, TokenCounters};
 pub use self::remote::Jwks;
 use self::remote::Remote;
 use self::source::{Loaded, Source};
@@ -56,7 +56,7 @@ const KEY_WAIT: Duration = Duration::from_secs(5);
 pub struct Jwt {
     sources: Vec<Source>,
     policy: Policy,
-    tally: Arc<Tally>,
+    counters: Arc<TokenCounters>,
 }
 
 // These traits are part of the public API. Shared state is only counted or replaced whole, so it survives a panic.
@@ -293,7 +293,7 @@ impl Gate for Jwt {
             }
             self.rights(&token, is_verified)
         });
-        self.tally.count(outcome)
+        self.counters.count(outcome)
     }
 
     fn admit<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Rights, Denied>> {
@@ -306,11 +306,11 @@ impl Gate for Jwt {
             }
             self.rights(&token, is_verified)
         };
-        check.map(|outcome| self.tally.count(outcome)).boxed()
+        check.map(|outcome| self.counters.count(outcome)).boxed()
     }
 
     fn stats(&self) -> GateStats {
         let key_sources = self.sources.iter().filter_map(Source::stats).collect();
-        GateStats { tokens: Some(self.tally.stats()), key_sources }
+        GateStats { tokens: Some(self.counters.stats()), key_sources }
     }
 }

@@ -19,7 +19,7 @@ use prometheus::{
 
 use super::config::Compactor;
 
-/// What a gate contributes to the metrics.
+/// A gate's contribution to the metrics.
 #[derive(Debug, Default)]
 pub struct GateStats {
     pub(super) tokens: Option<TokenStats>,

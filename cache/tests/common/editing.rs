@@ -10,7 +10,7 @@ pub fn insert(text: &mut Text, at: u32, characters: &str) -> Commit {
 }
 
 /// Waits until the root text "t" has this content.
-pub async fn reads(text: &mut Text, wanted: &str) {
+pub async fn wait_for_text(text: &mut Text, wanted: &str) {
     let read = async || {
         let content = text.read(|txn| txn.get_text("t").map(|text| text.get_string(txn))).unwrap();
         (content.as_deref() == Some(wanted)).then_some(())

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::rig::soon;
+use crate::rig::with_timeout;
 
 pub const FLEXLOG: &str = "flexlog";
 pub const SITE: &str = "flexlog-cache-site";
@@ -25,7 +25,7 @@ fn command(program: &str, folder: &Path, arguments: &str) -> Command {
 }
 
 async fn output(program: &str, folder: &Path, arguments: &str) -> Output {
-    soon(arguments, command(program, folder, arguments).output()).await.unwrap()
+    with_timeout(arguments, command(program, folder, arguments).output()).await.unwrap()
 }
 
 /// Asserts that a command succeeds, and returns its output.
@@ -55,10 +55,10 @@ impl Server {
         let messages = std::fs::File::options().create(true).append(true).open(folder.join("messages")).unwrap();
         let mut child = command(program, folder, arguments).stdout(Stdio::piped()).stderr(messages).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-        let mut line = soon(arguments, lines.next_line()).await.unwrap()?;
+        let mut line = with_timeout(arguments, lines.next_line()).await.unwrap()?;
         let metrics = line.strip_prefix("metrics ").map(|address| address.parse().unwrap());
         if metrics.is_some() {
-            line = soon(arguments, lines.next_line()).await.unwrap()?;
+            line = with_timeout(arguments, lines.next_line()).await.unwrap()?;
         }
         let address = line.trim().strip_prefix("ready ")?.split('/').find_map(|part| part.parse().ok())?;
         Some(Self { child, address, metrics })
@@ -81,7 +81,7 @@ impl Server {
     /// Sends a signal, and returns the exit code.
     pub async fn end(mut self, signal: Signal) -> Option<i32> {
         self.signal(signal);
-        soon("a process ends", self.child.wait()).await.unwrap().code()
+        with_timeout("a process ends", self.child.wait()).await.unwrap().code()
     }
 
     /// The value of a series, named without the prefix, at a site with `--metrics`.
@@ -100,7 +100,7 @@ impl Server {
 pub async fn get(address: SocketAddr, path: &str) -> (u16, Vec<u8>) {
     let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), Vec::new());
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
-    soon(path, stream.read_to_end(&mut answer)).await.unwrap();
+    with_timeout(path, stream.read_to_end(&mut answer)).await.unwrap();
     let body = answer.split_off(answer.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
     (str::from_utf8(&answer[9..12]).unwrap().parse().unwrap(), body)
 }

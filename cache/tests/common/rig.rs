@@ -15,7 +15,7 @@ use tempfile::TempDir;
 pub const SECRET: &[u8] = b"a secret that is long enough for the tests";
 
 /// Awaits a future, with a timeout that suffices on a busy machine.
-pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(90), future)
         .await
         .unwrap_or_else(|_| panic!("this did not happen: {what}"))
@@ -23,7 +23,7 @@ pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// Polls a check until it returns a value, for changes without a notification.
 pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let asking = async {
+    let polling = async {
         loop {
             if let Some(outcome) = check().await {
                 return outcome;
@@ -31,7 +31,7 @@ pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    soon(what, asking).await
+    with_timeout(what, polling).await
 }
 
 /// The URL at which caches reach a site.
@@ -61,7 +61,7 @@ async fn online<T>(cache: &Cache, mut f: impl FnMut(&mut Txn<'_, '_>) -> Result<
 }
 
 pub async fn write(cache: &Cache, f: impl FnMut(&mut Txn<'_, '_>) -> Result<(), Stop>) {
-    soon("a transaction is durable", online(cache, f).await.1.durable()).await.unwrap();
+    with_timeout("a transaction is durable", online(cache, f).await.1.durable()).await.unwrap();
 }
 
 pub async fn read<T>(cache: &Cache, f: impl FnMut(&mut Txn<'_, '_>) -> Result<T, Stop>) -> T {
@@ -69,7 +69,7 @@ pub async fn read<T>(cache: &Cache, f: impl FnMut(&mut Txn<'_, '_>) -> Result<T,
 }
 
 /// Waits until a counter has a value, and never sees a higher one.
-pub async fn counts(cache: &Cache, name: &str, wanted: i64) {
+pub async fn wait_for_counter(cache: &Cache, name: &str, wanted: i64) {
     let check = async || {
         let count = read(cache, |tx| tx.counter(name).get()).await;
         assert!(count <= wanted, "{name} is {count}, above {wanted}");
@@ -84,7 +84,7 @@ pub async fn status(cache: &Cache, is_wanted: impl Fn(&Status) -> bool) -> Statu
 
 pub async fn event(events: &mut Events, is_wanted: impl Fn(&Event) -> bool) -> Event {
     loop {
-        let event = soon("an event", events.next()).await.unwrap();
+        let event = with_timeout("an event", events.next()).await.unwrap();
         if is_wanted(&event) {
             return event;
         }
@@ -103,19 +103,19 @@ pub fn ticket(tx: &mut Txn<'_, '_>, input: Value) -> Result<Value, Stop> {
     }
 }
 
-pub struct Place {
+pub struct TestSite {
     pub id: SiteId,
     pub site: Option<Site>,
     pub client: Client,
     /// The proxy in front of the site, for caches.
-    pub front: Proxy,
+    pub site_proxy: Proxy,
     /// The proxy in front of the log, for other sites.
-    pub back: Proxy,
+    pub log_proxy: Proxy,
     _log: Embedded,
 }
 
 pub struct Rig {
-    pub places: Vec<Place>,
+    pub sites: Vec<TestSite>,
     configure: fn(SiteConfig) -> SiteConfig,
     pub folder: TempDir,
 }
@@ -126,12 +126,12 @@ impl Rig {
     }
 
     pub async fn with(sites: usize, configure: fn(SiteConfig) -> SiteConfig) -> Self {
-        let mut rig = Self { places: Vec::new(), configure, folder: tempfile::tempdir().unwrap() };
+        let mut rig = Self { sites: Vec::new(), configure, folder: tempfile::tempdir().unwrap() };
         for _ in 0..sites {
             rig.add(0).await;
         }
         // Wait until every site knows that the others have begun.
-        for place in &rig.places {
+        for place in &rig.sites {
             let all_begun = async || {
                 admin::status(&place.client, DEFAULT_NAME)
                     .await
@@ -153,24 +153,24 @@ impl Rig {
             shards: Some(1),
             listen: Some("127.0.0.1:0".to_owned()),
             segment_bytes: MIN_SEGMENT_BYTES,
-            ..Options::new(self.folder.path().join(self.places.len().to_string()))
+            ..Options::new(self.folder.path().join(self.sites.len().to_string()))
         };
         let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await.unwrap().unwrap();
         let client = Client::builder().connect_with(log.ready().connector.clone()).await.unwrap();
-        let (front, back) = (Proxy::new().await, Proxy::new().await);
-        back.point_at(log.ready().address.unwrap());
-        let address = back.address.to_string();
-        let id = match self.places.get(source) {
+        let (site_proxy, log_proxy) = (Proxy::new().await, Proxy::new().await);
+        log_proxy.point_at(log.ready().address.unwrap());
+        let address = log_proxy.address.to_string();
+        let id = match self.sites.get(source) {
             None => admin::init(&client, DEFAULT_NAME, &address).await,
             Some(source) => admin::add(&client, DEFAULT_NAME, &address, &source.client).await,
         };
-        self.places.push(Place { id: id.unwrap(), site: None, client, front, back, _log: log });
-        self.start(self.places.len() - 1).await;
+        self.sites.push(TestSite { id: id.unwrap(), site: None, client, site_proxy, log_proxy, _log: log });
+        self.start(self.sites.len() - 1).await;
     }
 
     /// Starts another process of a site.
     pub async fn process(&self, at: usize) -> Site {
-        let config = SiteConfig::new(self.places[at].client.clone())
+        let config = SiteConfig::new(self.sites[at].client.clone())
             .listen("127.0.0.1:0")
             .strict("strict/")
             .procedure("ticket", ticket);
@@ -179,29 +179,29 @@ impl Rig {
 
     pub async fn start(&mut self, at: usize) {
         let site = self.process(at).await;
-        assert!(soon("a site serves", site.serving()).await);
-        self.places[at].front.point_at(site.address());
-        self.places[at].site = Some(site);
+        assert!(with_timeout("a site serves", site.serving()).await);
+        self.sites[at].site_proxy.point_at(site.address());
+        self.sites[at].site = Some(site);
     }
 
     pub fn site(&self, at: usize) -> &Site {
-        self.places[at].site.as_ref().unwrap()
+        self.sites[at].site.as_ref().unwrap()
     }
 
     /// Stops a site's process, and makes its log unreachable.
-    pub fn burn(&mut self, at: usize) {
-        self.places[at].back.set(Wire::Closed);
-        self.places[at].site = None;
+    pub fn fail_site(&mut self, at: usize) {
+        self.sites[at].log_proxy.set(Wire::Closed);
+        self.sites[at].site = None;
     }
 
-    pub async fn remove(&self, which: usize, told: usize) {
-        assert!(admin::remove(&self.places[told].client, DEFAULT_NAME, self.places[which].id).await.unwrap());
+    pub async fn remove(&self, which: usize, via: usize) {
+        assert!(admin::remove(&self.sites[via].client, DEFAULT_NAME, self.sites[which].id).await.unwrap());
     }
 
     /// A builder for a user with all rights, at these sites.
     pub fn builder(&self, sites: &[usize]) -> CacheBuilder {
         let builder = Cache::builder().fixed_token(token("ann", &["/"], &["/"]));
-        sites.iter().fold(builder, |builder, at| builder.site(site_url(self.places[*at].front.address)))
+        sites.iter().fold(builder, |builder, at| builder.site(site_url(self.sites[*at].site_proxy.address)))
     }
 
     /// A cache at the first site, and the token for its next connection.

@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::process::{SITE, Server, succeeds};
-use crate::rig::{SECRET, counts, eventually, read, site_url, soon, status, token};
+use crate::rig::{SECRET, eventually, read, site_url, status, token, wait_for_counter, with_timeout};
 
 const SITES: usize = 3;
 const CACHES: usize = 6;
@@ -38,19 +38,20 @@ struct DataCenter {
     /// Proxies in front of the log, for its own site's processes and for other sites.
     inner: Proxy,
     outer: Proxy,
-    fronts: [Proxy; 2],
+    site_proxies: [Proxy; 2],
 }
 
 impl DataCenter {
     async fn new(folder: PathBuf, source: Option<&Self>) -> Self {
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("key"), SECRET).unwrap();
-        let (inner, outer, fronts) = (Proxy::new().await, Proxy::new().await, [Proxy::new().await, Proxy::new().await]);
-        let mut center = Self { folder, log: None, processes: [None, None], inner, outer, fronts };
+        let (inner, outer, site_proxies) =
+            (Proxy::new().await, Proxy::new().await, [Proxy::new().await, Proxy::new().await]);
+        let mut center = Self { folder, log: None, processes: [None, None], inner, outer, site_proxies };
         center.start_log().await;
         let verb = source.map_or("init".to_owned(), |source| format!("add --from {}", source.outer.address));
         succeeds(SITE, &center.folder, &format!("{verb} --log {}", center.outer.address)).await;
-        center.heal().await;
+        center.repair().await;
         center
     }
 
@@ -60,18 +61,18 @@ impl DataCenter {
         self.log = Some(log);
     }
 
-    async fn heal(&mut self) {
-        self.fronts.iter().chain([&self.inner, &self.outer]).for_each(|proxy| proxy.set(Wire::Open));
+    async fn repair(&mut self) {
+        self.site_proxies.iter().chain([&self.inner, &self.outer]).for_each(|proxy| proxy.set(Wire::Open));
         self.processes.iter().chain([&self.log]).flatten().for_each(|server| server.signal(Signal::CONT));
         if self.log.is_none() {
             self.start_log().await;
         }
         let up = format!("up --log {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
-        for (process, front) in self.processes.iter_mut().zip(&self.fronts) {
+        for (process, site_proxy) in self.processes.iter_mut().zip(&self.site_proxies) {
             if let Some(server) = process {
                 assert_eq!(server.child.try_wait().unwrap(), None, "{}", messages(&self.folder));
             } else {
-                front.point_at(process.insert(Server::start(SITE, &self.folder, &up).await).address);
+                site_proxy.point_at(process.insert(Server::start(SITE, &self.folder, &up).await).address);
             }
         }
     }
@@ -95,7 +96,7 @@ impl DataCenter {
                 ("cut from other sites", Vec::new())
             }
             _ => {
-                self.fronts.iter().chain([&self.outer]).for_each(|proxy| proxy.set(wire));
+                self.site_proxies.iter().chain([&self.outer]).for_each(|proxy| proxy.set(wire));
                 ("cut from all", Vec::new())
             }
         };
@@ -107,23 +108,23 @@ impl DataCenter {
 }
 
 /// Checks the invariant of all transactions: the sum equals that of the caches' counters.
-fn checked(tx: &mut Txn<'_, '_>) -> Result<Vec<i64>, Stop> {
+fn read_and_check(tx: &mut Txn<'_, '_>) -> Result<Vec<i64>, Stop> {
     let each: Vec<i64> =
         (0..CACHES).map(|cache| tx.counter(&format!("shared/{cache}")).get()).collect::<Result<_, _>>()?;
-    assert_eq!(tx.counter("shared/sum").get()?, each.iter().sum::<i64>(), "half of a transaction shows");
+    assert_eq!(tx.counter("shared/sum").get()?, each.iter().sum::<i64>(), "only part of a transaction is visible");
     // Each cache records the counters that it saw. Those values must be visible wherever the record is.
     for seen in tx.map("shared/seen").entries()?.into_values() {
         let seen: Vec<i64> = serde_json::from_value(seen).unwrap();
         assert!(
             seen.iter().zip(&each).all(|(then, now)| then <= now),
-            "an effect shows without its cause: {seen:?}, {each:?}"
+            "an effect is visible without its cause: {seen:?}, {each:?}"
         );
     }
     Ok(each)
 }
 
 /// Returns the number of committed transactions, and of moves to another site.
-async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, is_over: &AtomicBool) -> (i64, usize) {
+async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, should_stop: &AtomicBool) -> (i64, usize) {
     let (mut rng, mut committed, mut moves) = (StdRng::seed_from_u64(seed), 0, 0);
     loop {
         let builder = Cache::builder().fixed_token(token(&index.to_string(), &["/"], &["/"])).disk(&disk).capacity(2);
@@ -141,7 +142,7 @@ async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, is_over: 
         for _ in 0..rng.random_range(100..600) {
             let (item, adds) = (rng.random_range(0..10), rng.random());
             let step = cache.transact(|tx| {
-                let each = checked(tx)?;
+                let each = read_and_check(tx)?;
                 tx.map("shared/seen").put(&index.to_string(), each.clone())?;
                 if adds { tx.set("shared/set").add(item) } else { tx.set("shared/set").remove(item).map(drop) }?;
                 tx.register("shared/last").put(index)?;
@@ -152,14 +153,15 @@ async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, is_over: 
             assert_eq!(each[index], committed, "cache {index} does not see its own writes once");
             assert!(
                 seen.iter().zip(&each).all(|(then, now)| then <= now),
-                "cache {index} has gone back: {seen:?}, {each:?}"
+                "cache {index} reads older values than before: {seen:?}, {each:?}"
             );
-            (seen, committed) = (each, committed + 1);
+            seen = each;
+            committed += 1;
             while let Some(Some(event)) = events.next().now_or_never() {
                 assert!(!matches!(event, Event::Refused { .. } | Event::Rewound), "{event:?}");
                 moves += usize::from(matches!(event, Event::Moved { .. }));
             }
-            if is_over.load(Ordering::Relaxed) {
+            if should_stop.load(Ordering::Relaxed) {
                 status(&cache, |status| status.undurable == 0).await;
                 return (committed, moves);
             }
@@ -178,10 +180,10 @@ async fn three_sites_converge_and_apply_each_commit_once() {
         centers.push(DataCenter::new(folder.path().join(index.to_string()), centers.first()).await);
     }
     let urls: Vec<String> =
-        centers.iter().flat_map(|center| &center.fronts).map(|front| site_url(front.address)).collect();
-    let is_over = AtomicBool::new(false);
+        centers.iter().flat_map(|center| &center.site_proxies).map(|site_proxy| site_url(site_proxy.address)).collect();
+    let should_stop = AtomicBool::new(false);
     let users = (0..CACHES).map(|index| {
-        user(index, &urls, folder.path().join(format!("cache-{index}")), seed * 100 + index as u64, &is_over)
+        user(index, &urls, folder.path().join(format!("cache-{index}")), seed * 100 + index as u64, &should_stop)
     });
     let faults = async {
         let (mut rng, began, mut faults) = (StdRng::seed_from_u64(seed), Instant::now(), BTreeMap::<_, u32>::new());
@@ -192,11 +194,11 @@ async fn three_sites_converge_and_apply_each_commit_once() {
             }
             sleep(Duration::from_millis(rng.random_range(0..3500))).await;
             for center in &mut centers {
-                center.heal().await;
+                center.repair().await;
             }
             sleep(Duration::from_millis(rng.random_range(0..2500))).await;
         }
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         faults
     };
     let (users, faults) = tokio::join!(join_all(users), faults);
@@ -205,7 +207,7 @@ async fn three_sites_converge_and_apply_each_commit_once() {
 
     let mut states: Vec<Value> = Vec::new();
     for (center, urls) in centers.iter_mut().zip(urls.chunks(2)) {
-        center.heal().await;
+        center.repair().await;
         let cache = Cache::builder()
             .site(&urls[0])
             .site(&urls[1])
@@ -213,8 +215,8 @@ async fn three_sites_converge_and_apply_each_commit_once() {
             .open()
             .await
             .unwrap();
-        counts(&cache, "shared/sum", committed.iter().sum()).await;
-        assert_eq!(read(&cache, checked).await, committed);
+        wait_for_counter(&cache, "shared/sum", committed.iter().sum()).await;
+        assert_eq!(read(&cache, read_and_check).await, committed);
         let state = |tx: &mut Txn<'_, '_>| {
             Ok(json!([
                 tx.set("shared/set").get()?,
@@ -223,7 +225,8 @@ async fn three_sites_converge_and_apply_each_commit_once() {
             ]))
         };
         states.push(read(&cache, state).await);
-        let log = soon("the log", flexlog_client::Client::connect(center.inner.address.to_string())).await.unwrap();
+        let log =
+            with_timeout("the log", flexlog_client::Client::connect(center.inner.address.to_string())).await.unwrap();
         let history = log.color("cache").await.unwrap();
         let is_trimmed = async || {
             matches!(

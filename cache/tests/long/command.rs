@@ -6,65 +6,65 @@ use flexlog_cache::{Cache, Event, Value, json};
 use flexlog_testkit::proxy::{Proxy, Wire};
 use rustix::process::Signal;
 
-use crate::editing::{insert, reads};
+use crate::editing::{insert, wait_for_text};
 use crate::process::{FLEXLOG, SITE, Server, fails, get, succeeds};
-use crate::rig::{SECRET, counts, event, eventually, site_url, soon, write};
+use crate::rig::{SECRET, event, eventually, site_url, wait_for_counter, with_timeout, write};
 
 #[tokio::test]
 async fn an_operator_creates_runs_and_removes_sites() {
     let folder = tempfile::tempdir().unwrap();
-    let here = folder.path();
-    fs::write(here.join("key"), [SECRET, b"\n"].concat()).unwrap();
-    fs::write(here.join("short"), "short").unwrap();
-    let logs = (Server::log(here, "a").await, Server::log(here, "b").await);
+    let dir = folder.path();
+    fs::write(dir.join("key"), [SECRET, b"\n"].concat()).unwrap();
+    fs::write(dir.join("short"), "short").unwrap();
+    let logs = (Server::log(dir, "a").await, Server::log(dir, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
     let up = |log| format!("up --log {log} --listen 127.0.0.1:0 --key key");
-    fails(here, &up(a), "make the first with `flexlog-cache-site init`").await;
-    fails(here, &format!("up --log {a} --key short"), "short: the secret has 5 bytes").await;
-    let first = succeeds(SITE, here, &format!("init --log {a}")).await;
-    fails(here, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
-    fails(here, &format!("status --log {a}"), "no process of this site is running").await;
-    let mut one = Server::start(SITE, here, &up(a)).await;
-    fails(here, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
+    fails(dir, &up(a), "make the first with `flexlog-cache-site init`").await;
+    fails(dir, &format!("up --log {a} --key short"), "short: the secret has 5 bytes").await;
+    let first = succeeds(SITE, dir, &format!("init --log {a}")).await;
+    fails(dir, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
+    fails(dir, &format!("status --log {a}"), "no process of this site is running").await;
+    let mut one = Server::start(SITE, dir, &up(a)).await;
+    fails(dir, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
 
     // With a wrong address first, which is then corrected.
-    let second = succeeds(SITE, here, &format!("add --log {b} --from {a} --address {a}")).await;
-    let other = Server::start(SITE, here, &up(b)).await;
-    assert_eq!(succeeds(SITE, here, &format!("add --log {b} --from {a}")).await, second);
+    let second = succeeds(SITE, dir, &format!("add --log {b} --from {a} --address {a}")).await;
+    let other = Server::start(SITE, dir, &up(b)).await;
+    assert_eq!(succeeds(SITE, dir, &format!("add --log {b} --from {a}")).await, second);
     eventually("it is healthy", async || (get(other.address, "/health").await.0 == 200).then_some(())).await;
     assert_eq!(get(other.address, "/cache").await.0, 400);
-    let token = succeeds(SITE, here, "token --key key --who ann --read a/ --write a/").await;
+    let token = succeeds(SITE, dir, "token --key key --who ann --read a/ --write a/").await;
     let cache = Cache::builder().site(one.url()).site(other.url()).fixed_token(&token).open().await.unwrap();
     let mut text = cache.text("a/text").await.unwrap();
     for _ in 0..100 {
-        soon("durable", insert(&mut text, 0, "x").durable()).await.unwrap();
+        with_timeout("durable", insert(&mut text, 0, "x").durable()).await.unwrap();
     }
-    let status: Value = serde_json::from_str(&succeeds(SITE, here, &format!("status --log {b} --json")).await).unwrap();
+    let status: Value = serde_json::from_str(&succeeds(SITE, dir, &format!("status --log {b} --json")).await).unwrap();
     assert_eq!(
         (&status["site"], &status["sites"][0]["site"], &status["problems"]),
         (&json!(second), &json!(first), &json!([]))
     );
 
-    fails(here, &format!("remove 00ff --log {a}"), "knows no site").await;
-    assert_eq!(succeeds(SITE, here, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
-    assert_eq!(soon("it ends", one.child.wait()).await.unwrap().code(), Some(1));
-    fails(here, &up(a), "this site was removed").await;
-    soon("durable", insert(&mut text, 0, "y").durable()).await.unwrap();
+    fails(dir, &format!("remove 00ff --log {a}"), "knows no site").await;
+    assert_eq!(succeeds(SITE, dir, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
+    assert_eq!(with_timeout("it ends", one.child.wait()).await.unwrap().code(), Some(1));
+    fails(dir, &up(a), "this site was removed").await;
+    with_timeout("durable", insert(&mut text, 0, "y").durable()).await.unwrap();
     let reader = Cache::builder().site(other.url()).fixed_token(token).open().await.unwrap();
-    reads(&mut reader.text("a/text").await.unwrap(), &format!("y{}", "x".repeat(100))).await;
+    wait_for_text(&mut reader.text("a/text").await.unwrap(), &format!("y{}", "x".repeat(100))).await;
     assert_eq!(other.end(Signal::TERM).await, Some(0));
-    let messages = fs::read_to_string(here.join("messages")).unwrap();
+    let messages = fs::read_to_string(dir.join("messages")).unwrap();
     assert!(!messages.contains("cannot be merged"), "{messages}");
 }
 
 #[tokio::test]
 async fn a_writer_that_learns_of_its_successor_from_another_site_becomes_a_standby() {
     let (folder, wire) = (tempfile::tempdir().unwrap(), Proxy::new().await);
-    let here = folder.path();
-    fs::write(here.join("key"), SECRET).unwrap();
-    let logs = (Server::log(here, "a").await, Server::log(here, "b").await);
+    let dir = folder.path();
+    fs::write(dir.join("key"), SECRET).unwrap();
+    let logs = (Server::log(dir, "a").await, Server::log(dir, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
-    let up = async |log| Server::start(SITE, here, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
+    let up = async |log| Server::start(SITE, dir, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
     let reports = async |server: &Server, what: &str| {
         let has = async || str::from_utf8(&get(server.address, "/health").await.1).unwrap().contains(what);
         eventually(what, async || has().await.then_some(())).await;
@@ -75,10 +75,10 @@ async fn a_writer_that_learns_of_its_successor_from_another_site_becomes_a_stand
         write(&cache, |tx| tx.counter("n").add(1)).await;
         cache
     };
-    succeeds(SITE, here, &format!("init --log {a}")).await;
+    succeeds(SITE, dir, &format!("init --log {a}")).await;
     wire.point_at(a);
     let first = up(wire.address).await;
-    succeeds(SITE, here, &format!("add --log {b} --from {a}")).await;
+    succeeds(SITE, dir, &format!("add --log {b} --from {a}")).await;
     let _other = up(b).await;
     count(&first).await;
 
@@ -89,33 +89,33 @@ async fn a_writer_that_learns_of_its_successor_from_another_site_becomes_a_stand
     wire.set(Wire::Open);
     reports(&first, "it is a standby").await;
     second.end(Signal::KILL).await;
-    counts(&count(&first).await, "n", 3).await;
+    wait_for_counter(&count(&first).await, "n", 3).await;
 }
 
 #[tokio::test]
 async fn a_restored_history_serves_only_as_a_new_site() {
-    let (folder, front) = (tempfile::tempdir().unwrap(), Proxy::new().await);
-    let here = folder.path();
-    fs::write(here.join("key"), SECRET).unwrap();
+    let (folder, site_proxy) = (tempfile::tempdir().unwrap(), Proxy::new().await);
+    let dir = folder.path();
+    fs::write(dir.join("key"), SECRET).unwrap();
     let up = |log: &Server| format!("up --log {} --listen 127.0.0.1:0 --key key", log.address);
     let recover = |log: &Server| format!("recover --log {} --give-up-other-sites", log.address);
-    let log = Server::log(here, "old").await;
-    succeeds(SITE, here, &format!("init --log {}", log.address)).await;
-    let site = Server::start(SITE, here, &up(&log)).await;
-    front.point_at(site.address);
+    let log = Server::log(dir, "old").await;
+    succeeds(SITE, dir, &format!("init --log {}", log.address)).await;
+    let site = Server::start(SITE, dir, &up(&log)).await;
+    site_proxy.point_at(site.address);
     let cache = Cache::builder()
-        .site(site_url(front.address))
+        .site(site_url(site_proxy.address))
         .fixed_token(crate::rig::token("ann", &["/"], &["/"]))
         .open()
         .await
         .unwrap();
     write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
-    fails(here, &recover(&log), "needs no recovery").await;
-    succeeds(FLEXLOG, here, &format!("backup backups --cluster {}", log.address)).await;
+    fails(dir, &recover(&log), "needs no recovery").await;
+    succeeds(FLEXLOG, dir, &format!("backup backups --cluster {}", log.address)).await;
     // A site that the backup does not know, and a write of it that the cache sees.
-    let later_log = Server::log(here, "later").await;
-    let later = succeeds(SITE, here, &format!("add --log {} --from {}", later_log.address, log.address)).await;
-    let later_site = Server::start(SITE, here, &up(&later_log)).await;
+    let later_log = Server::log(dir, "later").await;
+    let later = succeeds(SITE, dir, &format!("add --log {} --from {}", later_log.address, log.address)).await;
+    let later_site = Server::start(SITE, dir, &up(&later_log)).await;
     let there = Cache::builder()
         .site(later_site.url())
         .fixed_token(crate::rig::token("bob", &[], &["/"]))
@@ -123,91 +123,91 @@ async fn a_restored_history_serves_only_as_a_new_site() {
         .await
         .unwrap();
     write(&there, |tx| tx.counter("n").add(10)).await;
-    counts(&cache, "n", 11).await;
+    wait_for_counter(&cache, "n", 11).await;
     later_site.end(Signal::KILL).await;
     let mut events = cache.events();
     site.end(Signal::KILL).await;
     log.end(Signal::KILL).await;
 
-    let log = Server::log(here, "new").await;
-    succeeds(FLEXLOG, here, &format!("restore backups --cluster {}", log.address)).await;
-    fails(here, &up(&log), "the history is a restored or older copy").await;
-    succeeds(SITE, here, &recover(&log)).await;
-    let site = Server::start(SITE, here, &up(&log)).await;
-    front.point_at(site.address);
+    let log = Server::log(dir, "new").await;
+    succeeds(FLEXLOG, dir, &format!("restore backups --cluster {}", log.address)).await;
+    fails(dir, &up(&log), "the history is a restored or older copy").await;
+    succeeds(SITE, dir, &recover(&log)).await;
+    let site = Server::start(SITE, dir, &up(&log)).await;
+    site_proxy.point_at(site.address);
     let client = flexlog_client::Client::connect(log.address.to_string()).await.unwrap();
     let problems = async || flexlog_cache::site::admin::status(&client, "cache").await.unwrap().problems;
     eventually("it names that site", async || {
         problems().await.iter().any(|problem| problem.contains(&later)).then_some(())
     })
     .await;
-    succeeds(SITE, here, &format!("remove {later} --unknown --log {}", log.address)).await;
+    succeeds(SITE, dir, &format!("remove {later} --unknown --log {}", log.address)).await;
     event(&mut events, |event| *event == Event::Rewound).await;
     write(&cache, |tx| tx.counter("n").add(100)).await;
-    counts(&cache, "n", 101).await;
+    wait_for_counter(&cache, "n", 101).await;
 }
 
 #[tokio::test]
 async fn a_site_survives_a_move_of_its_history_but_not_a_restore_into_the_same_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    let here = folder.path();
-    fs::write(here.join("key"), SECRET).unwrap();
-    let log = Server::start(FLEXLOG, here, "up --dir log --listen 127.0.0.1:0 --shards 2 --segment 8MiB").await;
+    let dir = folder.path();
+    fs::write(dir.join("key"), SECRET).unwrap();
+    let log = Server::start(FLEXLOG, dir, "up --dir log --listen 127.0.0.1:0 --shards 2 --segment 8MiB").await;
     let at_log = |words: &str| format!("{words} --cluster {}", log.address);
     let up = at_log("up --listen 127.0.0.1:0 --key key");
-    succeeds(FLEXLOG, here, &at_log("color create cache --owner root")).await;
-    succeeds(SITE, here, &at_log("init")).await;
-    succeeds(FLEXLOG, here, &at_log("color move cache --owner shard-2")).await;
-    Server::start(SITE, here, &up).await.end(Signal::TERM).await;
+    succeeds(FLEXLOG, dir, &at_log("color create cache --owner root")).await;
+    succeeds(SITE, dir, &at_log("init")).await;
+    succeeds(FLEXLOG, dir, &at_log("color move cache --owner shard-2")).await;
+    Server::start(SITE, dir, &up).await.end(Signal::TERM).await;
     for words in ["backup backups", "color delete cache --yes", "color delete cache.snap --yes", "restore backups"] {
-        succeeds(FLEXLOG, here, &at_log(words)).await;
+        succeeds(FLEXLOG, dir, &at_log(words)).await;
     }
     for words in [&up, &at_log("status")] {
-        fails(here, words, "the history is a restored or older copy").await;
+        fails(dir, words, "the history is a restored or older copy").await;
     }
-    succeeds(SITE, here, &at_log("recover --give-up-other-sites")).await;
-    assert_eq!(Server::start(SITE, here, &up).await.end(Signal::TERM).await, Some(0));
+    succeeds(SITE, dir, &at_log("recover --give-up-other-sites")).await;
+    assert_eq!(Server::start(SITE, dir, &up).await.end(Signal::TERM).await, Some(0));
 }
 
 #[tokio::test]
 async fn sites_work_on_logs_with_rights_and_speak_tls() {
     let folder = tempfile::tempdir().unwrap();
-    let here = folder.path();
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let dir = folder.path();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     for (file, bytes) in [
         ("key", SECRET),
-        ("cert.pem", made.cert.pem().as_bytes()),
-        ("private.pem", made.signing_key.serialize_pem().as_bytes()),
+        ("cert.pem", certified.cert.pem().as_bytes()),
+        ("private.pem", certified.signing_key.serialize_pem().as_bytes()),
     ] {
-        fs::write(here.join(file), bytes).unwrap();
+        fs::write(dir.join(file), bytes).unwrap();
     }
-    let logs = [Server::log(here, "a").await, Server::log(here, "b").await];
+    let logs = [Server::log(dir, "a").await, Server::log(dir, "b").await];
     for (log, name) in logs.iter().zip(["a", "b"]) {
-        succeeds(FLEXLOG, here, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
+        succeeds(FLEXLOG, dir, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
         let (own, peer) =
             (format!("token create own --out {name}.own"), format!("token create peer --out {name}.peer"));
         for command in ["role grant own read,append,trim cache", "role grant peer read cache", &own, &peer] {
-            succeeds(FLEXLOG, here, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
+            succeeds(FLEXLOG, dir, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
         }
     }
     let [a, b] = [logs[0].address, logs[1].address];
     let at_a = format!("--log {a} --token-file a.own --token-file {b}=b.peer");
     let at_b = format!("--log {b} --token-file b.own --token-file {a}=a.peer");
-    fails(here, &format!("init --log {a}"), "token").await;
-    succeeds(SITE, here, &format!("init {at_a}")).await;
+    fails(dir, &format!("init --log {a}"), "token").await;
+    succeeds(SITE, dir, &format!("init {at_a}")).await;
     let up = "up --listen 127.0.0.1:0 --key key --tls-cert cert.pem --tls-key";
-    fails(here, &format!("{up} cert.pem {at_a}"), "give a certificate and its private key in PEM").await;
-    let one = Server::start(SITE, here, &format!("{up} private.pem {at_a}")).await;
-    succeeds(SITE, here, &format!("add --log {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
-    let other = Server::start(SITE, here, &format!("{up} private.pem {at_b}")).await;
+    fails(dir, &format!("{up} cert.pem {at_a}"), "give a certificate and its private key in PEM").await;
+    let one = Server::start(SITE, dir, &format!("{up} private.pem {at_a}")).await;
+    succeeds(SITE, dir, &format!("add --log {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
+    let other = Server::start(SITE, dir, &format!("{up} private.pem {at_b}")).await;
 
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(certified.cert.der().clone()).unwrap();
     let tls = std::sync::Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
     let open = |site: &Server| {
         let builder = Cache::builder().site(format!("wss://{}/cache", site.address)).tls(tls.clone());
         builder.fixed_token(crate::rig::token("ann", &["/"], &["/"])).open()
     };
     write(&open(&other).await.unwrap(), |tx| tx.counter("n").add(1)).await;
-    counts(&open(&one).await.unwrap(), "n", 1).await;
+    wait_for_counter(&open(&one).await.unwrap(), "n", 1).await;
 }

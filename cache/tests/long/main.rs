@@ -11,11 +11,11 @@ mod editing;
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/issuer.rs"]
 mod issuer;
-mod liars;
 mod operator;
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/process.rs"]
 mod process;
+mod protocol_violations;
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/rig.rs"]
 mod rig;

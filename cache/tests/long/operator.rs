@@ -12,7 +12,7 @@ use flexlog_cache_core::message::{Body, Resume, ToSite, VERSION};
 use flexlog_cache_core::{Day, Secret, frame};
 use flexlog_client::{Client, Event, SeqNum};
 use flexlog_testkit::proxy::Wire;
-use flexlog_testkit::wait::{eventually, soon};
+use flexlog_testkit::wait::{eventually, with_timeout};
 use futures::{SinkExt, StreamExt};
 use rustix::process::Signal;
 use tokio_tungstenite::tungstenite::Message;
@@ -45,9 +45,9 @@ async fn log_contains(log: &Client, text: &str) -> bool {
 #[tokio::test]
 async fn an_operator_lists_prints_exports_and_erases_with_only_the_log() {
     let rig = Rig::new(1).await;
-    let here = rig.folder.path();
-    let at_log = |words: &str| format!("{words} --cluster {}", rig.places[0].back.address);
-    let run = async |words: &str| succeeds(SITE, here, &at_log(words)).await;
+    let dir = rig.folder.path();
+    let at_log = |words: &str| format!("{words} --cluster {}", rig.sites[0].log_proxy.address);
+    let run = async |words: &str| succeeds(SITE, dir, &at_log(words)).await;
     let cache = rig.cache(&[0]).await;
     let hostile = "a/x\u{1b}[2J\n\u{9b}\u{202e}";
     write(&cache, |tx| {
@@ -68,7 +68,7 @@ async fn an_operator_lists_prints_exports_and_erases_with_only_the_log() {
         txn.get_or_insert_xml_fragment("x").push_back(txn, yrs::XmlElementPrelim::empty("p"));
     });
     edit.unwrap();
-    soon("durable", insert(&mut text, 0, "héllo\n").durable()).await.unwrap();
+    with_timeout("durable", insert(&mut text, 0, "héllo\n").durable()).await.unwrap();
 
     let listed = json_lines(&run("list a/ --json").await);
     assert_eq!(listed.iter().map(|line| &line["name"]).collect::<Vec<_>>(), ["a/all", "a/text", hostile]);
@@ -91,7 +91,7 @@ a/x\u001b[2J\u000a\u009b\u202e
   register "a/x\u001b[2J\n\u009b\u202e""#;
     assert_eq!(printed, expected);
     assert_eq!(json_lines(&run("print a/text --json").await)[0]["text"]["content"]["t"], "héllo\n");
-    fails(here, &at_log("print a"), "a prefix ends in '/'").await;
+    fails(dir, &at_log("print a"), "a prefix ends in '/'").await;
 
     let exported = run("export a/").await;
     for output in [&exported, &run("list").await] {
@@ -110,7 +110,7 @@ a/x\u001b[2J\u000a\u009b\u202e
     doc.transact_mut().apply_update(yrs::Update::decode_v1(&update).unwrap()).unwrap();
     assert_eq!(doc.get_or_insert_text("t").get_string(&doc.transact()), "héllo\n");
 
-    fails(here, &at_log("erase a/"), "would erase 3 objects").await;
+    fails(dir, &at_log("erase a/"), "would erase 3 objects").await;
     assert_eq!(run("erase a/ --yes").await, "erased 3 objects");
     assert_eq!(run("print /").await, "ab\n  counter 1");
 }
@@ -128,25 +128,25 @@ async fn erased_content_leaves_every_site_log_and_connected_cache() {
     })
     .await;
     let mut text = eventually("a text", async || writer.text("gone/text").await).await;
-    soon("durable", insert(&mut text, 0, "PRIVATE").durable()).await.unwrap();
+    with_timeout("durable", insert(&mut text, 0, "PRIVATE").durable()).await.unwrap();
     eventually("a call", async || writer.call("ticket", Value::Null).await).await;
     let reader = rig.cache(&[1]).await;
     let _hold = eventually("a hold", async || reader.hold("/").await).await;
-    assert!(log_contains(&rig.places[1].client, "PRIVATE").await);
+    assert!(log_contains(&rig.sites[1].client, "PRIVATE").await);
 
-    let log = rig.places[0].client.clone();
+    let log = rig.sites[0].client.clone();
     assert_eq!(admin::erase(&log, DEFAULT_NAME, "gone/").await.unwrap().objects, 1103);
     assert_eq!(admin::erase(&log, DEFAULT_NAME, "strict/last").await.unwrap().objects, 1);
     let names = async |cache: &Cache| read(cache, |tx| tx.names("/")).await;
     eventually("the cache drops them", async || names(&reader).await == ["kept", "strict/tickets"]).await;
-    for place in &rig.places {
+    for place in &rig.sites {
         for text in ["PRIVATE", "CALLER"] {
             eventually(text, async || !log_contains(&place.client, text).await).await;
         }
         eventually("the rest is kept", async || log_contains(&place.client, "PUBLIC").await).await;
     }
 
-    rig.places[0].site.take().unwrap().stop().await.unwrap();
+    rig.sites[0].site.take().unwrap().stop().await.unwrap();
     rig.start(0).await;
     assert_eq!(names(&rig.cache(&[0]).await).await, ["kept", "strict/tickets"]);
 }
@@ -169,22 +169,22 @@ async fn submit_expired(site: &Server) {
 #[tokio::test]
 async fn a_site_waits_for_its_log_and_counts_what_it_does() {
     let mut rig = Rig::new(2).await;
-    rig.places[0].site.take().unwrap().stop().await.unwrap();
-    let here = rig.folder.path();
-    fs::write(here.join("key"), SECRET).unwrap();
-    let log = &rig.places[0].back;
+    rig.sites[0].site.take().unwrap().stop().await.unwrap();
+    let dir = rig.folder.path();
+    fs::write(dir.join("key"), SECRET).unwrap();
+    let log = &rig.sites[0].log_proxy;
     log.set(Wire::Closed);
     let up = format!("up --cluster {} --listen 127.0.0.1:0 --key key --metrics 127.0.0.1:0", log.address);
     let open_log = async {
-        let is_waiting = || fs::read_to_string(here.join("messages")).is_ok_and(|log| log.contains("waiting for"));
+        let is_waiting = || fs::read_to_string(dir.join("messages")).is_ok_and(|log| log.contains("waiting for"));
         eventually("it waits", async || is_waiting()).await;
         log.set(Wire::Open);
     };
-    let (site, ()) = tokio::join!(Server::start(SITE, here, &up), open_log);
+    let (site, ()) = tokio::join!(Server::start(SITE, dir, &up), open_log);
 
-    rig.places[0].front.point_at(site.address);
+    rig.sites[0].site_proxy.point_at(site.address);
     write(&rig.cache(&[0]).await, |tx| tx.counter("n").add(1)).await;
-    let lag = format!("replication_lag_seconds{{site=\"{}\"}}", rig.places[1].id);
+    let lag = format!("replication_lag_seconds{{site=\"{}\"}}", rig.sites[1].id);
     for series in [
         "transactions_accepted_total",
         "received_bytes_total",

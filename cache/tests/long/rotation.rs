@@ -14,11 +14,11 @@ use crate::issuer::{Issuer, Signer, key_set, now};
 use crate::process::{SITE, Server, fails, succeeds};
 use crate::rig::{status, write};
 
-async fn admits(gate: &Jwt, signer: &Signer) {
+async fn wait_until_accepted(gate: &Jwt, signer: &Signer) {
     eventually("a token is accepted", async || gate.admit(&signer.token(json!({}))).await).await;
 }
 
-async fn rejects(gate: &Jwt, signer: &Signer) {
+async fn wait_until_rejected(gate: &Jwt, signer: &Signer) {
     eventually("a token is rejected", async || gate.enter(&signer.token(json!({}))).is_err()).await;
 }
 
@@ -29,10 +29,10 @@ async fn unknown_keys_share_one_rate_limited_fetch() {
     issuer.publish(&[&old]);
     let started = Instant::now();
     let gate = Jwt::default().jwks(Jwks::new(&issuer.url).refresh(Duration::from_secs(3600))).unwrap();
-    admits(&gate, &old).await;
+    wait_until_accepted(&gate, &old).await;
 
     issuer.publish(&[&new]);
-    join_all((0..10).map(|_| admits(&gate, &new))).await;
+    join_all((0..10).map(|_| wait_until_accepted(&gate, &new))).await;
     assert!(gate.enter(&old.token(json!({}))).is_err());
     let token = unknown.token(json!({}));
     for _ in 0..50 {
@@ -48,9 +48,9 @@ async fn the_last_good_set_outlasts_a_failing_issuer_and_a_removed_key_does_not(
     let issuer = Issuer::start(None).await;
     issuer.publish(&[&kept, &removed]);
     let gate = Jwt::default().jwks(Jwks::new(&issuer.url).refresh(Duration::from_secs(1))).unwrap();
-    admits(&gate, &removed).await;
+    wait_until_accepted(&gate, &removed).await;
     issuer.publish(&[&kept]);
-    rejects(&gate, &removed).await;
+    wait_until_rejected(&gate, &removed).await;
 
     for (status, body) in [
         (StatusCode::INTERNAL_SERVER_ERROR, key_set(&[&hidden])),
@@ -73,7 +73,7 @@ async fn the_last_good_set_outlasts_a_failing_issuer_and_a_removed_key_does_not(
     let token = kept.token(json!({}));
     assert!(futures::FutureExt::now_or_never(gate.admit(&token)).unwrap().is_ok(), "a known key does not wait");
     issuer.publish(&[]);
-    rejects(&gate, &kept).await;
+    wait_until_rejected(&gate, &kept).await;
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn key_files_are_reloaded_unless_they_are_unusable() {
     let gates = [Jwt::default().key_files([&pem]).unwrap(), Jwt::default().jwks_file(&set).unwrap()];
     publish(&new);
     for gate in &gates {
-        admits(gate, &new).await;
+        wait_until_accepted(gate, &new).await;
         assert!(gate.enter(&old.token(json!({}))).is_err());
     }
     fs::write(&pem, "-----BEGIN PUBLIC KEY-----\n").unwrap();
@@ -103,21 +103,21 @@ async fn key_files_are_reloaded_unless_they_are_unusable() {
 #[tokio::test]
 async fn a_site_starts_before_its_issuer_answers_and_tells_waiting_caches_why() {
     let folder = tempfile::tempdir().unwrap();
-    let here = folder.path();
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    fs::write(here.join("ca.pem"), made.cert.pem()).unwrap();
-    let private = made.signing_key.serialize_der().try_into().unwrap();
+    let dir = folder.path();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    fs::write(dir.join("ca.pem"), certified.cert.pem()).unwrap();
+    let private = certified.signing_key.serialize_der().try_into().unwrap();
     let tls = rustls::ServerConfig::builder().with_no_client_auth();
-    let tls = tls.with_single_cert(vec![made.cert.der().clone()], private).unwrap();
+    let tls = tls.with_single_cert(vec![certified.cert.der().clone()], private).unwrap();
     let issuer = Issuer::start(Some(Arc::new(tls))).await;
-    let log = Server::log(here, "log").await;
-    succeeds(SITE, here, &format!("init --log {}", log.address)).await;
+    let log = Server::log(dir, "log").await;
+    succeeds(SITE, dir, &format!("init --log {}", log.address)).await;
     let up = format!("up --log {} --listen 127.0.0.1:0", log.address);
-    fails(here, &up, "--key").await;
-    fails(here, &format!("{up} --jwks ca.pem"), "ca.pem: it is not JSON").await;
+    fails(dir, &up, "--key").await;
+    fails(dir, &format!("{up} --jwks ca.pem"), "ca.pem: it is not JSON").await;
     let options = "--jwks-ca ca.pem --issuer me --audience a --audience b --user-claim oid --read-claim scp \
                    --grant-read users/{user}/ --grant-write users/{user}/ --metrics 127.0.0.1:0";
-    let site = Server::start(SITE, here, &format!("{up} --jwks {} {options}", issuer.url)).await;
+    let site = Server::start(SITE, dir, &format!("{up} --jwks {} {options}", issuer.url)).await;
 
     let signer = Signer::new("one");
     let claims = json!({ "iss": "me", "aud": "b", "oid": "7", "scp": "openid news/", "nbf": now() + 30.0 });

@@ -3,7 +3,7 @@
 use flexlog_cache::{Stop, Txn, Value, json};
 use flexlog_testkit::proxy::Wire;
 
-use crate::rig::{Rig, counts, eventually, read, status, write};
+use crate::rig::{Rig, eventually, read, status, wait_for_counter, write};
 
 fn everything(tx: &mut Txn<'_, '_>) -> Result<Value, Stop> {
     let scalars = json!([tx.counter("d/x").get()?, tx.max("d/x").get()?, tx.register("d/x").get()?]);
@@ -24,14 +24,14 @@ async fn two_deletions_remove_what_they_saw_once_and_later_writes_count() {
         tx.counter("d/x").add(5)
     })
     .await;
-    counts(&bob, "d/x", 5).await;
+    wait_for_counter(&bob, "d/x", 5).await;
 
-    rig.places[1].front.set(Wire::Closed);
+    rig.sites[1].site_proxy.set(Wire::Closed);
     status(&bob, |status| status.is_offline).await;
     read(&bob, |tx| tx.delete("d/x").and_then(|()| tx.counter("step").add(1))).await;
     write(&ann, |tx| tx.delete("d/x")).await;
-    rig.places[1].front.set(Wire::Open);
-    counts(&ann, "step", 1).await;
+    rig.sites[1].site_proxy.set(Wire::Open);
+    wait_for_counter(&ann, "step", 1).await;
     for cache in [&ann, &bob] {
         assert_eq!(read(cache, everything).await, json!([[0, null, null], [], {}, 0, []]));
     }

@@ -7,7 +7,7 @@ use flexlog_cache::{Cache, Value, json};
 use rustix::process::Signal;
 
 use crate::process::{SITE, Server, get};
-use crate::rig::{counts, read, soon, write};
+use crate::rig::{read, wait_for_counter, with_timeout, write};
 
 async fn check_embedded_files(demo: &Server) {
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
@@ -64,8 +64,8 @@ async fn the_demo_serves_its_page_and_two_sites_and_keeps_their_data() {
         let one = open(&urls[0]).await.unwrap();
         let other = open(&urls[1]).await.unwrap();
         write(&one, |tx| tx.set("list/42/items").add("milk").and(tx.counter("list/42/bought").add(1))).await;
-        counts(&other, "list/42/bought", start).await;
-        assert_eq!(soon("a call", other.call("checkout", "list/42/")).await, Ok(json!(start)));
+        wait_for_counter(&other, "list/42/bought", start).await;
+        assert_eq!(with_timeout("a call", other.call("checkout", "list/42/")).await, Ok(json!(start)));
         assert_eq!(read(&other, |tx| tx.set("list/42/items").get()).await, Vec::<Value>::new());
         if start == 1 {
             check_embedded_files(&demo).await;

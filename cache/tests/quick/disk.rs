@@ -7,7 +7,7 @@ use flexlog_cache::{OpenError, Stop};
 use flexlog_testkit::proxy::Wire;
 use redb::{ReadableTable, TableDefinition};
 
-use crate::rig::{Rig, counts, read, status, token, write};
+use crate::rig::{Rig, read, status, token, wait_for_counter, write};
 
 #[tokio::test]
 async fn objects_and_unsent_writes_survive_restarts_and_apply_once() {
@@ -21,7 +21,7 @@ async fn objects_and_unsent_writes_survive_restarts_and_apply_once() {
     assert_eq!(cache.close().await.undurable, 0);
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     for start in 1..=3 {
         let cache = open().await.unwrap();
         let _hold = cache.hold("n/").await.unwrap();
@@ -33,12 +33,12 @@ async fn objects_and_unsent_writes_survive_restarts_and_apply_once() {
         assert_eq!(read(&cache, |tx| tx.counter("n/1").get()).await, 1 + 100 * start);
         assert_eq!(cache.close().await.unsent as i64, 100 * start);
     }
-    rig.places[0].front.set(Wire::Open);
+    rig.sites[0].site_proxy.set(Wire::Open);
     let cache = open().await.unwrap();
     status(&cache, |status| status.undurable == 0).await;
     cache.close().await;
-    counts(&open().await.unwrap(), "n/1", 301).await;
-    counts(&rig.cache(&[0]).await, "n/1", 301).await;
+    wait_for_counter(&open().await.unwrap(), "n/1", 301).await;
+    wait_for_counter(&rig.cache(&[0]).await, "n/1", 301).await;
 }
 
 #[tokio::test]
@@ -47,19 +47,19 @@ async fn another_user_can_neither_send_nor_read_a_disk() {
     let file = rig.folder.path().join("cache");
     let ann = rig.builder(&[0]).disk(&file).open().await.unwrap();
     read(&ann, |tx| tx.counter("n").get()).await;
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     status(&ann, |status| status.is_offline).await;
     ann.transact(|tx| tx.counter("n").add(1)).await.unwrap();
     ann.close().await;
 
-    rig.places[0].front.set(Wire::Open);
+    rig.sites[0].site_proxy.set(Wire::Open);
     let bob = rig.builder(&[0]).fixed_token(token("bob", &["/"], &["/"])).disk(&file).open().await.unwrap();
     let problem = status(&bob, |status| status.problem.is_some()).await.problem.unwrap();
     assert!(problem.contains("the token is of 'bob', and this cache of 'ann'"), "{problem}");
     assert_eq!(bob.transact(|tx| tx.counter("n").get()).await.unwrap_err(), Stop::Denied("n".into()));
     assert_eq!(bob.close().await.unsent, 1);
     let _ann = rig.builder(&[0]).disk(&file).open().await.unwrap();
-    counts(&rig.cache(&[0]).await, "n", 1).await;
+    wait_for_counter(&rig.cache(&[0]).await, "n", 1).await;
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn a_newer_damaged_or_foreign_file_is_refused_untouched() {
         assert!(error.contains(expected) && error.contains(file.to_str().unwrap()), "{error}");
         flip(at);
     }
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     let cache = open().await.unwrap();
     assert_eq!(read(&cache, |tx| tx.counter("n").get()).await, 5);
     cache.close().await;

@@ -5,14 +5,14 @@ use flexlog_testkit::proxy::Wire;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::rig::{Rig, counts, eventually, read, soon, status, token, write};
+use crate::rig::{Rig, eventually, read, status, token, wait_for_counter, with_timeout, write};
 
 fn values(tx: &mut Txn<'_, '_>) -> Result<Value, Stop> {
     Ok(tx.list("l").items()?.into_iter().map(|item| item.value).collect())
 }
 
 async fn go_offline(rig: &Rig, at: usize, cache: &Cache) {
-    rig.places[at].front.set(Wire::Closed);
+    rig.sites[at].site_proxy.set(Wire::Closed);
     status(cache, |status| status.is_offline).await;
 }
 
@@ -25,7 +25,7 @@ async fn concurrent_changes_of_a_list_neither_duplicate_nor_resurrect_nor_interl
         tx.counter("l").add(1)
     })
     .await;
-    counts(&bob, "l", 1).await;
+    wait_for_counter(&bob, "l", 1).await;
     let items = read(&bob, |tx| tx.list("l").items()).await;
     let (moved, removed) = (&items[0].id, &items[1].id);
 
@@ -43,9 +43,9 @@ async fn concurrent_changes_of_a_list_neither_duplicate_nor_resurrect_nor_interl
         })
         .await;
     }
-    rig.places[1].front.set(Wire::Open);
-    counts(&ann, "l", 3).await;
-    counts(&bob, "l", 3).await;
+    rig.sites[1].site_proxy.set(Wire::Open);
+    wait_for_counter(&ann, "l", 3).await;
+    wait_for_counter(&bob, "l", 3).await;
     let merged = read(&ann, values).await;
     assert_eq!(merged, read(&bob, values).await);
     let orders = [["a0", "a1", "a2", "b0", "b1", "b2"], ["b0", "b1", "b2", "a0", "a1", "a2"]];
@@ -89,7 +89,7 @@ async fn a_list_that_is_split_too_often_refuses_the_insert_until_its_items_are_m
 async fn a_name_that_is_created_offline_survives_a_restart_and_merges_with_what_exists() {
     let rig = Rig::new(1).await;
     write(&rig.cache(&[0]).await, |tx| tx.map("m").put("old", 1)).await;
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     let open = async || rig.builder(&[0]).disk(rig.folder.path().join("disk")).open().await.unwrap();
     let cache = open().await;
     assert_eq!(cache.transact(|tx| tx.map("m").put("new", 2)).await.unwrap_err(), Stop::Offline("m".into()));
@@ -101,8 +101,8 @@ async fn a_name_that_is_created_offline_survives_a_restart_and_merges_with_what_
     let entries = async || json!(cache.transact(|tx| tx.map("m").entries()).await.unwrap().0);
     assert_eq!(entries().await, json!({ "new": 2 }));
     let mut changes = cache.changes();
-    rig.places[0].front.set(Wire::Open);
-    let change = soon("the map arrives", changes.next()).await.unwrap().unwrap().remove(0);
+    rig.sites[0].site_proxy.set(Wire::Open);
+    let change = with_timeout("the map arrives", changes.next()).await.unwrap().unwrap().remove(0);
     assert!(change.name == "m" && change.keys.contains("old"), "{change:?}");
     eventually("both entries", async || (entries().await == json!({ "new": 2, "old": 1 })).then_some(())).await;
 }
@@ -110,7 +110,7 @@ async fn a_name_that_is_created_offline_survives_a_restart_and_merges_with_what_
 #[tokio::test]
 async fn refused_writes_are_handed_back_also_after_a_restart() {
     let rig = Rig::new(1).await;
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     let builder = || rig.builder(&[0]).disk(rig.folder.path().join("disk")).fixed_token(token("ann", &["/"], &[]));
     let cache = builder().open().await.unwrap();
     let (id, _) = cache.transact(|tx| tx.create("l").and_then(|()| tx.list("l").push("milk"))).await.unwrap();
@@ -118,8 +118,8 @@ async fn refused_writes_are_handed_back_also_after_a_restart() {
 
     let cache = builder().open().await.unwrap();
     let (_, commit) = cache.transact(|tx| tx.map("l").put("key", 1)).await.unwrap();
-    rig.places[0].front.set(Wire::Open);
-    assert!(matches!(soon("a refusal", commit.durable()).await, Err(Stop::Refused(_))));
+    rig.sites[0].site_proxy.set(Wire::Open);
+    assert!(matches!(with_timeout("a refusal", commit.durable()).await, Err(Stop::Refused(_))));
     let put = Operation::MapPut { key: "key".into(), value: 1.into() };
     assert_eq!(commit.refused().unwrap().writes[0].operation, put);
     for operation in [Operation::ListInsert { id, value: "milk".into() }, put] {

@@ -3,7 +3,7 @@
 use flexlog_cache::{Cache, Event, OpenError, Stop, Value, json};
 use flexlog_testkit::proxy::Wire;
 
-use crate::rig::{Rig, counts, event, read, soon, status, token, write};
+use crate::rig::{Rig, event, read, status, token, wait_for_counter, with_timeout, write};
 
 #[tokio::test]
 async fn concurrent_offline_writes_merge_by_type() {
@@ -16,9 +16,9 @@ async fn concurrent_offline_writes_merge_by_type() {
         tx.counter("list/x").add(1)
     })
     .await;
-    counts(&bob, "list/x", 1).await;
+    wait_for_counter(&bob, "list/x", 1).await;
 
-    rig.places[1].front.set(Wire::Closed);
+    rig.sites[1].site_proxy.set(Wire::Closed);
     status(&bob, |status| status.is_offline).await;
     let offline = bob.transact(|tx| {
         tx.set("list/x").add("milk")?;
@@ -40,10 +40,10 @@ async fn concurrent_offline_writes_merge_by_type() {
     })
     .await;
 
-    rig.places[1].front.set(Wire::Open);
-    soon("it is durable", commit.durable()).await.unwrap();
+    rig.sites[1].site_proxy.set(Wire::Open);
+    with_timeout("it is durable", commit.durable()).await.unwrap();
     for cache in [&ann, &bob] {
-        counts(cache, "list/x", 111).await;
+        wait_for_counter(cache, "list/x", 111).await;
         let all = read(cache, |tx| {
             Ok(json!([
                 tx.set("list/x").get()?,
@@ -87,7 +87,7 @@ async fn a_transaction_above_the_capacity_still_reads_a_snapshot() {
         tx.need(&names)
     })
     .await;
-    assert_eq!(runs, 2, "all that is needed comes at once");
+    assert_eq!(runs, 2, "all needed objects arrive in one round trip");
 }
 
 #[tokio::test]
@@ -100,14 +100,14 @@ async fn held_objects_are_followed_and_their_changes_reported() {
     assert_eq!(changed, Event::Changed { names: vec!["a/1".into(), "a/2/x".into()] });
     assert_eq!(read(&bob, |tx| tx.counter("ab").get()).await, 1);
 
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     status(&bob, |status| status.is_offline).await;
     assert_eq!(read(&bob, |tx| tx.counter("a/1").get()).await, 1);
     assert!(matches!(bob.hold("ab").await, Err(Stop::Offline(_))), "it was above the capacity");
     let other = bob.clone();
     bob.close().await;
     assert_eq!(other.transact(|_| Ok(())).await.unwrap_err(), Stop::Closed);
-    while soon("the events end", events.next()).await.is_some() {}
+    while with_timeout("the events end", events.next()).await.is_some() {}
 }
 
 #[tokio::test]
@@ -141,9 +141,9 @@ async fn an_invalid_or_oversized_transaction_writes_nothing() {
     ];
     for value in values {
         write(&cache, |tx| tx.register("x").put(value.clone())).await;
-        let back = read(&rig.cache(&[0]).await, |tx| tx.register("x").get()).await.unwrap();
-        assert_eq!(back, value);
-        write(&cache, |tx| tx.register("x").put(back.clone())).await;
+        let stored = read(&rig.cache(&[0]).await, |tx| tx.register("x").get()).await.unwrap();
+        assert_eq!(stored, value);
+        write(&cache, |tx| tx.register("x").put(stored.clone())).await;
     }
     assert_eq!(read(&cache, |tx| tx.counter("n").get()).await, 0);
     assert_eq!(Cache::builder().open().await.unwrap_err(), OpenError::NoSite);
@@ -155,7 +155,7 @@ async fn calls_are_serializable_and_only_they_write_strict_names() {
     let rig = Rig::new(2).await;
     let caches = [rig.cache(&[0]).await, rig.cache(&[1]).await];
     let calls = (0..20).map(|index| caches[index % 2].call("ticket", ()));
-    let mut numbers: Vec<i64> = soon("calls", futures::future::join_all(calls))
+    let mut numbers: Vec<i64> = with_timeout("calls", futures::future::join_all(calls))
         .await
         .iter()
         .map(|n| n.clone().unwrap().as_i64().unwrap())
@@ -181,11 +181,11 @@ async fn a_cache_with_more_scopes_than_a_resume_holds_reconnects() {
     let (first, last) = (&names[0], &names[8999]);
     write(&writer, |tx| tx.counter(first).add(1).and(tx.counter(last).add(1))).await;
     read(&cache, |tx| tx.need(&names)).await;
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     status(&cache, |status| status.is_offline).await;
-    rig.places[0].front.set(Wire::Open);
+    rig.sites[0].site_proxy.set(Wire::Open);
     write(&writer, |tx| tx.counter(first).add(1).and(tx.counter(last).add(1))).await;
-    counts(&cache, first, 2).await;
+    wait_for_counter(&cache, first, 2).await;
     assert_eq!(read(&cache, |tx| tx.counter(last).get()).await, 2);
 }
 
@@ -199,5 +199,5 @@ async fn a_token_of_60_kb_is_accepted() {
     let cache = rig.builder(&[0]).fixed_token(token).open().await.unwrap();
     let name = format!("{}count", prefixes[499]);
     write(&cache, |tx| tx.counter(&name).add(1)).await;
-    counts(&cache, &name, 1).await;
+    wait_for_counter(&cache, &name, 1).await;
 }

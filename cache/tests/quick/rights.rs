@@ -9,7 +9,7 @@ use flexlog_cache::{Cache, Event, Refusal, Site, SiteConfig, Stop, json};
 use flexlog_testkit::proxy::Wire;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 
-use crate::rig::{Rig, SECRET, counts, event, read, rights, soon, status, token, write};
+use crate::rig::{Rig, SECRET, event, read, rights, status, token, wait_for_counter, with_timeout, write};
 
 #[tokio::test]
 async fn a_right_to_a_name_does_not_cover_longer_names() {
@@ -29,7 +29,7 @@ async fn a_write_without_its_right_is_rolled_back_with_its_dependents() {
     let (cache, current) = rig.cache_with(token("ann", &["/"], &["/"])).await;
     let _holds = (cache.hold("a/").await.unwrap(), cache.hold("b/").await.unwrap());
     write(&cache, |tx| tx.counter("b/old").add(1)).await;
-    rig.places[0].front.set(Wire::Closed);
+    rig.sites[0].site_proxy.set(Wire::Closed);
     status(&cache, |status| status.is_offline).await;
     let first = cache.transact(|tx| tx.set("a/s").add("x").and(tx.counter("b/n").add(1))).await.unwrap().1;
     let second = cache.transact(|tx| tx.set("a/s").remove("x").and(tx.counter("a/n").add(1))).await.unwrap().1;
@@ -37,11 +37,11 @@ async fn a_write_without_its_right_is_rolled_back_with_its_dependents() {
 
     let mut events = cache.events();
     *current.lock() = token("ann", &["a/"], &["a/"]);
-    rig.places[0].front.set(Wire::Open);
+    rig.sites[0].site_proxy.set(Wire::Open);
     let why = Refusal::Denied("b/n".into());
-    assert_eq!(soon("refused", first.durable()).await, Err(Stop::Refused(why.clone())));
+    assert_eq!(with_timeout("refused", first.durable()).await, Err(Stop::Refused(why.clone())));
     assert_eq!(second.durable().await, Err(Stop::Refused(Refusal::Dependent)));
-    assert_eq!(soon("durable", third.durable()).await, Ok(()));
+    assert_eq!(with_timeout("durable", third.durable()).await, Ok(()));
     let refused = event(&mut events, |event| matches!(event, Event::Refused { .. })).await;
     assert_eq!(refused, Event::Refused { names: vec!["a/s".into(), "b/n".into()], why });
     assert_eq!(cache.transact(|tx| tx.counter("b/old").get()).await.unwrap_err(), Stop::Denied("b/old".into()));
@@ -67,7 +67,7 @@ async fn an_expiring_token_is_renewed_and_a_bad_one_is_explained() {
         write(&cache, |tx| tx.counter("n").add(1)).await;
         written += 1;
     }
-    counts(&rig.cache(&[0]).await, "n", written).await;
+    wait_for_counter(&rig.cache(&[0]).await, "n", written).await;
 
     let other = Jwt::sign(b"another secret, which is long enough too", &rights("ann", &["/"], &[])).unwrap();
     for (token, expected) in [
@@ -135,19 +135,19 @@ fn a_key_verifies_only_what_it_has_signed() {
 #[tokio::test]
 async fn a_site_speaks_tls_to_caches_that_trust_it() {
     let mut rig = Rig::new(1).await;
-    rig.places[0].site.take().unwrap().stop().await.unwrap();
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = made.signing_key.serialize_der().try_into().unwrap();
+    rig.sites[0].site.take().unwrap().stop().await.unwrap();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = certified.signing_key.serialize_der().try_into().unwrap();
     let server = rustls::ServerConfig::builder()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
+        .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
-    let config = SiteConfig::new(rig.places[0].client.clone()).listen("127.0.0.1:0").tls(Arc::new(server));
+    let config = SiteConfig::new(rig.sites[0].client.clone()).listen("127.0.0.1:0").tls(Arc::new(server));
     let site = Site::start(config, |_: &str| Ok(rights("ann", &["/"], &["/"]))).await.unwrap();
     assert!(site.serving().await && site.url().starts_with("wss://"));
 
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(certified.cert.der().clone()).unwrap();
     let trusting = Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
     write(&Cache::builder().site(site.url()).tls(trusting).open().await.unwrap(), |tx| tx.counter("n").add(1)).await;
     let untrusting = Cache::builder().site(site.url()).open().await.unwrap();

@@ -13,8 +13,8 @@ use flexlog_cache_core::{Blob, Day, Op, Secret, Write};
 use futures::{SinkExt, StreamExt};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::editing::reads;
-use crate::rig::{Rig, eventually, soon, token};
+use crate::editing::wait_for_text;
+use crate::rig::{Rig, eventually, token, with_timeout};
 
 const NAME: &str = "note";
 
@@ -30,7 +30,7 @@ async fn ask<T>(rig: &Rig, request: ToSite, pick: impl Fn(ToCache) -> Option<T>)
         for frame in std::mem::take(&mut to_send).iter().flat_map(frame::split) {
             socket.send(Message::binary(frame)).await.unwrap();
         }
-        let frame = soon("a reply", socket.next()).await.unwrap().unwrap().into_data();
+        let frame = with_timeout("a reply", socket.next()).await.unwrap().unwrap().into_data();
         match assembler.push(&frame, usize::MAX).unwrap() {
             Some((ToCache::Welcome(_), _)) => to_send.append(&mut after_welcome),
             Some((reply @ (ToCache::Refused(..) | ToCache::Bye { .. }), _)) => panic!("{reply:?}"),
@@ -117,11 +117,11 @@ async fn an_edit_within_a_formatted_range_repeats_its_attribute_byte_for_byte() 
     submit(&rig, &[&[1, 2, 5, 0][..], &format, &[0x84, 5, 0], &string("ac"), &[0]].concat()).await;
     let cache = rig.cache(&[0]).await;
     let mut text = cache.text(NAME).await.unwrap();
-    reads(&mut text, "ac").await;
+    wait_for_text(&mut text, "ac").await;
 
     let (_, commit) =
         text.edit(|txn| txn.get_or_insert_text("t").insert_with_attributes(txn, 1, "b", HashMap::new())).unwrap();
-    soon("durable", commit.durable()).await.unwrap();
+    with_timeout("durable", commit.durable()).await.unwrap();
     assert_eq!(text.read(|txn| txn.get_text("t").unwrap().get_string(txn)).unwrap(), "abc");
     let updates = stored_updates(&rig).await;
     assert_eq!(updates.len(), 2);

@@ -69,7 +69,7 @@ fn push_key(json: &mut String, key: &ChangedKey) {
 }
 
 impl Driver {
-    pub(crate) fn take(&self, output: Output) {
+    pub(crate) fn perform(&self, output: Output) {
         let list = |names: &[Name]| json::strings(names.iter().map(Name::as_str));
         match output {
             Output::Dial(connection, site) => self.dial(connection.0, site),
@@ -78,7 +78,9 @@ impl Driver {
             Output::Save(save) => self.save(save.bytes, save.is_whole),
             Output::Event(Event::Changed { names }) => self.changed(&list(&names)),
             Output::Event(Event::Keys { name, keys }) => self.keys(name.as_str(), &json::array(&keys, push_key)),
-            Output::Event(Event::RolledBack { writes, .. }) => writes.iter().for_each(|write| self.take_undone(write)),
+            Output::Event(Event::RolledBack { writes, .. }) => {
+                writes.iter().for_each(|write| self.report_undone(write))
+            }
             Output::Event(Event::Presence { name }) => self.presence(name.as_str()),
             Output::Event(Event::Moved { site }) => self.moved(site),
             Output::Event(Event::Rewound) => self.rewound(),
@@ -91,7 +93,7 @@ impl Driver {
         }
     }
 
-    fn take_undone(&self, write: &Write) {
+    fn report_undone(&self, write: &Write) {
         for effect in write.effects() {
             let number;
             let (kind, key, value) = match effect {
@@ -115,7 +117,7 @@ impl Driver {
         }
     }
 
-    pub(crate) fn take_status(&self, status: &Status) {
+    pub(crate) fn report_status(&self, status: &Status) {
         let (problem_site, site_problem) =
             status.site_problem.as_ref().map(|(site, why)| (*site, why.as_str())).unzip();
         self.progress(status.unsent, status.undurable, status.saved.0 as f64, status.durable.0 as f64, status.is_saved);

@@ -20,13 +20,13 @@ pub(crate) fn strings<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
 
 pub(crate) fn push_string(json: &mut String, text: &str) {
     json.push('"');
-    for letter in text.chars() {
-        if letter < ' ' || letter == '"' || letter == '\\' {
+    for character in text.chars() {
+        if character < ' ' || character == '"' || character == '\\' {
             json.push_str("\\u00");
-            let code = u32::from(letter);
+            let code = u32::from(character);
             json.extend([code >> 4, code & 15].into_iter().filter_map(|digit| char::from_digit(digit, 16)));
         } else {
-            json.push(letter);
+            json.push(character);
         }
     }
     json.push('"');

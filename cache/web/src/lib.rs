@@ -182,13 +182,13 @@ impl Core {
 
     /// Passes the outputs to the driver, and returns the time at which to call this again.
     pub fn drive(&mut self, now: f64, driver: &Driver) -> f64 {
-        self.core.outputs(now as Millis).into_iter().for_each(|output| driver.take(output));
+        self.core.outputs(now as Millis).into_iter().for_each(|output| driver.perform(output));
         self.core.deadline() as f64
     }
 
     /// Passes the status to the driver.
     pub fn report(&self, driver: &Driver) {
-        driver.take_status(&self.core.status());
+        driver.report_status(&self.core.status());
     }
 
     /// Holds a scope, and returns what to ask for and to release.

@@ -13,7 +13,7 @@ use crate::site::SiteError;
 use crate::site::colors::{Colors, failed};
 
 /// The orders that are appended together. The writer reads new ones only when it next appends, at least once a second.
-const ORDERS_AT_ONCE: usize = 8;
+const MAX_BATCH_ORDERS: usize = 8;
 /// Only a process that is the writer when it reads an order carries it out, so a takeover needs a repetition.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);
 /// How long each stage may take: carrying out an order, reaching a second site, and trimming.
@@ -88,7 +88,7 @@ async fn submit(colors: &Colors, mut orders: &[Erasure]) -> Result<Option<Progre
     let mut progress = Progress::default();
     let mut deadline = Instant::now() + STAGE_TIMEOUT;
     while !orders.is_empty() && Instant::now() < deadline {
-        let batch = &orders[..orders.len().min(ORDERS_AT_ONCE)];
+        let batch = &orders[..orders.len().min(MAX_BATCH_ORDERS)];
         for order in batch {
             colors.history.append(order.encode()).await.map_err(failed)?;
         }

@@ -29,7 +29,7 @@ pub enum KeyError {
          32`. For a JSON Web Key Set use --jwks"
     )]
     Unknown,
-    /// PEM that holds something else than a supported public key.
+    /// PEM that holds something other than a supported public key.
     #[error("the PEM is not a public key for RSA, ECDSA or Ed25519: give what `openssl pkey -pubout` prints")]
     NotPublic,
     /// A public key where a secret is needed.

@@ -47,12 +47,12 @@ pub(super) struct Rejection {
 }
 
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct TokenCounters {
     accepted: AtomicU64,
     rejected: [AtomicU64; LABELS.len()],
 }
 
-impl Tally {
+impl TokenCounters {
     pub(super) fn count(&self, outcome: Result<Rights, Rejection>) -> Result<Rights, Denied> {
         match outcome {
             Ok(rights) => {

@@ -1,4 +1,4 @@
-//! Where keys come from, and the state that reloaded files and fetched sets have in common.
+//! The sources of keys, and the state that reloaded files and fetched sets have in common.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -89,10 +89,10 @@ impl Loaded {
                     tracing::warn!(source, "skipping {fault}");
                 }
                 let has_same_ids = keys.iter().map(Key::id).eq(self.keys.iter().map(Key::id));
-                let is_news = self.successes == 0 || self.has_failed() || !has_same_ids;
-                if is_news && keys.is_empty() {
+                let has_changed = self.successes == 0 || self.has_failed() || !has_same_ids;
+                if has_changed && keys.is_empty() {
                     tracing::warn!(source, "no key is usable, so its tokens are rejected: check the issuer's keys");
-                } else if is_news {
+                } else if has_changed {
                     tracing::info!(source, keys = keys.len(), "loaded signing keys");
                 }
                 self.keys = keys.into();

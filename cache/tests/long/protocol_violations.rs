@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
-use crate::rig::{Rig, counts, soon, token, write};
+use crate::rig::{Rig, token, wait_for_counter, with_timeout, write};
 
 struct RawClient(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
@@ -23,7 +23,7 @@ impl RawClient {
 
     async fn authenticated(rig: &Rig) -> Self {
         let mut client = Self::connect(rig).await;
-        client.send(ToSite::Hello { version: VERSION, token: token("liar", &["own/"], &["own/"]) }).await;
+        client.send(ToSite::Hello { version: VERSION, token: token("mallory", &["own/"], &["own/"]) }).await;
         client
     }
 
@@ -44,7 +44,7 @@ impl RawClient {
     async fn receive(&mut self) -> ToCache {
         let mut assembler = Assembler::default();
         loop {
-            let frame = soon("an answer", self.0.next()).await.unwrap().unwrap().into_data();
+            let frame = with_timeout("an answer", self.0.next()).await.unwrap().unwrap().into_data();
             match assembler.push(&frame, usize::MAX).unwrap() {
                 None | Some((ToCache::Update(_) | ToCache::Receiving, _)) => {}
                 Some((message, _)) => return message,
@@ -134,7 +134,7 @@ async fn invalid_transactions_are_refused() {
     client.send(ToSite::Run { secret: Secret([9; 16]), day: Day(u32::MAX) }).await;
     client.send(submit("own/n", 1, Op::Count(1))).await;
     assert!(matches!(client.receive().await, ToCache::Later(_)));
-    counts(&rig.cache(&[0]).await, "own/n", 1).await;
+    wait_for_counter(&rig.cache(&[0]).await, "own/n", 1).await;
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn deeply_nested_shared_types_do_not_overflow_a_reader() {
     assert!(matches!(client.receive().await, ToCache::Taken(..)));
     let mut text = cache.text("own/text").await.unwrap();
     crate::editing::insert(&mut text, 0, "fine");
-    crate::editing::reads(&mut text, "fine").await;
+    crate::editing::wait_for_text(&mut text, "fine").await;
     assert!(flexlog_cache::site::compact(&[update.into()]).is_some_and(|merged| merged.len() < 100));
 }
 
@@ -173,6 +173,6 @@ async fn sockets_without_a_token_do_not_lock_users_out() {
         idle.push(TcpStream::connect(rig.site(0).address()).await.unwrap());
     }
     let second = rig.cache(&[0]).await;
-    assert_eq!(soon("a read", second.transact(|tx| tx.counter("n").get())).await.unwrap().0, 1);
+    assert_eq!(with_timeout("a read", second.transact(|tx| tx.counter("n").get())).await.unwrap().0, 1);
     assert_eq!(first.status().problem, None);
 }
