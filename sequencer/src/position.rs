@@ -1,11 +1,11 @@
 //! One position of the ordering tree, in one incarnation: it numbers the colors that it owns, and merges its children's
 //! requests to the positions above.
 //!
-//! It relies on streams to its neighbours that are ordered and exactly-once while both incarnations live, and on its shell
-//! to say when a neighbour's process was replaced. It promises contiguous numbers of one epoch for every request, each once
-//! (I1); that no color is numbered before all of its shards have reported to this incarnation; that only the parent sealed to
-//! last counts, and only the child that reported last (I9); and that all below a color's stable is settled, or lost for
-//! good (I6).
+//! It relies on streams to its neighbours that are ordered and exactly-once while both incarnations live, and on its
+//! caller to report when a neighbour's process was replaced. It guarantees that every request gets contiguous numbers
+//! of one epoch, each granted once (I1); that no color is numbered before all of its shards have reported to this
+//! incarnation; that it accepts only the parent that sealed it last and the child that reported last (I9); and that
+//! every number below a color's stable mark is settled or permanently lost (I6).
 //!
 //! It has three independent kinds of state:
 //!
@@ -23,17 +23,18 @@
 //!                  └──────────────── it is replaced (in either state) ───────────┘          (the root is always Root)
 //! ```
 //!
-//! **Seals.** Every child is sealed at the start. It reports how far the numbers in the logs below it went, behind all that
-//! it had handed on; with the last report the position can count, in an epoch of its own. Recovery needs nothing from
-//! above. A parent's seal goes down to all children and is answered with their reports together, so that a grant which was
-//! in flight is in the report of the child that it reached.
+//! **Seals.** Every child is sealed at the start. After all messages that it has already forwarded, it reports where
+//! the numbers in the logs below it end. With the last report the position can start numbering in its own epoch, so
+//! recovery needs nothing from the parent. A parent's seal is forwarded to all children and answered with their merged
+//! reports, so a grant that was in flight appears in the report of the child that received it.
 //!
-//! **Missing shards.** A shard that cannot be sealed is [skipped](Sequencer::skip_shard), and the reports that go up name
-//! it. Colors without a part on it are numbered meanwhile (I20); the others get no first number and no new stable. When
-//! the set of missing shards changes, the position asks to be sealed again before it forwards another request.
+//! **Missing shards.** A shard that cannot be sealed is [skipped](Sequencer::skip_shard), and reports to the parent
+//! name it. Colors without a part on it are numbered meanwhile (I20); the others get no first number and no new stable
+//! mark. When the set of missing shards changes, the position asks to be sealed again before it forwards another
+//! request.
 //!
-//! Memory is bounded by what children have in flight, a few words for each owned color with numbers, and those of wide
-//! colors that are followed below.
+//! Memory is bounded by the children's requests in flight, plus a few words for each owned color with numbers and for
+//! each wide color that a child follows.
 
 mod children;
 mod granted;
@@ -61,13 +62,13 @@ use owner::{Numbers, Owner};
 use parent::{Link, Parent};
 use wide::WideColors;
 
-/// The most numbers that are requested at once, so that an epoch which has some left has enough.
+/// The most numbers in one request, so that any request fits into an epoch that is not nearly exhausted.
 const MAX_REQUEST: u32 = 1 << 24;
 
-/// What a position is given.
+/// An input to a [`Sequencer`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A message from a position below, between any incarnations.
+    /// A message from a child position. Its incarnations are not checked yet.
     Child {
         /// The sender.
         from: Position,
@@ -81,7 +82,7 @@ pub enum Input {
         /// The message.
         message: ToParent,
     },
-    /// A message from the position above, between any incarnations.
+    /// A message from the parent position. Its incarnations are not checked yet.
     Parent(PositionEnvelope<FromParent>),
     /// The process at a position below was replaced, or a message to it was lost.
     ChildReplaced(Position),
@@ -89,7 +90,7 @@ pub enum Input {
     ParentReplaced,
 }
 
-/// What a position wants done, in this order.
+/// An action that a [`Sequencer`] requests. Actions must be carried out in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// Send this to a position below.
@@ -108,10 +109,11 @@ pub enum Output {
     },
     /// Send this to the position above.
     Parent(PositionEnvelope<ToParent>),
-    /// Everything below has reported: the position counts from here on.
+    /// All children have reported, and the position now grants numbers.
     Serving,
-    /// Claim the position again, if this incarnation still holds it, and start it in the fresh epoch: a color has used up this
-    /// one, or nearly, or it is not above all that came before. What this incarnation has not granted, the next one will.
+    /// Claim the position again, if this incarnation still holds it, and start it in the new epoch. Either a color has
+    /// (nearly) exhausted this epoch, or the epoch is not above all earlier ones. The next incarnation grants the
+    /// requests that remain.
     EpochFull,
 }
 
@@ -124,18 +126,18 @@ pub struct Status {
     pub awaited: Vec<Child>,
     /// The parent's epoch, if the position has sealed to one; the root has none.
     pub parent: Option<Epoch>,
-    /// Owned colors with numbers.
+    /// The number of owned colors that have numbers.
     pub colors: usize,
-    /// Numbers granted of owned colors.
+    /// The count of numbers granted, over all owned colors.
     pub granted: u64,
     /// Requests in flight to the parent.
     pub under_way: usize,
-    /// Messages that changed nothing.
+    /// The number of ignored messages.
     pub ignored: u64,
 }
 
-/// One position, in one incarnation. [`Sequencer::start`] once, then [`Sequencer::handle`] each input, and
-/// [`Sequencer::flush`] whenever no more input is at hand.
+/// One position, in one incarnation. Call [`Sequencer::start`] once, then [`Sequencer::handle`] for each input, and
+/// [`Sequencer::flush`] whenever no input is waiting.
 #[derive(Debug)]
 pub struct Sequencer {
     me: Incarnation,
@@ -143,7 +145,7 @@ pub struct Sequencer {
     role: Role,
     children: Children,
     parent: Parent,
-    /// `None`: the child was replaced since.
+    /// Requests to the parent. An origin is `None` if its child has since been replaced.
     requests: Requests<Option<Origin>>,
     rounds: Rounds<Vec<Color>>,
     wide: WideColors,
@@ -161,20 +163,20 @@ enum Role {
     Serving(Owner),
 }
 
-/// What is known of the owned colors by the reports so far.
+/// The state of the owned colors according to the reports so far.
 #[derive(Debug, Default)]
 struct Recovery {
     ends: FxHashMap<Color, SeqNum>,
-    /// The highest epoch that has numbers, or that readers were told of.
+    /// The highest epoch that has numbers or was announced to readers.
     latest: Epoch,
-    /// The requests that came meanwhile.
+    /// Requests that arrived during recovery.
     deferred: Vec<(Origin, Color, u32)>,
     /// Once only missing shards are awaited: the counters of the colors that do not depend on them.
     partial: Option<Owner>,
 }
 
 impl Role {
-    /// The counters, if this owned color may be numbered. Its first use fixes the end of its previous epoch.
+    /// Returns the counters if this owned color may be numbered. Its first use fixes the end of its previous epoch.
     fn owner_of(&mut self, color: Color, missing: &mut Missing) -> Option<&mut Owner> {
         let recovery = match self {
             Self::Serving(owner) => return Some(owner),
@@ -194,7 +196,7 @@ impl Role {
     }
 }
 
-/// A child, and its name for a request.
+/// The source of a request: a child's index and that child's batch id.
 #[derive(Clone, Copy, Debug)]
 struct Origin {
     child: usize,
@@ -202,7 +204,7 @@ struct Origin {
 }
 
 impl Sequencer {
-    /// The position that `me` has claimed, with these children. [`Sequencer::start`] comes next.
+    /// Creates the position that `me` has claimed, with these children. Call [`Sequencer::start`] next.
     #[must_use]
     pub fn new(me: Incarnation, is_root: bool, children: &[Child]) -> Self {
         Self {
@@ -221,18 +223,18 @@ impl Sequencer {
         }
     }
 
-    /// The same position, giving out at most `limit` numbers of a color in its epoch. For tests of a full epoch.
+    /// Grants at most `limit` numbers of each color in this epoch. For tests of an exhausted epoch.
     #[must_use]
     pub fn with_limit(self, limit: u32) -> Self {
         Self { limit, ..self }
     }
 
-    /// The same, knowing the holders of the positions right above and below when this one was claimed: messages of their
-    /// older incarnations change nothing.
+    /// Sets the epochs of the parent and the child positions at the time of this claim. Messages from their older
+    /// incarnations are ignored.
     ///
-    /// Claims have one order, that of the metadata. Of two neighbours that are claimed at about the same time the later one
-    /// knows of the earlier; without this the earlier one's predecessor and the later one could take each other for good, and
-    /// two pairs would count side by side.
+    /// The metadata orders all claims, so of two neighbours claimed at about the same time the later knows of the
+    /// earlier. Without this check, the later one and the earlier one's predecessor could accept each other
+    /// permanently, and two pairs would grant numbers side by side.
     #[must_use]
     pub fn with_neighbours(self, holders: impl IntoIterator<Item = (Position, Epoch)>) -> Self {
         Self { min_epochs: holders.into_iter().collect(), ..self }
@@ -244,7 +246,7 @@ impl Sequencer {
         self.parent.detach(out);
     }
 
-    /// Takes one input. Adds to `out` what cannot wait for [`Sequencer::flush`].
+    /// Processes one input. Adds to `out` the outputs that cannot wait for [`Sequencer::flush`].
     pub fn handle(&mut self, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Shard { from, message } => match self.children.index(Child::Shard(from)) {
@@ -263,8 +265,8 @@ impl Sequencer {
         debug_assert_eq!(self.validate(), Ok(()));
     }
 
-    /// Stops waiting for a shard whose leader cannot recover its log. It takes part again as soon as it reports. This is
-    /// safe at any time, and does nothing once the shard has reported.
+    /// Stops waiting for a shard whose leader cannot recover its log. It takes part again as soon as it reports. This
+    /// is safe at any time, and does nothing once the shard has reported.
     pub fn skip_shard(&mut self, shard: ShardId, out: &mut Vec<Output>) {
         let Some(child) = self.children.index(Child::Shard(shard)) else { return };
         if self.children.skip(child) {
@@ -280,7 +282,7 @@ impl Sequencer {
         std::mem::take(&mut self.missing.lookups)
     }
 
-    /// Answers lookups with each color's shards; with none if the metadata does not have the color.
+    /// Answers lookups with each color's shards. The list is empty if the metadata does not have the color.
     pub fn place(&mut self, placements: Vec<(Color, Vec<ShardId>)>, out: &mut Vec<Output>) {
         for (color, shards) in placements {
             self.missing.place(color, shards);
@@ -296,7 +298,7 @@ impl Sequencer {
         (self.owner().is_some() && !self.serves()).then(|| Vec::from_iter(self.missing.shards()))
     }
 
-    /// Sends the requests, tail round, settlements and stable that have collected.
+    /// Sends the accumulated requests, tail round, settlements and stable marks.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         let is_attached = self.parent.link() == Link::Attached;
         if is_attached {
@@ -318,7 +320,7 @@ impl Sequencer {
         debug_assert_eq!(self.validate(), Ok(()));
     }
 
-    /// Whether everything below has reported, and the position counts.
+    /// Whether all children have reported, so that the position grants numbers.
     #[must_use]
     pub fn serves(&self) -> bool {
         matches!(self.role, Role::Serving(_))
@@ -331,7 +333,7 @@ impl Sequencer {
         }
     }
 
-    /// How the position is doing.
+    /// Returns a summary of the position's state.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
@@ -345,8 +347,8 @@ impl Sequencer {
         }
     }
 
-    /// Checks the invariants that hold after every step, whatever the input; debug builds do so by themselves. It takes no
-    /// longer with more colors or requests.
+    /// Checks the invariants that hold after every step, whatever the input. Debug builds call it automatically. Its
+    /// cost does not grow with the number of colors or requests.
     ///
     /// # Errors
     /// The invariant that is broken, which is a bug in the position.
@@ -373,8 +375,8 @@ impl Sequencer {
         Some(Incarnation { epoch, uuid: Uuid::nil(), ..of })
     }
 
-    /// Whether a neighbour knows an incarnation of this position that this one does not replace. Where it knows only the
-    /// epoch, that may be this one's own: its messages to a predecessor arrive here, too.
+    /// Whether `other`, named by a neighbour, is an incarnation of this position that this one does not replace. An
+    /// equal epoch without a UUID may mean this incarnation: messages for a predecessor arrive here too.
     fn is_superseded_by(&self, other: Incarnation) -> bool {
         let is_twin = other.epoch == self.me.epoch && !other.uuid.is_nil() && other.uuid != self.me.uuid;
         other.position == self.me.position && (other.epoch > self.me.epoch || is_twin)
@@ -386,8 +388,8 @@ impl Sequencer {
         }
     }
 
-    /// Tells a stale parent which incarnation of it counts. It may have replaced that one all the same, with an epoch that
-    /// was given out before: then it claims a later one.
+    /// Tells a stale parent which incarnation of it is current. If it did replace that one, but with a reused epoch, it
+    /// then claims a later epoch.
     fn reject_parent(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
         self.ignored.stale += 1;
         out.push(Output::Parent(PositionEnvelope { from: self.me, to: Some(newer), message: ToParent::RequestSeal }));
@@ -409,7 +411,7 @@ impl Sequencer {
             (_, _, Some(to)) if requests_seal && self.is_superseded_by(to) => self.request_reclaim(out),
             (Some(newer), _, None) if requests_seal => self.reject_child(newer, out),
             (Some(_), ..) => self.ignored.stale += 1,
-            // A known incarnation asks too, when its messages may be lost.
+            // A known incarnation also requests a seal when its messages may have been lost.
             (None, Some(child), None) if requests_seal => match self.children.incarnation(child) {
                 Some(newer) if newer.epoch > from.epoch => self.reject_child(newer, out),
                 _ => self.reseal(child, Some(from), out),
@@ -454,7 +456,7 @@ impl Sequencer {
         }
     }
 
-    /// The child has to report anew, as this incarnation or a later one: a predecessor's report may still be in flight.
+    /// Makes the child report again, as this incarnation or a later one: a predecessor's report may still be in flight.
     fn reseal(&mut self, child: usize, incarnation: Option<Incarnation>, out: &mut Vec<Output>) {
         self.forget(child);
         self.children.reseal(child, incarnation, out);
@@ -472,7 +474,7 @@ impl Sequencer {
         }
     }
 
-    /// A child answers this position's own seal.
+    /// Handles a child's answer to this position's own seal.
     fn on_report(&mut self, child: usize, from: Incarnation, report: Report, out: &mut Vec<Output>) {
         let Report { nth, colors, missing } = report;
         let predecessor = self.children.incarnation(child).filter(|known| *known != from);
@@ -485,7 +487,7 @@ impl Sequencer {
             return;
         }
         if predecessor.is_some() {
-            // It may have reported late, when it was known to be replaced already.
+            // The predecessor may have reported late, after it was known to be replaced.
             self.forget(child);
         }
         self.wide.take_report(child, &colors);
@@ -514,7 +516,7 @@ impl Sequencer {
             return;
         }
         if recovery.latest >= self.me.epoch {
-            // The metadata was restored from an older state, and gives epochs out again.
+            // The metadata was restored from an older state, and reuses epochs.
             return self.request_reclaim(out);
         }
         let deferred = std::mem::take(&mut recovery.deferred);
@@ -533,7 +535,7 @@ impl Sequencer {
         self.answer_local_queries(out);
     }
 
-    /// Must precede the first grant or tail of a color.
+    /// Fixes the first number of a successor color. Must precede the color's first grant or tail.
     fn start_successor(&mut self, color: Color) {
         if color.owner() == self.me.position
             && color.is_successor()
@@ -588,14 +590,15 @@ impl Sequencer {
         }
     }
 
-    /// Leaves out the colors that wait for a missing shard, so that they hold up no others. Their leaders ask again.
+    /// Answers a tail query. Colors that wait for a missing shard are omitted so that they block no others; their
+    /// leaders ask again.
     fn answer_query(&mut self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
         query.colors.iter().for_each(|color| self.start_successor(*color));
         let tail = |color: &Color| {
             let tail = if color.owner() == self.me.position {
                 self.role.owner_of(*color, &mut self.missing)?.tail(*color)
             } else if self.parent.link() == Link::Root {
-                // A color whose owner is not on the way up has no numbers here, ever.
+                // A color whose owner is not on the path to the root never has numbers here.
                 Numbers { first: SeqNum::MIN, ends: None }
             } else {
                 *above.get(color)?
@@ -636,7 +639,7 @@ impl Sequencer {
         }
     }
 
-    /// `from` seals this position, or forwards the seal of a position above it.
+    /// Handles a seal from the parent `from`: its own, or one that it forwards for the ancestor `by`.
     fn on_seal(&mut self, from: Incarnation, by: Incarnation, nth: u32, out: &mut Vec<Output>) {
         if !self.parent.accepts_seal(from, by, nth) {
             match self.parent.incarnation().filter(|current| *current != from && current.epoch >= from.epoch) {
@@ -654,8 +657,8 @@ impl Sequencer {
         }
     }
 
-    /// Answers the seals that all children have answered. Behind the answer to the parent's own, all that is in flight is
-    /// sent again.
+    /// Answers the seals that all children have answered. After the answer to the parent's own seal, all requests in
+    /// flight are resent.
     fn answer_seals(&mut self, out: &mut Vec<Output>) {
         while let Some(by) = self.parent.answer_next_seal(self.children.not_skipped(), &self.missing, out) {
             if self.parent.incarnation() == Some(by) {

@@ -1,8 +1,8 @@
-//! Requests for numbers on their way up: the parts that wait together for one color are merged into one request.
+//! Requests for numbers to the parent. The waiting parts of one color are merged into one request.
 //!
-//! A part is a token at a shard leader, and a child's request at a position. It relies on the parent to answer a color's
-//! requests in order, and promises that a grant is split among the parts in their order of arrival, each part once and in
-//! one piece. Nothing is kept of a color without requests.
+//! A part is a token at a shard leader, and a child's request at a position. This module relies on the parent to answer
+//! a color's requests in order. It splits a grant among the parts in their order of arrival, one contiguous range for
+//! each. A color without requests has no state.
 
 use std::collections::VecDeque;
 
@@ -48,7 +48,7 @@ impl<P> Requests<P> {
         queue.waiting.extend(parts);
     }
 
-    /// Merges the waiting parts and sends the requests: one a color, or more where it would be above `max_count`.
+    /// Merges the waiting parts and sends the requests: one for each color, or more if it would exceed `max_count`.
     pub(crate) fn merge(&mut self, max_count: u32, mut send: impl FnMut(ToParent)) {
         for color in self.waiting.drain(..) {
             let Some(Queue { waiting, in_flight }) = self.colors.get_mut(&color) else { continue };
@@ -66,7 +66,7 @@ impl<P> Requests<P> {
         }
     }
 
-    /// If the grant is for the color's oldest request, takes that out and splits the numbers among its parts.
+    /// If the grant matches the color's oldest request, removes that request and splits the numbers among its parts.
     pub(crate) fn split(
         &mut self,
         color: Color,
@@ -105,7 +105,7 @@ impl<P> Requests<P> {
         self.batches > 0
     }
 
-    /// Takes out the parts that are in no request yet.
+    /// Removes and returns the parts that have not been sent yet.
     pub(crate) fn take_waiting(&mut self) -> Vec<P> {
         let mut parts = Vec::new();
         for color in self.waiting.drain(..) {
@@ -117,7 +117,7 @@ impl<P> Requests<P> {
 }
 
 impl<T> Requests<Option<T>> {
-    /// Drops these parts if they wait. Those in flight keep their share of the grant, and become `None`.
+    /// Drops the matching parts that wait. Those in flight keep their share of the grant, and become `None`.
     pub(crate) fn cancel(&mut self, is_gone: impl Fn(&T) -> bool) {
         self.colors.retain(|_, queue| {
             queue.waiting.retain(|(part, _)| !part.as_ref().is_some_and(&is_gone));

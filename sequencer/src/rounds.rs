@@ -1,7 +1,7 @@
-//! Tail queries on their way up, in shared rounds.
+//! Tail queries to the parent, batched into rounds.
 //!
-//! A query joins only a round that has not been sent, so its answer is no older than it is. At most one round is in flight;
-//! queries that arrive meanwhile share the next.
+//! A query joins only a round that has not been sent, so the answer is never older than the query. At most one round is
+//! in flight; queries that arrive meanwhile share the next.
 
 use flexlog_protocol::Color;
 
@@ -13,7 +13,7 @@ const MAX_POSTPONED: usize = 1 << 14;
 pub(crate) struct Query<C> {
     /// The index of the child, or the slot of the member.
     pub(crate) from: usize,
-    /// The sender's name for it.
+    /// The sender's id for the query.
     pub(crate) id: u64,
     pub(crate) colors: C,
 }
@@ -34,7 +34,7 @@ impl<C: AsRef<[Color]>> Rounds<C> {
         self.waiting.push(query);
     }
 
-    /// Takes out the waiting queries that need no round.
+    /// Removes and returns the waiting queries that need no round.
     pub(crate) fn take_if(&mut self, mut is_local: impl FnMut(&Query<C>) -> bool) -> Vec<Query<C>> {
         self.waiting.extract_if(.., |query| is_local(query)).collect()
     }

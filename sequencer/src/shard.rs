@@ -1,12 +1,12 @@
 //! A shard's leader, in one incarnation.
 //!
 //! It relies on the members of its view: each seals to it before anything else, reports a token only before it has
-//! acknowledged its number, persists entries in order, and acknowledges only what is durable together with its records. It
-//! also relies on streams to them and to its parent that are ordered and exactly-once while the incarnation lives. It
-//! promises that a number is requested only when every member has the record (I2), that each number goes to one token and
-//! each token gets one number (I1), that nothing is announced as committed before every member has it (I3), and that
-//! messages of another incarnation change nothing (I9). The clock only decides when to retry and which sessions are idle
-//! (I11).
+//! acknowledged its number, persists entries in order, and acknowledges an entry only when it is durable together with
+//! its records. It also relies on streams to them and to its parent that are ordered and exactly-once while the
+//! incarnation lives. It guarantees that a number is requested only when every member has the record (I2), that each
+//! number goes to one token and each token gets one number (I1), that no entry is announced as committed before every
+//! member has it (I3), and that messages of other incarnations are ignored (I9). The clock only decides when to retry
+//! and which sessions are idle (I11).
 //!
 //! ```text
 //!          all members      ┌─ Leading ──────────────────────────────────────────────┐
@@ -16,11 +16,11 @@
 //!    └───────────────▶ Stopped ◀───────────────────────┘  deposed, superseded, or no log to go on from
 //! ```
 //!
-//! Each role owns its state ([`sealing`], [`leading`]); what they share is in the [`Context`].
+//! Each role owns its state ([`sealing`], [`leading`]); shared state is in the [`Context`].
 //!
 //! Memory is bounded by what members may have in flight: staged tokens and waiting clients there, `MAX_SESSIONS` and
-//! [`MAX_UNCOMMITTED_ENTRIES`] here. With that many entries uncommitted, complete tokens wait without a number and trims
-//! without an entry, and sessions are neither opened nor closed by their clients.
+//! [`MAX_UNCOMMITTED_ENTRIES`] here. With that many entries uncommitted, complete tokens wait without a number and
+//! trims without an entry, and sessions are neither opened nor closed by their clients.
 
 mod context;
 mod detector;
@@ -53,7 +53,7 @@ pub use recovery::StopReason;
 use sealing::Sealing;
 pub use views::ViewOutcome;
 
-/// What a shard leader is given.
+/// An input to a [`ShardLeader`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
     /// A message from a replica, for any incarnation of the leader.
@@ -65,7 +65,7 @@ pub enum Input {
     },
     /// A message from this incarnation's position.
     Parent(FromParent),
-    /// A replica of the shard that is no member is reachable.
+    /// A replica of the shard that is not a member is reachable.
     Present(ReplicaId),
     /// The registered replicas of the shard. Any other member leaves the view once all of these are in it.
     Replicas(Vec<ReplicaId>),
@@ -73,11 +73,11 @@ pub enum Input {
     Lost(ReplicaId),
     /// The outcome of the last [`Output::ChangeView`].
     View(ViewOutcome),
-    /// [`ShardLeader::next_deadline`] has come.
+    /// The time of [`ShardLeader::next_deadline`] has been reached.
     Tick,
 }
 
-/// What a shard leader wants done, in this order.
+/// An action that a [`ShardLeader`] requests. Actions must be carried out in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// Send this to a member.
@@ -99,15 +99,15 @@ pub enum Output {
     },
     /// The shard's log is recovered and on all members; the leader serves from here on.
     Serving,
-    /// Claim the position again, if this incarnation still holds it: a member seems to be gone that only a new leader can
-    /// do without, or this epoch is not above all in the log. Sent once. In the first case the leader goes on as before,
-    /// should the member return first.
+    /// Claim the position again, if this incarnation still holds it: a member seems to be lost and only a new leader
+    /// can drop it, or this epoch is not above all epochs in the log. Sent once. In the first case the leader continues
+    /// normally if the member returns first.
     ClaimAgain,
     /// The leader cannot lead its shard and does nothing from here on.
     Stopped(StopReason),
 }
 
-/// How far a shard leader has come.
+/// The phase of a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderPhase {
     /// It waits for its members' reports.
@@ -116,7 +116,7 @@ pub enum LeaderPhase {
     Recovering,
     /// It numbers appends.
     Serving,
-    /// It does nothing any more.
+    /// It has stopped and ignores all input.
     Stopped,
 }
 
@@ -136,7 +136,7 @@ impl std::fmt::Display for LeaderPhase {
 pub struct Status {
     /// The incarnation's epoch.
     pub epoch: Epoch,
-    /// How far it has come.
+    /// The leader's phase.
     pub phase: LeaderPhase,
     /// The last entry written.
     pub last: Lsn,
@@ -146,19 +146,19 @@ pub struct Status {
     pub sessions: usize,
     /// Tokens that some member has reported and whose numbers are not committed yet.
     pub pending: usize,
-    /// Messages and reports that changed nothing.
+    /// The number of ignored messages and reports.
     pub ignored: u64,
     /// The replica that is joining the view.
     pub learner: Option<ReplicaId>,
 }
 
-/// One shard's leader, in one incarnation: it writes the shard's log. [`ShardLeader::start`] once, then
-/// [`ShardLeader::handle`] each input, and [`ShardLeader::flush`] whenever no more input is at hand.
+/// One shard's leader, in one incarnation: it writes the shard's log. Call [`ShardLeader::start`] once, then
+/// [`ShardLeader::handle`] for each input, and [`ShardLeader::flush`] whenever no input is waiting.
 #[derive(Debug)]
 pub struct ShardLeader {
     role: Role,
     cx: Context,
-    /// Inputs that may write an entry, while writes are paused for a learner.
+    /// Inputs that may write an entry, held back while writes are paused for a learner.
     deferred: VecDeque<Input>,
 }
 
@@ -166,19 +166,20 @@ pub struct ShardLeader {
 enum Role {
     Sealing(Sealing),
     Leading(Box<Leading>),
-    /// With the status at that moment.
+    /// Holds the status at the time of the stop.
     Stopped(Status),
 }
 
 impl ShardLeader {
-    /// The leader of `shard` as incarnation `me`, under the view that the metadata has. [`ShardLeader::start`] comes next.
+    /// Creates the leader of `shard` as incarnation `me`, with the view from the metadata. Call [`ShardLeader::start`]
+    /// next.
     #[must_use]
     pub fn new(me: Incarnation, shard: ShardId, view: View) -> Self {
         Self { role: Role::Sealing(Sealing::default()), cx: Context::new(me, shard, view), deferred: VecDeque::new() }
     }
 
-    /// The same, but members that make no progress for `timeout_micros` are dropped from the view, as long as it keeps
-    /// `min_view` of them, and reachable replicas are added. Without this the view stays as it is.
+    /// Enables view changes: members that make no progress for `timeout_micros` are dropped as long as `min_view`
+    /// remain, and reachable replicas are added. Without this call the view is fixed.
     #[must_use]
     pub fn with_views(mut self, min_view: u32, timeout_micros: u64) -> Self {
         self.cx.views.min_view = min_view.max(1) as usize;
@@ -202,7 +203,7 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// Takes one input. Adds to `out` what cannot wait for [`ShardLeader::flush`].
+    /// Processes one input. Adds to `out` the outputs that cannot wait for [`ShardLeader::flush`].
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.cx.now = now;
         if self.cx.views.writes_paused() && may_write(&input) {
@@ -217,7 +218,7 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// Sends the entries, commit, settlements, requests and tail round that have collected.
+    /// Sends the accumulated entries, commit, settlements, requests and tail round.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         if let Role::Leading(leading) = &mut self.role {
             leading.flush(&mut self.cx);
@@ -225,7 +226,8 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// A member's store has failed or does not open: the shard does not wait for it, if the view can do without it.
+    /// Reports that a member's store has failed or does not open. The shard does not wait for it if the view can drop
+    /// it.
     pub fn do_without(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
         let Some(slot) = self.cx.views.slot_of(replica) else { return };
         self.cx.now = now;
@@ -239,7 +241,8 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// When to call with [`Input::Tick`], if no input comes before; right after a flush. `None`: not at all.
+    /// The time at which [`Input::Tick`] is due if no other input arrives first. Valid right after a flush. `None` if
+    /// no tick is needed.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let check = self.cx.detector.next_check;
@@ -250,7 +253,7 @@ impl ShardLeader {
         }
     }
 
-    /// How the leader is doing.
+    /// Returns a summary of the leader's state.
     #[must_use]
     pub fn status(&self) -> Status {
         let views = &self.cx.views;
@@ -265,7 +268,7 @@ impl ShardLeader {
         }
     }
 
-    /// How far a member or the learner has acknowledged the log, once that is recovered.
+    /// The last LSN that a member or the learner has acknowledged. `None` until the log is chosen.
     #[must_use]
     pub fn acked(&self, replica: ReplicaId) -> Option<Lsn> {
         let Role::Leading(leading) = &self.role else { return None };
@@ -285,8 +288,8 @@ impl ShardLeader {
         matches!(&self.role, Role::Leading(leading) if leading.lacks_sessions(now))
     }
 
-    /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what
-    /// it lacks first.
+    /// Takes the faults found in members' logs since the last call. The shard continues without such a member, or first
+    /// has it copy the missing entries.
     pub fn take_unfit(&mut self) -> Vec<StopReason> {
         std::mem::take(&mut self.cx.faults)
     }
@@ -314,8 +317,8 @@ impl ShardLeader {
         self.cx.views.view()
     }
 
-    /// Checks the invariants that hold after every step, whatever the input; debug builds do so by themselves. It takes no
-    /// longer with more colors or tokens.
+    /// Checks the invariants that hold after every step, whatever the input. Debug builds call it automatically. Its
+    /// cost does not grow with the number of colors or tokens.
     ///
     /// # Errors
     /// The invariant that is broken, which is a bug in the leader.
@@ -354,7 +357,7 @@ impl ShardLeader {
 
             (Role::Leading(leading), Input::Parent(message)) if leading.serves() => leading.on_parent(cx, message),
             (_, Input::Parent(FromParent::Seal { by, .. })) => {
-                // Of one position only the latest incarnation still waits for the answer.
+                // Only the latest incarnation of each position still waits for the answer.
                 cx.pending_seals.retain(|other| other.position != by.position);
                 cx.pending_seals.push(by);
             }
@@ -372,9 +375,9 @@ impl ShardLeader {
         }
     }
 
-    /// A report of an epoch that this leader is not above supersedes it: nothing that it writes could count. Before it has
-    /// written, its own epoch is such a one too. Epochs are given out twice after the metadata was restored from an older
-    /// state, and a new claim that is above them all mends that.
+    /// Handles a member's message. A report with a later epoch supersedes this leader: none of its entries could
+    /// commit. So does a report with its own epoch before it has written. Epochs are reused after the metadata was
+    /// restored from an older state, and a new claim above all of them repairs that.
     fn on_member(&mut self, slot: usize, message: ToLeader) {
         let cx = &mut self.cx;
         match (&mut self.role, message) {
@@ -393,7 +396,7 @@ impl ShardLeader {
         }
     }
 
-    /// Begins to lead, if all members have reported and their logs fit together.
+    /// Starts to lead if all members have reported and their logs are consistent.
     fn try_recover(&mut self) {
         let Role::Sealing(sealing) = &mut self.role else { return };
         match sealing.try_recover(&mut self.cx) {
@@ -411,7 +414,7 @@ impl ShardLeader {
     }
 }
 
-/// Whether the input may have the leader write an entry, or tell its parent what it has not written yet.
+/// Whether the input may make the leader write an entry, or report unwritten state to its parent.
 fn may_write(input: &Input) -> bool {
     match input {
         Input::Parent(_) => true,

@@ -1,4 +1,4 @@
-//! A position's children, by index: which incarnation of each counts, and whether it has reported.
+//! A position's children, by index: the current incarnation of each, and whether it has reported.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ pub(super) struct Children {
 struct Peer {
     name: Child,
     state: State,
-    /// How often it was sealed again. A shard leader never is.
+    /// The number of repeated seals. Always 0 for a shard leader.
     reseals: u32,
 }
 
-/// A shard leader is of the position's own incarnation.
+/// A child's progress through the seal. A shard leader has the position's own incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// With the latest incarnation known.
+    /// Its report is awaited. Holds the latest known incarnation.
     Sealing(Option<Incarnation>),
     /// A shard that has not reported, and is not waited for.
     Skipped,
@@ -77,7 +77,7 @@ impl Children {
         self.all.iter().filter(|peer| peer.state != State::Skipped).count()
     }
 
-    /// Takes the report if it is the first of its sender, and answers the latest seal. Returns whether it did.
+    /// Accepts the report if it is its sender's first and answers the latest seal. Returns whether it was accepted.
     pub(super) fn accept_report(&mut self, child: usize, from: Incarnation, nth: u32) -> bool {
         let peer = &mut self.all[child];
         nth == peer.reseals && std::mem::replace(&mut peer.state, State::Reported(from)) != peer.state
@@ -93,7 +93,7 @@ impl Children {
         (0..self.len()).for_each(|child| self.seal(child, by, out));
     }
 
-    /// A seal is for whichever incarnation holds the child's position.
+    /// Sends a seal, addressed to whichever incarnation holds the child's position.
     pub(super) fn seal(&self, child: usize, by: Incarnation, out: &mut Vec<Output>) {
         let nth = if by == self.me { self.all[child].reseals } else { 0 };
         out.push(self.output(child, None, FromParent::Seal { by, nth }));

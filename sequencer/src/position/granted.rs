@@ -1,9 +1,9 @@
-//! Which numbers of a wide color are granted and not settled: what keeps the color's stable where it is.
+//! The granted but unsettled numbers of a wide color, which hold back its stable mark.
 //!
-//! A position knows which child it gave every range to. A child says, cumulatively, how far what it was given is settled;
-//! a new child says which ranges its predecessor's logs have, and what else that one was given is lost for good, since
-//! all below it have sealed to the new one: no leader will ever give those numbers to a record, so they count as settled
-//! and are holes. Nothing is kept of what is settled.
+//! A position remembers which child received each range. A child reports cumulatively how far its ranges are settled. A
+//! new child reports the ranges that its logs contain; its predecessor's other ranges are permanently lost, since
+//! everything below has sealed to the new child. No leader will assign those numbers to a record, so they are holes and
+//! count as settled. Settled ranges are discarded.
 
 use std::collections::VecDeque;
 
@@ -12,18 +12,18 @@ use flexlog_protocol::peer::Range;
 
 #[derive(Debug, Default)]
 pub(super) struct Granted {
-    /// What is not known to be settled, ascending, and the child that has it.
+    /// Ranges not known to be settled, ascending, each with the child that received it.
     open: VecDeque<(Range, usize)>,
-    /// How far each child has settled what it was given.
+    /// By child: the exclusive end of its settled ranges.
     settled: Vec<SeqNum>,
-    /// The exclusive end of all that was granted.
+    /// The exclusive end of all grants.
     upto: SeqNum,
-    /// Everything below is settled or lost: it never goes back.
+    /// Every number below is settled or lost. It never decreases.
     floor: SeqNum,
 }
 
 impl Granted {
-    /// A child is given a range, which lies above all before.
+    /// Records a grant to a child. The range lies above all earlier ones.
     pub(super) fn grant(&mut self, range: Range, child: usize) {
         self.open.push_back((range, child));
         self.upto = self.upto.max(range.end());
@@ -34,13 +34,13 @@ impl Granted {
         self.upto = self.upto.max(upto);
     }
 
-    /// What `child` was given below `upto` is settled.
+    /// Marks the ranges of `child` below `upto` as settled.
     pub(super) fn settle(&mut self, child: usize, upto: SeqNum) {
         let settled = self.of(child);
         *settled = upto.max(*settled);
     }
 
-    /// A new `child` reports that its logs have `own`, and nothing else of what its predecessor was given.
+    /// Replaces the ranges of `child` with `own`, the only ones that its new incarnation found in its logs.
     pub(super) fn replace(&mut self, child: usize, own: &[Range]) {
         *self.of(child) = SeqNum::MIN;
         let floor = self.floor;
@@ -51,13 +51,13 @@ impl Granted {
         self.open = all.into();
     }
 
-    /// Whether `child` has anything that is not settled.
+    /// Whether `child` has an unsettled range.
     pub(super) fn has(&self, child: usize) -> bool {
         self.open.iter().any(|(_, other)| *other == child)
     }
 
-    /// Everything below is settled or lost. To be asked only when every child has reported: what one that has not may
-    /// have is not known.
+    /// Returns the number below which all are settled or lost. Call it only when every child has reported, since the
+    /// ranges of the others are unknown.
     pub(super) fn floor(&mut self) -> SeqNum {
         let settled = |child: usize| self.settled.get(child).copied().unwrap_or_default();
         let done = self.open.iter().take_while(|(range, child)| range.end() <= settled(*child)).count();

@@ -7,7 +7,7 @@
 //! colors   the ends of the colors, then for each missing shard: color 0, with the shard's id as the counter of `end`
 //! ```
 //!
-//! A parent of an earlier release takes it for the answer to another seal, ignores it, and waits for the full report.
+//! A parent of an earlier release treats it as the answer to another seal, ignores it, and waits for the full report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,11 +46,11 @@ impl Report {
 
 #[derive(Debug, Default)]
 pub(super) struct Missing {
-    /// By the index of the child. No set is empty.
+    /// The missing shards, by child index. No set is empty.
     by_child: BTreeMap<usize, BTreeSet<ShardId>>,
     /// The shards of the colors in use while a shard is missing; `None` until the lookup is answered.
     placements: FxHashMap<Color, Option<Vec<ShardId>>>,
-    /// Lookups that the shell has not taken yet.
+    /// Lookups that the caller has not taken yet.
     pub(super) lookups: Vec<Color>,
 }
 

@@ -1,9 +1,9 @@
 //! The counters of the colors that a position owns.
 //!
-//! It relies on having been told, by the reports of everything below, how far every color's numbers went before it, and
-//! on its incarnation's epoch being fresh. It promises numbers that are contiguous from 0 within its epoch for each
-//! color, every request's numbers in one piece, and the end of a color's earlier epoch with every answer: shards write it
-//! once. All of this is soft state, a few words for each color that has numbers.
+//! It relies on the children's reports for where each color's earlier numbers end, and on its epoch being unused. It
+//! guarantees that each color's numbers are contiguous from 0 within the epoch, that each request gets one range, and
+//! that every answer carries the end of the color's earlier epoch, which shards write once. All of this is soft state,
+//! a few words for each color that has numbers.
 //!
 //! A [successor](Color::is_successor) without earlier numbers does not start at 0, but above every number granted in
 //! this epoch. A position that a reader saved in a deleted color of the same name is therefore below all of its records
@@ -16,7 +16,7 @@ use rustc_hash::FxHashMap;
 /// may still be numbered in the deleted color.
 const SUCCESSOR_GAP: u32 = 100_000;
 
-/// What an owner hands out.
+/// An owner's answer to a request for numbers or a tail query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Numbers {
     pub(super) first: SeqNum,
@@ -27,13 +27,13 @@ pub(super) struct Numbers {
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) epoch: Epoch,
-    /// The most numbers of a color in this epoch, and how many of them are given before a new epoch is asked for.
+    /// The most numbers of a color in this epoch. Beyond `threshold` of them, a new epoch is requested.
     limit: u32,
     threshold: u32,
     colors: FxHashMap<Color, State>,
     /// The highest exclusive end of any grant in this epoch.
     highest: u32,
-    /// How many numbers were given, of all colors.
+    /// The count of numbers granted, over all colors.
     pub(super) granted: u64,
     /// Some color has used up its epoch, or nearly so.
     pub(super) is_full: bool,
@@ -41,22 +41,22 @@ pub(super) struct Owner {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    /// The next number's counter in the own epoch.
+    /// The counter of the next number in this epoch.
     next: u32,
     ends: Option<SeqNum>,
-    /// A request did not fit. Smaller ones behind it get nothing either: answers are in request order.
+    /// A request did not fit. Later, smaller ones are not granted either, since grants follow request order.
     full: bool,
-    /// It is a successor whose first number is fixed.
+    /// The color is a successor whose first number is fixed.
     is_started: bool,
 }
 
 impl Owner {
-    /// The owner in its epoch, where `ends` are the exclusive ends of the colors that had numbers before.
+    /// Creates the owner for `epoch`. `ends` are the exclusive ends of the colors that had numbers before.
     ///
-    /// Each is told again though an `EpochEnd` may have closed it already: between that entry and this incarnation there
-    /// may have been epochs that gave no number, and a new `EpochEnd` is what says so.
+    /// Each end is announced again even if an `EpochEnd` has closed it: epochs without numbers may lie between that
+    /// entry and this incarnation, and only a new `EpochEnd` records that.
     pub(super) fn new(epoch: Epoch, limit: u32, ends: impl IntoIterator<Item = (Color, SeqNum)>) -> Self {
-        // Early enough that the last numbers of the epoch are still there for what comes while the next one begins.
+        // Leaves enough numbers for the requests that arrive while the next epoch begins.
         let threshold = limit - limit / 64;
         let mut owner =
             Self { epoch, limit, threshold, colors: FxHashMap::default(), highest: 0, granted: 0, is_full: false };
@@ -87,7 +87,7 @@ impl Owner {
         Some(SeqNum::new(self.epoch, next))
     }
 
-    /// The next `count` numbers of `color`, or `None` where the epoch has not as many left.
+    /// Grants the next `count` numbers of `color`. Returns `None` if the epoch has too few left.
     pub(super) fn grant(&mut self, color: Color, count: u32) -> Option<Numbers> {
         let state = self.colors.entry(color).or_default();
         let end = state.next.checked_add(count).filter(|end| *end <= self.limit && !state.full);
@@ -100,13 +100,13 @@ impl Owner {
         Some(Numbers { first, ends: state.ends })
     }
 
-    /// The next number. A query leaves no state behind: colors without numbers cost nothing.
+    /// Returns the color's next number. A query creates no state, so colors without numbers use no memory.
     pub(super) fn tail(&self, color: Color) -> Numbers {
         let State { next, ends, .. } = self.colors.get(&color).copied().unwrap_or_default();
         Numbers { first: SeqNum::new(self.epoch, next), ends }
     }
 
-    /// How many colors have numbers.
+    /// The number of colors that have numbers.
     pub(super) fn colors(&self) -> usize {
         self.colors.len()
     }

@@ -1,4 +1,4 @@
-//! The position above: which incarnation of it counts, and its seals until they are answered.
+//! A position's parent: its current incarnation, and its unanswered seals.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use crate::checks::ensure;
 pub(super) struct Parent {
     me: Incarnation,
     link: Link,
-    /// The incarnation sealed to last, and how often it had sealed before.
+    /// The incarnation that sealed this position last, and the number of that seal.
     sealed_to: Option<(Incarnation, u32)>,
     /// The latest seal of the parent and of each position above it, in the order in which they are to be answered.
     seals: VecDeque<PendingSeal>,
@@ -23,9 +23,9 @@ pub(super) struct Parent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Link {
     Root,
-    /// A seal is awaited. None is answered meanwhile: the parent would get the answer, and the requests behind it, twice.
+    /// A seal is awaited. None is answered meanwhile: the parent would get the answer and the following requests twice.
     Detached,
-    /// The parent takes nothing before the answer to its seal.
+    /// The parent has sealed, and accepts nothing before the answer.
     Answering,
     Attached,
 }
@@ -66,7 +66,7 @@ impl Parent {
         out.push(Output::Parent(PositionEnvelope { from: self.me, to: self.incarnation(), message }));
     }
 
-    /// Asks the holder of the position above for a seal: all that was sent may be lost, the answer to a seal too.
+    /// Asks the parent's holder for a seal, since any message sent so far may be lost, including the answer to a seal.
     pub(super) fn detach(&mut self, out: &mut Vec<Output>) {
         if self.link != Link::Root {
             self.link = Link::Detached;
@@ -80,12 +80,13 @@ impl Parent {
             None => by == from && self.link != Link::Root,
             // The same parent seals again when messages were lost, which this position may not have noticed.
             Some((current, before)) if by == from => current.epoch < from.epoch || (current == from && before < nth),
-            // A parent that does not know this incarnation yet may forward seals before its own, and will again behind it.
+            // A parent that does not know this incarnation yet may forward seals before its own. It repeats them
+            // afterwards.
             Some((current, _)) => current == from && !self.seals.iter().any(is_known),
         }
     }
 
-    /// Takes an accepted seal. Returns whether it is to be forwarded; else the children have it already.
+    /// Records an accepted seal. Returns whether it must be forwarded; otherwise the children already have it.
     pub(super) fn add_seal(&mut self, from: Incarnation, by: Incarnation, nth: u32) -> bool {
         let seal = PendingSeal { by, nth, reports: BTreeMap::new() };
         if by != from {
@@ -94,7 +95,7 @@ impl Parent {
             return true;
         }
         if self.incarnation() != Some(from) {
-            // The new parent forwards again what its predecessor had.
+            // The new parent forwards its predecessor's pending seals again.
             self.seals.clear();
         }
         (self.link, self.sealed_to) = (Link::Answering, Some((from, nth)));
@@ -110,7 +111,7 @@ impl Parent {
         self.seals.iter().map(|seal| seal.by)
     }
 
-    /// Returns whether that seal is pending.
+    /// Records a child's answer to the seal of `by`. Returns whether that seal is pending.
     pub(super) fn add_report(&mut self, by: Incarnation, child: usize, colors: Vec<ColorEnd>) -> bool {
         let seal = self.seals.iter_mut().find(|seal| seal.by == by);
         seal.map(|seal| seal.reports.entry(child).or_insert(colors)).is_some()
@@ -120,7 +121,8 @@ impl Parent {
         self.seals.iter_mut().for_each(|seal| _ = seal.reports.remove(&child));
     }
 
-    /// Answers the first seal if all `children` have, with what they know of the colors owned above. Returns its author.
+    /// Answers the first pending seal once all `children` have, with their merged reports on colors owned by ancestors.
+    /// Returns the incarnation that issued the seal.
     pub(super) fn answer_next_seal(
         &mut self,
         children: usize,
@@ -145,7 +147,7 @@ impl Parent {
     }
 }
 
-/// Adds what another child knows of a color. The later end stands; of equal ones, a closed one.
+/// Merges another child's report on a color. The later end wins; of two equal ends, a closed one.
 fn merge(known: &mut ColorEnd, other: &ColorEnd) {
     (known.end, known.closed) = (known.end, known.closed).max((other.end, other.closed));
     known.stable = known.stable.max(other.stable);

@@ -1,5 +1,5 @@
-//! The wide colors that are followed below a position. How far they are settled goes up to their owner, and their stable
-//! comes down to the children that follow them.
+//! The wide colors that a position's children follow. Settlements travel up to the owner, and stable marks travel down
+//! to the followers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,18 @@ pub(super) struct WideColors {
     /// The first number of the position's epoch, once it serves: it grants no owned color's numbers below.
     start: SeqNum,
     colors: FxHashMap<Color, Wide>,
-    /// The colors that may have news for the parent or a child.
+    /// Colors that may have an update for the parent or a child.
     dirty: BTreeSet<Color>,
 }
 
 #[derive(Debug, Default)]
 struct Wide {
     granted: Granted,
-    /// The children that follow it, and the stable that each was sent last.
+    /// The children that follow the color, each with the last stable mark sent to it.
     followers: BTreeMap<usize, SeqNum>,
     /// Everything below is settled on all its shards.
     stable: SeqNum,
-    /// What the parent was sent last.
+    /// The last settlement sent to the parent.
     sent_settled: SeqNum,
 }
 
@@ -38,13 +38,13 @@ impl WideColors {
         Self { position, start: SeqNum::MIN, colors: FxHashMap::default(), dirty: BTreeSet::new() }
     }
 
-    /// The color's state, to be looked at by the next flush.
+    /// Returns the color's state, and marks it for the next flush.
     fn update(&mut self, color: Color) -> &mut Wide {
         self.dirty.insert(color);
         self.colors.entry(color).or_default()
     }
 
-    /// The child is sent the color's stable, whatever its predecessor was sent.
+    /// Subscribes the child to the color's stable mark, regardless of what its predecessor was sent.
     fn add_follower(&mut self, child: usize, color: Color) -> &mut Wide {
         let start = if color.owner() == self.position { self.start } else { SeqNum::MIN };
         let wide = self.update(color);
@@ -61,7 +61,7 @@ impl WideColors {
         }
     }
 
-    /// If the color is wide, the child is sent its stable from now on.
+    /// Subscribes the child to the color's stable mark, if the color is wide.
     pub(super) fn follow(&mut self, child: usize, color: Color) {
         if color.is_wide() && self.colors.get(&color).is_none_or(|wide| !wide.followers.contains_key(&child)) {
             self.add_follower(child, color);
@@ -72,7 +72,7 @@ impl WideColors {
         self.colors.values_mut().for_each(|wide| _ = wide.followers.remove(&child));
     }
 
-    /// Of all that a child and its predecessors were granted, only what its logs have counts.
+    /// Applies a child's report. Of the ranges granted to it and its predecessors, only those in its logs remain.
     pub(super) fn take_report(&mut self, child: usize, colors: &[ColorEnd]) {
         for (color, wide) in self.colors.iter_mut().filter(|(_, wide)| wide.granted.has(child)) {
             wide.granted.replace(child, &[]);
@@ -92,7 +92,7 @@ impl WideColors {
         }
     }
 
-    /// The numbers up to here were granted for a child that was replaced, and are holes.
+    /// Marks ungranted numbers below `upto` as holes, such as those requested by a child that was replaced.
     pub(super) fn skip(&mut self, color: Color, upto: SeqNum) {
         if color.is_wide() {
             self.update(color).granted.skip(upto);
@@ -108,7 +108,8 @@ impl WideColors {
         }
     }
 
-    /// Also of a color without followers: the parent sends it once, and the child that it is for may not have asked yet.
+    /// Raises stable marks, even of colors without followers: the parent sends each mark once, and the child that needs
+    /// it may not have asked yet.
     pub(super) fn raise_stable(&mut self, colors: Vec<(Color, SeqNum)>) {
         for (color, upto) in colors {
             let wide = self.update(color);
@@ -116,7 +117,7 @@ impl WideColors {
         }
     }
 
-    /// The parent has sealed anew, and knows nothing of what is settled.
+    /// Schedules all settlements to be sent again, since a parent that has sealed again knows none.
     pub(super) fn resend_settled(&mut self) {
         for (color, wide) in self.colors.iter_mut().filter(|(color, _)| color.owner() != self.position) {
             wide.sent_settled = SeqNum::MIN;
@@ -139,7 +140,8 @@ impl WideColors {
         self.dirty.retain(|color| keep(*color));
     }
 
-    /// Sends the news, upward only to a `parent` that is attached. Only for a position that serves.
+    /// Sends new stable marks to the children, and new settlements to `parent` if it is attached. Call it only while
+    /// the position serves.
     pub(super) fn flush(&mut self, parent: Option<&Parent>, children: &Children, out: &mut Vec<Output>) {
         let mut settled = Vec::new();
         let mut stable: BTreeMap<usize, Vec<(Color, SeqNum)>> = BTreeMap::new();
@@ -152,7 +154,7 @@ impl WideColors {
                 wide.sent_settled = floor;
                 settled.push((color, floor));
             }
-            // A child that has not reported yet is sent it when it has.
+            // A child that has not reported yet gets the mark after its report.
             for (child, sent) in wide.followers.iter_mut().filter(|(child, _)| children.has_reported(**child)) {
                 if *sent < wide.stable {
                     *sent = wide.stable;

@@ -1,4 +1,4 @@
-//! What a shard leader has in every role: its name, the time, the views, and the outputs of the current step.
+//! The state that a shard leader has in every role: its identity, the time, the views and the current step's outputs.
 
 use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
@@ -18,10 +18,10 @@ pub(super) struct Context {
     pub(super) detector: Detector,
     /// Seals from above that are answered once the leader serves.
     pub(super) pending_seals: Vec<Incarnation>,
-    /// Faults in members' logs that the shell has not taken yet.
+    /// Faults in members' logs that the caller has not taken yet.
     pub(super) faults: Vec<StopReason>,
     pub(super) ignored: Ignored,
-    /// Empty between steps.
+    /// The outputs of the current step. Empty between steps.
     pub(super) out: Vec<Output>,
 }
 
@@ -49,7 +49,7 @@ impl Context {
         self.views.recipients().iter().for_each(|slot| self.send(slot, message.clone()));
     }
 
-    /// Asks metadata for the next view, if there is one. Returns whether there is.
+    /// Proposes `next` to the metadata, if it is `Some`. Returns whether a view was proposed.
     pub(super) fn propose(&mut self, next: Option<View>) -> bool {
         let Some(to) = next else { return false };
         self.views.propose(to.clone());
@@ -57,7 +57,7 @@ impl Context {
         true
     }
 
-    /// Takes the outcome of the proposal. Returns whether the view has changed.
+    /// Applies the outcome of the proposal. Returns whether the view has changed.
     pub(super) fn decide(&mut self, outcome: ViewOutcome) -> bool {
         let changed = self.views.decide(self.now, outcome == ViewOutcome::Applied);
         if changed {
@@ -67,13 +67,13 @@ impl Context {
         changed
     }
 
-    /// A member or the learner has shown progress.
+    /// Records that a member or the learner has made progress.
     pub(super) fn note_progress(&mut self, slot: usize) {
         self.detector.note_progress(self.now, slot);
         self.views.note_progress(self.now, slot);
     }
 
-    /// A replica has lost messages: a member is sealed again and its slot returned, a learner begins anew.
+    /// Handles a replica that has lost messages. A member is sealed again and its slot returned; a learner starts over.
     pub(super) fn reseal(&mut self, replica: ReplicaId) -> Option<usize> {
         self.views.mark_unreachable(self.now, replica);
         let slot = self.views.slot_of(replica)?;

@@ -1,5 +1,5 @@
-//! The failure detector: which members owe the leader something and make no progress. Its clock decides only when to give
-//! up on a member, never what is safe (I11).
+//! The failure detector: it finds members that owe the leader a response and make no progress. Its clock decides only
+//! when to give up on a member, and never affects safety (I11).
 
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
@@ -7,21 +7,21 @@ use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
 use super::members::{MAX_MEMBERS, MemberSet};
 
 const CHECKS_PER_TIMEOUT: u64 = 20;
-/// Timeouts for which a leader waits for a member that it cannot drop, before it has the position claimed again. A new
-/// claim costs all shards of the position a moment, and is of no use where all members are slow.
+/// The number of timeouts for which a leader waits for a member that it cannot drop, before it has the position claimed
+/// again. A new claim briefly stalls all shards of the position, and does not help if all members are slow.
 const TIMEOUTS_UNTIL_RECLAIM: u64 = 2;
-/// The timeout of a leader whose view stays as it is.
+/// The timeout of a leader with a fixed view.
 const DISABLED: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Detector {
     /// In microseconds.
     pub(super) timeout: u64,
-    /// By slot: the timer for what a member is to make durable, and the one for confirmations. A member whose store has
-    /// failed still confirms, so that is no progress with the store.
+    /// By slot: one timer for writes and one for confirmations. A member whose store has failed still confirms, so a
+    /// confirmation does not count as write progress.
     timers: [[Timer; 2]; MAX_MEMBERS],
     pub(super) next_check: Option<Time>,
-    /// The result of the last check.
+    /// The members that the last check found stalled.
     pub(super) stalled: MemberSet,
 }
 
@@ -42,7 +42,7 @@ impl Detector {
         Self { timeout: DISABLED, timers: Default::default(), next_check: None, stalled: MemberSet::default() }
     }
 
-    /// The view has to change, even if the leader was not configured for that.
+    /// Turns the detector on when the view must change, even if the leader was not configured for view changes.
     pub(super) fn enable(&mut self) {
         if self.timeout == DISABLED {
             self.timeout = REPLICA_TIMEOUT_MICROS;
@@ -65,7 +65,7 @@ impl Detector {
     /// Whether a check is due. The next one has to be armed again.
     pub(super) fn take_due_check(&mut self, now: Time) -> bool {
         let Some(at) = self.next_check.take_if(|at| *at <= now) else { return false };
-        // A leader that was suspended for a while could not hear its members, and suspects none.
+        // A leader that was suspended could not receive messages, so it suspects no member.
         if at.after(self.timeout / 2) < now {
             self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.progress = now);
         }
@@ -81,13 +81,13 @@ impl Detector {
         confirmation.progress = now;
     }
 
-    /// Under a new view all members get the full timeout again.
+    /// Gives all members the full timeout again, for a new view.
     pub(super) fn restart(&mut self) {
         self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.owing_since = None);
     }
 
-    /// Takes the members that owe a write (an entry, a record, a seal report) and those that owe a confirmation. Returns
-    /// the ones that have made no progress for a timeout.
+    /// Takes the members that owe a write (an entry, a record, a seal report) and those that owe a confirmation.
+    /// Returns the ones that have made no progress for a timeout.
     pub(super) fn check(&mut self, now: Time, writes: MemberSet, confirmations: MemberSet) -> MemberSet {
         for (slot, timers) in self.timers.iter_mut().enumerate() {
             for (timer, owing) in timers.iter_mut().zip([writes, confirmations]) {
@@ -98,7 +98,7 @@ impl Detector {
         self.stalled
     }
 
-    /// Whether a member is stalled for so long that a new leader had better do without it.
+    /// Whether a member has been stalled for so long that a new leader should recover without it.
     pub(super) fn is_reclaim_due(&self, now: Time) -> bool {
         !self.expired(now, self.timeout.saturating_mul(TIMEOUTS_UNTIL_RECLAIM)).is_empty()
     }

@@ -2,7 +2,7 @@
 //!
 //! This file routes messages to the parts, each of which owns its state: [`Tokens`] counts the members' reports,
 //! [`Numbering`] turns complete tokens into entries, [`ShardLog`] commits them, and [`Tails`] answers tail queries.
-//! [`changes`] has the view changes, which concern all four, and [`commands`] what backups and moves ask for.
+//! [`changes`] has the view changes, which affect all four, and [`commands`] the commands of backups and moves.
 
 mod changes;
 mod commands;
@@ -50,14 +50,14 @@ pub(super) struct Leading {
 enum Stage {
     /// The longest log is completed on all members, until the `NewView` entry at this LSN commits. Nothing is numbered.
     Recovering(Lsn),
-    /// It serves its members, but sends nothing up: that would not count before the answer to a seal.
+    /// It serves its members, but sends nothing to the parent, which ignores messages before the answer to a seal.
     Recovered,
     /// It has answered a seal, and requests numbers and tails.
     Attached,
 }
 
 impl Leading {
-    /// Sends the members what they lack of the recovered log, and writes `NewView` behind it.
+    /// Sends each member its missing entries of the recovered log, and appends `NewView`.
     pub(super) fn new(cx: &mut Context, recovered: Recovered, early: Early) -> Self {
         let Recovered { last, acked, above, numbered, colors, sessions, staged, phases } = recovered;
         let (slots, members) = (cx.views.in_order(), cx.views.members());
@@ -80,7 +80,7 @@ impl Leading {
         let commands = Commands::new(phases);
         let mut leading = Self { stage, log, tokens, numbering, tails, notes, commands, reclaim_requested: false };
 
-        // All that a member has staged, in one piece: an append's predecessors must be known before it is released.
+        // Each member's staged appends form one report: an append's predecessors must be known before it is released.
         for (slot, mut staged) in slots.into_iter().zip(staged) {
             for (_, message) in early.iter().filter(|(from, _)| *from == slot) {
                 if let ToLeader::Persisted(later) = message {
@@ -103,7 +103,7 @@ impl Leading {
         !matches!(self.stage, Stage::Recovering(_))
     }
 
-    /// Fills in what this role knows.
+    /// Completes `status` with this role's fields.
     pub(super) fn status(&self, status: Status) -> Status {
         let phase = if self.serves() { LeaderPhase::Serving } else { LeaderPhase::Recovering };
         let (sessions, pending) = (self.tokens.sessions(), self.tokens.pending());
@@ -155,7 +155,7 @@ impl Leading {
         if let Some((entries, commit)) = self.log.take_unsent() {
             cx.broadcast(&ToMember::Entries { entries, commit });
         }
-        // Behind the commit that covers this shard's part of it.
+        // A stable mark follows the commit that covers this shard's part of it.
         if self.serves()
             && let Some(upto) = self.numbering.take_stable(|color| self.commands.is_live(color))
         {
@@ -235,8 +235,8 @@ impl Leading {
             },
             ToLeader::OpenSession { nonce } => self.open_session(cx, slot, nonce),
             ToLeader::CloseSession { session } => self.close_session(session),
-            // A learner may know a color that the shard has forgotten, which these would bring back. It fails the
-            // requests behind them when it begins to copy.
+            // A learner may know a color that the shard has forgotten, which these messages would recreate. It fails
+            // the corresponding client requests when it begins to copy.
             ToLeader::Trim { color, .. } | ToLeader::Note(Note::TrimTag { color, .. })
                 if is_learner && self.numbering.is_untouched(color) =>
             {
@@ -256,10 +256,10 @@ impl Leading {
             }
             ToLeader::Command(command) => self.commands.push(slot, command),
             ToLeader::Placed { token, color, placement } => self.commands.place(token, color, placement),
-            // No owner is to hear of it.
+            // The owner must not learn of such a color.
             ToLeader::TailAsk { color, .. }
                 if matches!(self.commands.phase(color), Phase::Importing | Phase::Dropped) => {}
-            // From the member's previous process: the current one asks behind its report.
+            // From the member's previous process: the current one asks only after its report.
             ToLeader::TailAsk { .. } if cx.views.unsynced.contains(slot) => cx.ignored.stale += 1,
             ToLeader::TailAsk { ask, color } => {
                 self.numbering.follow(color);
@@ -295,8 +295,8 @@ impl Leading {
         }
     }
 
-    /// An entry opens a session. A known nonce gets another entry, which members take for the first session. At
-    /// [`MAX_SESSIONS`], an idle one is evicted.
+    /// Writes an entry that opens a session. A known nonce gets another entry, which members map to the first session.
+    /// At [`MAX_SESSIONS`], an idle session is evicted.
     fn open_session(&mut self, cx: &mut Context, slot: usize, nonce: Uuid) {
         let is_new = !self.tokens.knows(nonce);
         let lacks_room = |tokens: &Tokens| is_new && tokens.sessions() >= MAX_SESSIONS;
@@ -322,7 +322,7 @@ impl Leading {
 
     // ---- the parent ----
 
-    /// Only while it serves.
+    /// Handles a message from the parent. Call it only while the leader serves.
     pub(super) fn on_parent(&mut self, cx: &mut Context, message: FromParent) {
         match message {
             FromParent::Seal { by, .. } => self.answer_seal(cx, by),
@@ -336,7 +336,8 @@ impl Leading {
                 self.tails.postpone_others(cx.now, tails.iter().map(|(color, ..)| *color));
                 let answer =
                     |(color, tail, ends)| (color, (tail, self.numbering.advance_to(&mut self.log, color, tail, ends)));
-                // A closed color may go on elsewhere, below what its owner says by now. Members ask again if it opens.
+                // A closed color may continue elsewhere, below its owner's current tail. Members ask again if it
+                // reopens.
                 let live = tails.into_iter().filter(|(color, ..)| self.commands.is_live(*color));
                 self.tails.set_answers(round, live.map(answer).collect());
                 cx.broadcast(&ToMember::Confirm { round });

@@ -1,9 +1,9 @@
-//! The shard log as its leader holds it: what is written, what each member has, what is committed.
+//! The leader's view of the shard log: the written entries, each member's acknowledgement, and the commit.
 //!
-//! It relies on ordered, exactly-once streams to the members, so nothing is sent twice. It promises LSNs without gaps, and
-//! a commit that never passes what *every* needed member has acknowledged. Numbers given within one batch share one
-//! `Assign` entry, which closes at the flush or before an entry of another kind, so that the log has everything in the
-//! order in which it was decided.
+//! It relies on ordered, exactly-once streams to the members, so nothing is sent twice. It guarantees LSNs without
+//! gaps, and a commit that never passes the acknowledgement of *any* needed member. Numbers assigned within one batch
+//! share one `Assign` entry, which closes at the flush or before an entry of another kind, so the log keeps the order
+//! of decisions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,21 +37,22 @@ pub(super) struct ShardLog {
     retained: Option<(Lsn, Vec<Arc<Entry>>)>,
     /// The `Assign` entry that is still growing; it has no LSN yet.
     runs: Vec<Assign>,
-    /// Written since the last flush.
+    /// Entries written since the last flush.
     unsent: Vec<Arc<Entry>>,
-    /// Above commit, in order.
+    /// Entries above the commit, in order.
     uncommitted: VecDeque<Arc<Entry>>,
     sent_commit: Lsn,
-    /// How far the commit has settled wide colors since this was last taken: color, exclusive end. Later ones stand.
+    /// Exclusive ends of the wide colors' numbers committed since the last `take_settled`. A color's later element
+    /// overrides earlier ones.
     settled: Vec<(Color, SeqNum)>,
 }
 
-/// The runs of numbers that an entry gives to tokens.
+/// The runs of numbers that an entry assigns to tokens.
 pub(super) fn runs(entry: &Entry) -> &[Assign] {
     if let Body::Assign(runs) = &entry.body { runs } else { &[] }
 }
 
-/// The numbers that an entry gives away, to tokens or as a hole.
+/// The ranges that an entry uses up, for tokens or as a hole.
 pub(super) fn ranges(entry: &Entry) -> impl Iterator<Item = (Color, Range)> {
     let hole = match entry.body {
         Body::Hole { color, first, count } => Some((color, Range { first, count })),
@@ -61,8 +62,8 @@ pub(super) fn ranges(entry: &Entry) -> impl Iterator<Item = (Color, Range)> {
 }
 
 impl ShardLog {
-    /// The log of the incarnation `epoch`, which goes on after `last`. `above` are the recovered entries that some needed
-    /// member lacks.
+    /// Creates the log of the leader of `epoch`, which continues after `last`. `above` are the recovered entries that
+    /// some needed member lacks.
     pub(super) fn new(epoch: Epoch, last: Lsn, acked: Acked, needed: MemberSet, above: Vec<Arc<Entry>>) -> Self {
         let commit = needed.iter().map(|slot| acked[slot]).min().unwrap_or_default();
         Self { epoch, last, commit, acked, needed, uncommitted: above.into(), ..Self::default() }
@@ -80,7 +81,7 @@ impl ShardLog {
         self.needed
     }
 
-    /// Whether so much is uncommitted that only indispensable entries are written.
+    /// Whether so many entries are uncommitted that only essential ones are written.
     pub(super) fn is_full(&self) -> bool {
         self.uncommitted.len() >= MAX_UNCOMMITTED_ENTRIES
     }
@@ -97,7 +98,7 @@ impl ShardLog {
         ensure(self.sent_commit <= self.commit, "no commit is announced before it is reached (I3)")
     }
 
-    /// Writes an entry of its own.
+    /// Appends an entry, after closing the open `Assign` entry.
     pub(super) fn append(&mut self, body: Body) -> Lsn {
         self.close_runs();
         self.push(body)
@@ -130,7 +131,8 @@ impl ShardLog {
         Lsn(self.last.0 - self.unsent.len() as u64)
     }
 
-    /// Takes an acknowledgement and returns the entries that commit by it. `None` if it goes back, or beyond what was sent.
+    /// Records an acknowledgement and returns the newly committed entries. `None` if it is below the previous one, or
+    /// beyond the last entry sent.
     pub(super) fn ack(&mut self, slot: usize, lsn: Lsn) -> Option<Vec<Arc<Entry>>> {
         (self.acked[slot]..=self.last_sent()).contains(&lsn).then(|| {
             self.acked[slot] = lsn;
@@ -138,7 +140,7 @@ impl ShardLog {
         })
     }
 
-    /// From now on entries need these members. Returns the entries that commit by it.
+    /// Sets the members that an entry needs to commit. Returns the newly committed entries.
     pub(super) fn set_needed(&mut self, members: MemberSet) -> Vec<Arc<Entry>> {
         self.needed = members;
         self.advance()
@@ -165,7 +167,7 @@ impl ShardLog {
         self.acked[slot]
     }
 
-    /// The replica has the log up to `lsn`, whatever it acknowledged before.
+    /// Sets a replica's last LSN, even below its earlier acknowledgements.
     pub(super) fn set_acked(&mut self, slot: usize, lsn: Lsn) {
         self.acked[slot] = lsn;
     }
@@ -192,7 +194,7 @@ impl ShardLog {
         self.retained = None;
     }
 
-    /// Every entry after `lsn` that was sent to the members; `None` where some are not held any more.
+    /// Every entry after `lsn` that was sent to the members; `None` if some are no longer in memory.
     pub(super) fn entries_after(&self, lsn: Lsn) -> Option<Vec<Arc<Entry>>> {
         let retained = match &self.retained {
             Some((after, retained)) if *after <= lsn => retained.as_slice(),
@@ -207,7 +209,7 @@ impl ShardLog {
         std::mem::take(&mut self.settled)
     }
 
-    /// What the members must be sent now: the entries since the last flush, or commit alone where it moved, or nothing.
+    /// Takes the entries since the last flush, with the commit. `None` if there are none and the commit has not moved.
     pub(super) fn take_unsent(&mut self) -> Option<(Vec<Arc<Entry>>, Lsn)> {
         self.close_runs();
         let commit_moved = std::mem::replace(&mut self.sent_commit, self.commit) != self.commit;

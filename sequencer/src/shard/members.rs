@@ -1,11 +1,11 @@
 //! Sets of replicas, by slot.
 //!
-//! Three rules need *all* members of the views in force: a token's completion, an entry's commit, a tail's confirmation. A
-//! replica gets the next free slot when this incarnation first meets it, and keeps it.
+//! Three rules need *all* members of the views in force: a token's completion, an entry's commit, a tail's
+//! confirmation. A replica gets the next free slot when this incarnation first sees it, and keeps it.
 
 use std::ops::{BitAnd, BitOr, Sub};
 
-/// The most members that a set of them holds.
+/// The capacity of a [`MemberSet`].
 pub(super) const MAX_MEMBERS: usize = 32;
 const _: () = assert!(flexlog_protocol::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
@@ -41,7 +41,7 @@ impl MemberSet {
         self.0 == 0
     }
 
-    /// Ascending.
+    /// The slots in ascending order.
     pub(super) fn iter(self) -> impl Iterator<Item = usize> {
         (0..MAX_MEMBERS).filter(move |slot| self.contains(*slot))
     }

@@ -1,5 +1,5 @@
-//! From complete tokens to entries: requests for numbers, and what the log says of each color (numbers, holes, ends of
-//! epochs, trims).
+//! Turns complete tokens into entries: it requests numbers, and tracks each color's numbers, holes, epoch ends and
+//! trims.
 //!
 //! It relies on the parent to send a grant before any tail that counts it. It promises that every granted number is
 //! written, for its token or as a hole, that a narrow color's numbers have no gaps, and that the end of an epoch is
@@ -23,15 +23,15 @@ pub(super) struct Numbering {
     pub(super) requests: Requests<Token>,
     /// The highest trim of each color that has no entry yet.
     trims: BTreeMap<Color, SeqNum>,
-    /// The stable of wide colors, until it is sent to the members.
+    /// Stable marks of wide colors that have not been sent to the members.
     unsent_stable: BTreeMap<Color, SeqNum>,
 }
 
 #[derive(Debug)]
 struct ColorState {
-    /// How far its numbers go in this log.
+    /// The end of the color's numbers in this log.
     known: ColorEnd,
-    /// Of a wide color: this shard's numbers below are committed.
+    /// For a wide color: the exclusive end of this shard's committed numbers.
     settled: SeqNum,
     /// The last `EpochEnd` written in this incarnation: the epoch that it leads to, and its LSN.
     end_entry: Option<(Epoch, Lsn)>,
@@ -57,8 +57,8 @@ impl Numbering {
         }
     }
 
-    /// Writes the granted numbers for the tokens of their request; one whose session was closed meanwhile leaves a hole.
-    /// Returns whether the grant is for the color's oldest request.
+    /// Writes the granted numbers for the tokens of their request; one whose session was closed meanwhile leaves a
+    /// hole. Returns whether the grant is for the color's oldest request.
     pub(super) fn assign(
         &mut self,
         log: &mut ShardLog,
@@ -68,7 +68,8 @@ impl Numbering {
         granted: Range,
         ends: Option<SeqNum>,
     ) -> bool {
-        // Only an owner from before the color was imported counts there, and no client should know the color while there is one.
+        // Only an owner from before the import grants in such an epoch, and no client should know the color while it
+        // lives.
         if granted.first.epoch() < self.end(color).epoch() {
             return false;
         }
@@ -95,7 +96,7 @@ impl Numbering {
         let state = self.color(color);
         state.end_epoch(log, ends, tail.epoch());
         if tail.counter() == 0 && !color.is_wide() {
-            // No later owner may count below an epoch that readers know of.
+            // No later owner may grant numbers below an epoch that readers know of.
             state.known.stable = tail;
         }
         let lost = state.lost_below(tail);
@@ -103,7 +104,7 @@ impl Numbering {
         state.write_hole(log, lost).or(state.end_entry.map(|(_, lsn)| lsn)).unwrap_or_default()
     }
 
-    /// How far the numbers go, with all that was granted so far: the answer to a seal.
+    /// Each color's end, including all grants so far: the answer to a seal.
     pub(super) fn ends(&self) -> Vec<ColorEnd> {
         let mut ends: Vec<_> = self.colors.values().map(|state| state.known.clone()).collect();
         for end in ends.iter_mut().filter(|end| !end.color.is_wide() && end.stable.epoch() <= end.end.epoch()) {
@@ -128,7 +129,7 @@ impl Numbering {
         self.colors.get(&color).map_or(SeqNum::MIN, |state| state.known.end)
     }
 
-    /// Whether nothing was ever asked or written of a color, as far as is known.
+    /// Whether this leader knows of no request or entry for the color.
     pub(super) fn is_untouched(&self, color: Color) -> bool {
         !self.colors.contains_key(&color)
     }
@@ -138,8 +139,8 @@ impl Numbering {
         self.colors.get(&color).is_some_and(|state| state.known.closed)
     }
 
-    /// Whether a placement goes on where its color ends. The end of an epoch may have outlived the entries that it was written
-    /// for: a narrow color is stable up to the next epoch then, and a wide one was about to be finished.
+    /// Whether a placement continues at the color's end. An epoch end may have outlived the entries that it was written
+    /// for: a narrow color is then stable up to the next epoch, and a wide one was about to be finished.
     pub(super) fn may_import(&self, color: Color, Placement { after, first }: Placement) -> bool {
         let is_free = |known: &ColorEnd| first >= known.stable && !(color.is_wide() && known.closed);
         after == self.end(color) && first >= after && self.colors.get(&color).is_none_or(|state| is_free(&state.known))
@@ -171,7 +172,7 @@ impl Numbering {
 
     // ---- trims ----
 
-    /// A trim that a written one covers needs no entry: that one answers its client.
+    /// Queues a trim. One that a written trim covers needs no entry, since that entry answers its client.
     pub(super) fn trim(&mut self, color: Color, upto: SeqNum) {
         if self.color(color).trimmed < Some(upto) {
             self.trims.entry(color).and_modify(|wanted| *wanted = upto.max(*wanted)).or_insert(upto);
@@ -190,20 +191,20 @@ impl Numbering {
 
     // ---- wide colors ----
 
-    /// If the color is wide, its stable is tracked from now on.
+    /// Starts to track the color's stable mark, if it is wide.
     pub(super) fn follow(&mut self, color: Color) {
         if color.is_wide() {
             self.color(color);
         }
     }
 
-    /// Takes what the commit has settled, and returns the message for the parent.
+    /// Records the settlements of a commit, and returns the message for the parent.
     pub(super) fn settle(&mut self, settled: Vec<(Color, SeqNum)>) -> Option<ToParent> {
         settled.iter().for_each(|(color, upto)| self.color(*color).settled = *upto);
         (!settled.is_empty()).then_some(ToParent::Settle(settled))
     }
 
-    /// The same message for all that is settled, which follows the answer to a seal.
+    /// The `Settle` message for all wide colors, which follows the answer to a seal.
     pub(super) fn all_settled(&self) -> Option<ToParent> {
         let mut settled = self.of_wide_colors(|state| state.settled);
         settled.sort_unstable();
@@ -220,13 +221,14 @@ impl Numbering {
         }
     }
 
-    /// Stable is sent once, when it moves. A replica that has missed that needs it again, behind its entries; to the
-    /// others it is nothing new.
+    /// Schedules all stable marks to be sent again. A mark is sent once, when it moves, so a replica that missed it
+    /// needs it again after its entries. The repetition is harmless to the others.
     pub(super) fn resend_stable(&mut self) {
         self.unsent_stable.extend(self.of_wide_colors(|state| state.known.stable));
     }
 
-    /// A color that is not live may go on elsewhere, so its readers are not led beyond its numbers here.
+    /// Takes the unsent stable marks. A color that is not live may continue elsewhere, so its mark is capped at its end
+    /// in this log.
     pub(super) fn take_stable(&mut self, is_live: impl Fn(Color) -> bool) -> Option<Vec<(Color, SeqNum)>> {
         let unsent = (!self.unsent_stable.is_empty()).then(|| std::mem::take(&mut self.unsent_stable))?;
         let told =
@@ -234,7 +236,7 @@ impl Numbering {
         Some(unsent.into_iter().map(told).collect())
     }
 
-    /// This number of each wide color that has one.
+    /// The value of `number` for each wide color, where it is above the minimum.
     fn of_wide_colors(&self, number: impl Fn(&ColorState) -> SeqNum) -> Vec<(Color, SeqNum)> {
         let all = self.colors.iter().map(|(color, state)| (*color, number(state)));
         all.filter(|(color, number)| color.is_wide() && *number > SeqNum::MIN).collect()
@@ -248,8 +250,8 @@ impl ColorState {
         Self { known, settled, end_entry: None, trimmed: None }
     }
 
-    /// The numbers below `next`, in its epoch, that this log should have and has not: they were lost with a position or a
-    /// leader that had them. Only a narrow color has all its numbers in one log.
+    /// The numbers below `next`, in its epoch, that are missing from this log: they were lost with a position or a
+    /// leader. Only a narrow color has all its numbers in one log.
     fn lost_below(&self, next: SeqNum) -> Option<Range> {
         let ColorEnd { color, end, .. } = self.known;
         let first = if end.epoch() == next.epoch() { end } else { SeqNum::first_of(next.epoch()) };

@@ -1,15 +1,14 @@
-//! Log recovery: what a new leader makes of its members' reports.
+//! Log recovery: a new leader derives its initial state from its members' reports.
 //!
-//! A pure function of the reports of *every* member of the view, all of which refuse older leaders by now. The longest log
-//! among them (highest leader epoch, then LSN) has everything that may have settled: what was committed is on all of
-//! them. The others get what they lack of it.
+//! Recovery is a pure function of the reports of *every* member of the view, all of which now refuse older leaders. The
+//! longest log among them (highest leader epoch, then LSN) has every entry that may have settled, since a committed
+//! entry is on all members. The others are sent the entries that they lack.
 //!
-//! A member whose report cannot have come from one that kept what it had acknowledged is named, with the reason, for the
-//! shard to do without it ([`RecoveryError::Unfit`]). That loses nothing: what was acknowledged, the entry with its record, was
-//! persisted on *every* member of the view in force, so none of it is on that member alone, and any other one that kept what
-//! it had names all of it. What a leader must not do without is the only log that has what *some* report, also that of a member
-//! which is to go, knows to be committed: then it stops, and so it does where the reports and the metadata contradict each
-//! other. Nothing was written by then.
+//! A member whose report shows that it has lost acknowledged data is returned with the reason, so that the shard can
+//! continue without it ([`RecoveryError::Unfit`]). That loses nothing: an acknowledged entry and its records were
+//! persisted on *every* member of the view in force, so any intact member has them all. But a leader must not drop the
+//! only log that reaches the commit known to *any* report, including that of a member to be dropped. It stops in that
+//! case, and when the reports contradict the metadata. Nothing has been written at that point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ use rustc_hash::FxHashSet;
 
 use super::log::{ranges, runs};
 
-/// Why a leader cannot lead its shard. The members are as they were; a new leader would find the same.
+/// The reason why a leader cannot lead its shard. The members are unchanged, so a new leader would stop too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StopReason {
     /// The view has no members, or more than a leader can lead.
@@ -35,9 +34,9 @@ pub enum StopReason {
     Lost {
         /// The member that lacks them.
         member: ReplicaId,
-        /// The last that it has.
+        /// The LSN of its last entry.
         last: Lsn,
-        /// What another member knows to be committed.
+        /// The highest commit that another member knows.
         commit: Lsn,
     },
     /// The entries that a member reported are not its log above its commit, without gaps.
@@ -54,7 +53,7 @@ pub enum StopReason {
          history"
     )]
     Diverged {
-        /// The member whose log is not a part of the longest.
+        /// The member whose log is not a prefix of the longest.
         member: ReplicaId,
         /// The LSN of its last entry.
         at: Lsn,
@@ -82,12 +81,12 @@ pub enum StopReason {
     Deposed,
 }
 
-/// Why a log is not recovered from these reports.
+/// The reason why the log cannot be recovered from a set of reports.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum RecoveryError {
-    /// These members, by their index in the view, are at fault, and the others can do without them.
+    /// These members, by their index in the view, are faulty, and the others can continue without them.
     Unfit(Vec<(usize, StopReason)>),
-    /// No leader can go on from here.
+    /// No leader can continue from these logs.
     Fatal(StopReason),
 }
 
@@ -97,28 +96,28 @@ impl From<StopReason> for RecoveryError {
     }
 }
 
-/// Where the new leader begins.
+/// The new leader's initial state.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Recovered {
-    /// The end of the longest log; the leader writes on behind it.
+    /// The last LSN of the longest log; the leader appends after it.
     pub(super) last: Lsn,
-    /// What each member has, by its index in the view.
+    /// Each member's last LSN, by its index in the view.
     pub(super) acked: Vec<Lsn>,
-    /// The longest log above the least of `acked`.
+    /// The entries of the longest log above the minimum of `acked`.
     pub(super) above: Vec<Arc<Entry>>,
-    /// What it numbers below, as far as that was reported.
+    /// The reported runs at or below the minimum of `acked`.
     pub(super) numbered: Vec<Assign>,
-    /// The colors that have numbers, with the longest log taken in.
+    /// The colors that have numbers, after applying the longest log.
     pub(super) colors: Vec<ColorEnd>,
-    /// The open sessions, with the longest log taken in, and perhaps some unused ones: see [`sessions`].
+    /// The open sessions after applying the longest log, and perhaps some unused ones: see [`sessions`].
     pub(super) sessions: Vec<SessionId>,
-    /// What each member has staged that the longest log does not number.
+    /// Each member's staged appends that the longest log does not number.
     pub(super) staged: Vec<Vec<Staged>>,
-    /// The changes of phase, with the longest log taken in; of two of one color the later one stands.
+    /// The phase changes after applying the longest log. A color's later change overrides earlier ones.
     pub(super) phases: Vec<PhaseChange>,
 }
 
-/// Takes the reports of all members of `view`, in its order, for a leader of `epoch`.
+/// Recovers the log for a leader of `epoch`, from the reports of all members of `view` in its order.
 pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Result<Recovered, RecoveryError> {
     let latest = reports.iter().map(|report| report.last.0).max().ok_or(StopReason::ViewSize(0))?;
     if latest >= epoch {
@@ -149,7 +148,8 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     Ok(Recovered { last, acked, above, numbered, colors, sessions, staged, phases })
 }
 
-/// The index of the member with the longest log, where all others have a part of it that reaches what is committed.
+/// The index of the member with the longest log, provided that every other log is a prefix of it and reaches the
+/// commit.
 fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> {
     let id = |index: usize| view.members.get(index).copied().unwrap_or_default();
     let commit = reports.iter().map(|report| report.commit).max().unwrap_or_default();
@@ -184,7 +184,7 @@ fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> 
         if last > *end || same.is_some_and(|entry| entry.epoch != last_epoch) {
             let diverged = StopReason::Diverged { member: id(index), at: last };
             if report.commit > *known {
-                // Both may have what was acknowledged.
+                // Either log may be the one with the acknowledged entries.
                 return Err(diverged.into());
             }
             unfit.push((index, diverged));
@@ -205,7 +205,7 @@ pub(super) fn gap(report: &SealReport) -> Option<Lsn> {
     (end != report.last.1).then(|| end.next())
 }
 
-/// No member has a later view in its log than the metadata has.
+/// Checks that no member's log has a later view than the metadata.
 fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
     for report in reports {
         let written = report.entries.iter().filter_map(|entry| match &entry.body {
@@ -221,7 +221,7 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
     Ok(())
 }
 
-/// How far each color's numbers go with `entries` taken in, which lie above the commit of the longest log.
+/// Each color's end after applying `entries`, which lie above the commit of the longest log.
 fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases: &[PhaseChange]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
         reports[longest].colors.iter().map(|end| (end.color, end.clone())).collect();
@@ -239,13 +239,13 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
         if let Body::EpochEnd { color, end, next } = entry.body {
             let known = colors.entry(color).or_insert(unnumbered(color));
             (known.end, known.closed) = (end, true);
-            // No owner keeps an import out of the epochs that this passes over.
+            // No owner keeps an import out of the epochs that this entry skips.
             if !color.is_wide() && phases.iter().any(|change| change.color == color) {
                 known.stable = known.stable.max(SeqNum::first_of(next));
             }
         }
     }
-    // Stable is sent apart from the log, and some member may know more.
+    // Stable marks are sent separately from the log, so another member may know a higher one.
     let reported = reports.iter().flat_map(|report| &report.colors).filter(|end| !forgotten.contains(&end.color));
     for other in reported.filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN) {
         let known = colors.entry(other.color).or_insert(unnumbered(other.color));
@@ -257,12 +257,12 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
     colors.into_values().collect()
 }
 
-/// A color of which the log has nothing.
+/// The state of a color that has no numbers in the log.
 pub(super) fn unnumbered(color: Color) -> ColorEnd {
     ColorEnd::narrow(color, SeqNum::MIN, false)
 }
 
-/// The log gives these numbers away, to records or as holes.
+/// Advances a color's end over a range that the log uses for records or as a hole.
 pub(super) fn extend(known: &mut ColorEnd, range: Range) {
     (known.end, known.closed) = (range.end(), false);
     match known.own.last_mut() {
@@ -271,8 +271,8 @@ pub(super) fn extend(known: &mut ColorEnd, range: Range) {
     }
 }
 
-/// The sessions that are open with `entries` taken in. A nonce that is there twice names one session only, but which one
-/// depends on what was closed between them and before: both count. The other stays unused, and is closed as idle.
+/// The open sessions after applying `entries`. A repeated nonce names only one session, but which one depends on the
+/// sessions closed before and in between, so both are kept. The other stays unused, and is closed as idle.
 fn sessions(at_commit: &[SessionId], entries: &[Arc<Entry>]) -> Vec<SessionId> {
     let mut sessions = at_commit.to_vec();
     for entry in entries {

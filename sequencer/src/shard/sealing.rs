@@ -1,15 +1,16 @@
-//! The first role: the leader collects a seal report from every member, and mends a view that cannot deliver them.
+//! The first role: the leader collects a seal report from every member, and repairs a view that cannot deliver them.
 //!
-//! **Silent members** are dropped. Where the view would fall below `min_view`, a reachable replica takes their place: as a
-//! learner it copies all that the sealed member with the longest log has, and only then the view with it and without the
-//! silent ones is proposed. Whatever may have settled is on every member, so on that donor too. The new member is sealed
-//! once more, and the new view is recovered as if it had always been in force. A silent member that reports before the
-//! proposal keeps its place.
+//! **Silent members** are dropped. If the view would fall below `min_view`, a reachable replica replaces them: as a
+//! learner it copies the whole state of the sealed member with the longest log, and only then is the view with it and
+//! without the silent members proposed. Every record that may have settled is on every member, so also on that donor.
+//! The new member is sealed again, and the new view is recovered as if it had always been in force. A silent member
+//! that reports before the proposal keeps its place.
 //!
-//! **Unfit members** are those whose store has failed, or has come back without the end of its log; [`super::recovery`]
-//! finds the latter, and says why the others have all that was acknowledged. They leave the view at once, and join again
-//! like any other replica. Where the view would fall below `min_view` they stay, copy as learners, and report once more. So
-//! the log is recovered as soon as one member has all of it, and nothing is written before `min_view` members do.
+//! **Unfit members** are those whose store has failed, or has restarted without the end of its log; [`super::recovery`]
+//! finds the latter, and explains why the others have every acknowledged record. They leave the view at once, and
+//! rejoin like any other replica. If the view would fall below `min_view` they stay, copy as learners, and report
+//! again. So the log is recovered as soon as one member has all of it, and nothing is written before `min_view` members
+//! do.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +23,12 @@ use super::recovery::{Recovered, RecoveryError, StopReason, gap, recover};
 use super::views::{Step, ViewOutcome};
 use crate::checks::ensure;
 
-/// Messages that members sent behind their reports, with the senders' slots. The next role handles them.
+/// Messages that members sent after their reports, with the senders' slots. The next role handles them.
 pub(super) type Early = Vec<(usize, ToLeader)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
-    /// By slot.
+    /// The seal reports, by slot.
     reports: BTreeMap<usize, SealReport>,
     early: Early,
     unfit: MemberSet,
@@ -42,7 +43,7 @@ impl Sealing {
         cx.views.validate()
     }
 
-    /// Returns whether the report counts for recovery.
+    /// Records a seal report. Returns whether it counts for recovery.
     pub(super) fn on_report(&mut self, cx: &mut Context, slot: usize, report: SealReport) -> bool {
         if self.is_learning(cx, slot) && !self.on_learner_report(cx, slot, &report) {
             return false;
@@ -57,14 +58,14 @@ impl Sealing {
         true
     }
 
-    /// Any message but a report.
+    /// Handles any message other than a seal report.
     pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeader) {
         match message {
             message if !self.is_learning(cx, slot) => self.early.push((slot, message)),
             ToLeader::Learning => cx.note_progress(slot),
             ToLeader::Learned { upto } => self.on_learned(cx, slot, upto),
             ToLeader::Acked(lsn) => self.on_learner_ack(cx, slot, lsn),
-            // It sends that again once it is a member.
+            // The learner resends other messages once it is a member.
             _ => {}
         }
     }
@@ -112,7 +113,7 @@ impl Sealing {
 
     /// Recovers the log, if all members have reported and none is unfit.
     pub(super) fn try_recover(&mut self, cx: &mut Context) -> Result<Option<(Recovered, Early)>, StopReason> {
-        // Until the outcome of a proposal it is not known who the members are.
+        // The membership is unknown until the proposal has an outcome.
         if cx.views.is_changing() {
             return Ok(None);
         }
@@ -121,7 +122,7 @@ impl Sealing {
             let reports: Vec<_> = slots.iter().filter_map(|slot| self.reports.remove(slot)).collect();
             let faults = match recover(cx.me.epoch, cx.views.view(), &reports) {
                 Ok(recovered) => {
-                    // It was to replace a member that is back after all.
+                    // A learner was to replace a member that has reported after all.
                     cx.views.abort_learner(cx.now);
                     return Ok(Some((recovered, std::mem::take(&mut self.early))));
                 }
@@ -155,7 +156,7 @@ impl Sealing {
         self.early.retain(|(from, _)| *from != slot);
     }
 
-    /// Asks for a fresh report; the replica's earlier messages count no more.
+    /// Requests a new report, and discards the replica's earlier messages.
     fn seal(&mut self, cx: &mut Context, slot: usize) {
         self.forget(slot);
         cx.send(slot, ToMember::Seal);
@@ -196,11 +197,11 @@ impl Sealing {
         }
     }
 
-    /// Has the learner copy. Returns whether it is a member with nothing to copy instead: it has caught up meanwhile, or
-    /// the others have lost more.
+    /// Starts the learner's copy. Returns true if it is instead a member with nothing to copy: it has caught up
+    /// meanwhile, or the others have lost more.
     fn on_learner_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) -> bool {
         if cx.views.step() != Some(Step::Sealing) {
-            // It was restarted, or lacks records that its donor has dropped. A retry at once would fail again and again.
+            // It was restarted, or lacks records that its donor has dropped. An immediate retry would fail repeatedly.
             cx.views.abort_learner(cx.now);
             return false;
         }
@@ -227,7 +228,7 @@ impl Sealing {
         false
     }
 
-    /// The learner has copied what is committed at `upto`. It is sent the rest of its donor's log.
+    /// The learner has copied the state as of `upto`, and is sent the rest of its donor's log.
     fn on_learned(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
         let (Some(report), Some(Step::Copying)) = (self.donor_report(), cx.views.step()) else {
             cx.ignored.out_of_turn += 1;
@@ -241,14 +242,15 @@ impl Sealing {
         self.on_learner_ack(cx, slot, upto);
     }
 
-    /// With its donor's whole log, an unfit member reports again, and another learner replaces silent members.
+    /// Once the learner has its donor's whole log, it reports again if it is an unfit member, and otherwise replaces
+    /// silent members.
     fn on_learner_ack(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
         cx.note_progress(slot);
         if !cx.views.learner_follows() || self.donor_report().is_none_or(|report| upto < report.last.1) {
             return;
         }
         if self.unfit.contains(slot) {
-            // With a backoff, should it still be unfit.
+            // The abort starts a backoff, in case the member is still unfit.
             cx.views.abort_learner(cx.now);
             return self.seal(cx, slot);
         }

@@ -1,7 +1,7 @@
 //! Tail queries: a round asks the owner, and then *every* member whether it still follows this leader.
 //!
-//! The confirmations count only because they are requested after the owner has answered: so no newer leader had settled
-//! anything when the owner gave its answer.
+//! The confirmations are requested only after the owner has answered. They therefore prove that no newer leader had
+//! settled anything at the time of that answer.
 
 use flexlog_protocol::peer::ToMember;
 use flexlog_protocol::{Color, Lsn, SeqNum, Time};
@@ -21,7 +21,7 @@ pub(super) struct Tails {
     pub(super) rounds: Rounds<[Color; 1]>,
     /// The round in flight, once the owner has answered it.
     confirming: Option<Confirming>,
-    /// When the postponed queries are resumed.
+    /// The time at which the postponed queries are resumed.
     pub(super) retry_at: Option<Time>,
 }
 
@@ -54,7 +54,7 @@ impl Tails {
         }
     }
 
-    /// Takes the expected answer. From here on confirmations count.
+    /// Records the owner's answer. Confirmations count from now on.
     pub(super) fn set_answers(&mut self, round: u64, answers: Answers) {
         self.confirming = Some(Confirming { round, answers, confirmed: MemberSet::default() });
     }
@@ -64,12 +64,12 @@ impl Tails {
         self.confirming.as_ref().map(|confirming| confirming.round)
     }
 
-    /// Those of `needed` whose confirmation is awaited.
+    /// The members of `needed` that have not confirmed yet.
     pub(super) fn lacking(&self, needed: MemberSet) -> MemberSet {
         self.confirming.as_ref().map_or(MemberSet::default(), |confirming| needed - confirming.confirmed)
     }
 
-    /// Takes a member's confirmation, and goes on as [`Tails::try_finish`].
+    /// Records a member's confirmation, and calls [`Tails::try_finish`].
     pub(super) fn confirm(&mut self, slot: usize, round: u64, needed: MemberSet) -> Vec<(usize, ToMember)> {
         let Some(confirming) = self.confirming.as_mut().filter(|c| c.round == round) else { return Vec::new() };
         confirming.confirmed.insert(slot);

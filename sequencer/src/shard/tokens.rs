@@ -1,16 +1,16 @@
 //! Open sessions, and the tokens that some members have reported and whose numbers are not committed yet.
 //!
-//! It relies on members to report a token only before they acknowledge the entry that numbers it, on a stream that keeps
-//! that order. So a token can be forgotten when this entry commits: no member reports it after that. Until then a repeated
-//! report changes nothing. It promises that a token is complete once, and only when every member has reported the same
-//! append (I2); one that members disagree on is never complete.
+//! It relies on members to report a token only before they acknowledge the entry that numbers it, on a stream that
+//! keeps that order. So a token can be forgotten when this entry commits: no member reports it afterwards. Until then a
+//! repeated report has no effect. It guarantees that a token becomes complete once, and only when every member has
+//! reported the same append (I2); a token that members disagree on never does.
 //!
-//! It also promises that a session's appends to one color are *released* for numbering in the order of their seqs (I13): a
-//! complete token waits for earlier ones that some member has, and a token reported after a later one was released never
-//! is. Nothing is lost by that, since members take a session's appends to a color in order.
+//! It also guarantees that a session's appends to one color are *released* for numbering in the order of their seqs
+//! (I13): a complete token waits for earlier ones that some member has, and a token reported after a later one was
+//! released is never released. That loses nothing, since members accept a session's appends to a color in order.
 //!
-//! This is the leader's hot path, three reports a token: one lookup of the session and the color per run of its tokens,
-//! one of the seq.
+//! This is the leader's hot path, with three reports for each token. It looks up the session and the color once for
+//! each run of tokens, and the seq once for each token.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -24,9 +24,11 @@ use uuid::Uuid;
 use super::members::MemberSet;
 use crate::checks::Ignored;
 
-/// The most tokens that are scanned for lagging members: a token that a member lacks stays, so the oldest tell enough.
+/// The most tokens that are scanned for lagging members. A token that a member lacks stays queued, so the oldest
+/// suffice.
 const MAX_SCANNED: usize = 256;
-/// With more late tokens than that, each is retried once in so many delays: well within a member's timeout.
+/// With more than [`MAX_SCANNED`] queued tokens, a late one is retried once in this many delays, which is well within a
+/// member's timeout.
 const DELAYS_PER_RETRY: u32 = 10;
 /// With fewer queues in a session, pruning them is not worth the time.
 const MIN_QUEUES_TO_PRUNE: usize = 64;
@@ -37,11 +39,12 @@ pub(super) struct Tokens {
     /// The members that a token needs.
     needed: MemberSet,
     sessions: FxHashMap<SessionId, Session>,
-    /// Numbered by uncommitted entries of earlier incarnations: a member that lacks those may report them as staged.
+    /// Tokens numbered by uncommitted entries of earlier incarnations. A member that lacks those may report them as
+    /// staged.
     numbered: FxHashSet<Token>,
-    /// Nonces that surely name an open session: one opened in this incarnation, or one that recovery found, whose nonces
-    /// are not known. In the second case members take the session that is counted here for the earlier one. That is
-    /// harmless: it stays unused, and is closed as idle. Not to count one that a client uses would not be.
+    /// Nonces that are certain to name an open session: one opened in this incarnation, or a recovered one, whose nonce
+    /// is unknown. In the second case members map the session recorded here to the earlier one. That is harmless: it
+    /// stays unused, and is closed as idle. Missing a session that a client uses would be harmful.
     nonces: FxHashSet<Uuid>,
     /// Tokens in the order of their first report, each with the time at which it is late.
     incomplete: VecDeque<(Time, Token)>,
@@ -53,7 +56,7 @@ pub(super) struct Tokens {
 struct Session {
     nonce: Option<Uuid>,
     last_used: Time,
-    /// By seq. Bounded by what the members may hold staged.
+    /// Pending tokens by seq, bounded by the members' limit on staged appends.
     pending: FxHashMap<u64, Pending>,
     queues: Queues,
 }
@@ -64,7 +67,7 @@ struct Queues {
     by_color: FxHashMap<Color, Queue>,
     /// The watermark of every color without a queue.
     watermark: u64,
-    /// With more queues than this they are pruned.
+    /// The number of queues above which they are pruned.
     prune_at: usize,
 }
 
@@ -73,7 +76,7 @@ struct Queues {
 struct Queue {
     /// The seqs that are pending and not released, ascending.
     waiting: VecDeque<u64>,
-    /// How many of them are complete.
+    /// The number of complete tokens in `waiting`.
     complete: usize,
     /// The last seq that was released or skipped: earlier ones come too late.
     watermark: u64,
@@ -86,9 +89,9 @@ struct Pending {
     digest: u64,
     /// The members that have it.
     have: MemberSet,
-    /// The members that have another append under this token, and were told.
+    /// The members that have a different append under this token, and were sent `Conflict`.
     differ: MemberSet,
-    /// Every member that it needed had it.
+    /// Whether every needed member has reported the token.
     complete: bool,
     times_late: u32,
 }
@@ -108,7 +111,7 @@ impl Pending {
 impl Queues {
     fn of(&mut self, color: Color) -> &mut Queue {
         if self.by_color.len() > self.prune_at.max(MIN_QUEUES_TO_PRUNE) {
-            // No client has so many seqs open: it has given up whatever comes so late.
+            // No client has this many seqs open, so it has given up any append that arrives so late.
             let newest = self.by_color.values().map(|q| q.waiting.back().map_or(0, |seq| *seq).max(q.watermark)).max();
             let watermark = newest.unwrap_or_default().saturating_sub(TOKEN_WINDOW).max(self.watermark);
             self.by_color.retain(|_, queue| !queue.waiting.is_empty() || queue.watermark > watermark);
@@ -126,7 +129,8 @@ impl Queue {
         self.waiting.insert(at, seq);
     }
 
-    /// A token has become complete. Returns whether it is released at once and alone, which needs no further lookup.
+    /// Records that a token is complete. Returns whether it is released at once and alone, which needs no further
+    /// lookup.
     fn mark_complete(&mut self, seq: u64) -> bool {
         let alone = self.complete == 0 && self.waiting.front() == Some(&seq);
         if alone {
@@ -185,12 +189,12 @@ impl Tokens {
         self.sessions.values().map(|session| session.pending.len()).sum()
     }
 
-    /// When [`Tokens::take_late`] or [`Tokens::close_idle`] may have something to do.
+    /// The earliest time at which [`Tokens::take_late`] or [`Tokens::close_idle`] may have work.
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.incomplete.front().map(|(deadline, _)| *deadline).into_iter().chain(self.next_expiry).min()
     }
 
-    /// Takes a member's reports. Returns the tokens that they release, and the conflicts that the member must be told of.
+    /// Records a member's reports. Returns the released tokens, and the conflicts to send to the member.
     pub(super) fn report(
         &mut self,
         now: Time,
@@ -245,13 +249,13 @@ impl Tokens {
         (released, conflicts)
     }
 
-    /// These have their numbers from an earlier incarnation, and not every member has the entry.
+    /// Records tokens that an earlier incarnation numbered, in an entry that some member lacks.
     pub(super) fn mark_numbered(&mut self, run: &Assign) {
         self.numbered.extend(run.each().map(|(token, _)| token));
         self.advance_past(run);
     }
 
-    /// These have their numbers: earlier tokens of their session and color come too late.
+    /// Raises the watermark past a numbered run, so that earlier tokens of its session and color are ignored.
     pub(super) fn advance_past(&mut self, run: &Assign) {
         if let Some(session) = self.sessions.get_mut(&run.token.session) {
             let queue = session.queues.of(run.color);
@@ -259,7 +263,7 @@ impl Tokens {
         }
     }
 
-    /// The numbers of these tokens are committed.
+    /// Discards tokens whose numbers are committed.
     pub(super) fn forget(&mut self, run: &Assign) {
         if !self.numbered.is_empty() {
             run.each().for_each(|(token, _)| _ = self.numbered.remove(&token));
@@ -269,12 +273,12 @@ impl Tokens {
         }
     }
 
-    /// A released token gets no number.
+    /// Discards a released token that gets no number.
     pub(super) fn abandon(&mut self, token: Token) {
         self.sessions.get_mut(&token.session).map(|session| session.pending.remove(&token.seq));
     }
 
-    /// No token of this color gets a number, and no member is to pull one.
+    /// Discards all tokens of a color, so that none is numbered or pulled.
     pub(super) fn abandon_color(&mut self, color: Color) {
         for session in self.sessions.values_mut() {
             if session.queues.by_color.remove(&color).is_some() {
@@ -291,14 +295,14 @@ impl Tokens {
 
     // ---- view changes ----
 
-    /// From now on tokens need these members. Returns the tokens that this releases.
+    /// Sets the members that a token needs. Returns the tokens that this releases.
     pub(super) fn set_needed(&mut self, now: Time, needed: MemberSet) -> Vec<Staged> {
         self.needed = needed;
         self.recount(now, |_, _| {})
     }
 
-    /// A member has reported anew: of the unreleased tokens it has `staged` and no others. Returns the tokens that this
-    /// releases, since one that no member has is not waited for.
+    /// Applies a member's repeated report: of the unreleased tokens it has only `staged`. Returns the tokens that this
+    /// releases, since a token that no member has is not waited for.
     pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
         let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
         self.recount(now, |token, have| {
@@ -308,8 +312,9 @@ impl Tokens {
         })
     }
 
-    /// Decides anew which unreleased tokens are complete, after `update` has seen the holders of each. Returns the released
-    /// ones, in order. Tokens that are complete no more are late at once, and in their order: members must pull them in it.
+    /// Recomputes which unreleased tokens are complete, after applying `update` to each token's holders. Returns the
+    /// released ones, in order. Tokens that are no longer complete become late at once, keeping the order in which
+    /// members must pull them.
     fn recount(&mut self, now: Time, update: impl Fn(Token, &mut MemberSet)) -> Vec<Staged> {
         let (mut released, mut late) = (Vec::new(), Vec::new());
         for (session, Session { pending, queues, .. }) in &mut self.sessions {
@@ -349,7 +354,7 @@ impl Tokens {
         pending.all(|pending| !pending.complete || !(pending.have & members).is_empty())
     }
 
-    /// This replica's reports count no more.
+    /// Discards a replica's reports.
     pub(super) fn forget_member(&mut self, slot: usize) {
         for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
             pending.have.remove(slot);
@@ -380,7 +385,7 @@ impl Tokens {
         oldest.filter(|late| !late.have.is_subset(stalled)).fold(MemberSet::default(), |all, late| all | late.lacking)
     }
 
-    /// `None` if the token waits for no report.
+    /// The members that have and that lack a token. `None` if it waits for no report.
     fn awaited(&self, token: Token) -> Option<Late> {
         let pending = self.sessions.get(&token.session)?.pending.get(&token.seq)?;
         let lacking = pending.lacking(self.needed);
@@ -388,15 +393,15 @@ impl Tokens {
         (!lacking.is_empty()).then_some(Late { token, have: pending.have & self.needed, lacking })
     }
 
-    /// Drops the oldest tokens as far as they wait for no report, so that [`Tokens::next_deadline`] means something.
+    /// Drops the oldest queued tokens that wait for no report, so that [`Tokens::next_deadline`] is accurate.
     pub(super) fn prune_incomplete(&mut self) {
         while self.incomplete.front().is_some_and(|(_, token)| self.awaited(*token).is_none()) {
             self.incomplete.pop_front();
         }
     }
 
-    /// The tokens that are late now; each comes again after the same delay. Where many are, they come again only after
-    /// [`DELAYS_PER_RETRY`] of those: a slow member must not get more to do each time.
+    /// Returns the late tokens, and queues each again with the same delay. If there are many, each is returned only
+    /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
     pub(super) fn take_late(&mut self, now: Time) -> Vec<Late> {
         let (mut list, are_few) = (Vec::new(), self.incomplete.len() <= MAX_SCANNED);
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
@@ -415,7 +420,7 @@ impl Tokens {
 
     // ---- sessions ----
 
-    /// A session begins, or was found by recovery, and then without its nonce.
+    /// Adds a session. A recovered one has no nonce.
     pub(super) fn open(&mut self, now: Time, id: SessionId, nonce: Option<Uuid>) {
         self.sessions.insert(id, Session { nonce, last_used: now, ..Session::default() });
         self.nonces.extend(nonce);
@@ -434,15 +439,15 @@ impl Tokens {
         self.sessions.contains_key(&session)
     }
 
-    /// Its client uses the session, other than by appending.
+    /// Records a use of the session other than an append.
     pub(super) fn touch(&mut self, now: Time, id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.last_used = now;
         }
     }
 
-    /// Closes a session that its client is done with, and returns whether it did. One with pending tokens stays open until
-    /// it is idle.
+    /// Closes a session that its client is done with, and returns whether it did. One with pending tokens stays open
+    /// until it is idle.
     pub(super) fn close(&mut self, id: SessionId) -> bool {
         let is_done = self.sessions.get(&id).is_some_and(|session| session.pending.is_empty());
         if is_done {
@@ -451,8 +456,8 @@ impl Tokens {
         is_done
     }
 
-    /// Closes the idle sessions and returns them. One with a token that waits for a member's report or for its number is
-    /// not idle: its client may have been told that it is durable (I14). Tokens in dispute go with their session.
+    /// Closes the idle sessions and returns them. A session with a token that waits for a report or a number is not
+    /// idle: its client may have been told that it is durable (I14). Conflicting tokens are dropped with their session.
     pub(super) fn close_idle(&mut self, now: Time) -> Vec<SessionId> {
         let mut idle = Vec::new();
         if self.next_expiry.is_some_and(|at| at <= now) {

@@ -1,8 +1,8 @@
-//! Membership: the view, the proposed one, and one learner on its way in.
+//! Membership: the current view, the proposed view, and at most one learner.
 //!
-//! Completion, commit and confirmation need every member *in force*: of the view, and also of the proposed one until the
-//! outcome is known. It promises that views are proposed one at a time, never below `min_view`, and only of replicas that
-//! follow this leader; metadata's answer is taken as it is. The clock decides only when to give up on a learner (I11).
+//! Completion, commit and confirmation need every member *in force*: those of the view, and also of the proposed view
+//! until the outcome is known. Views are proposed one at a time, never below `min_view`, and only with replicas that
+//! follow this leader; the metadata's answer is final. The clock decides only when to give up on a learner (I11).
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,11 @@ pub enum ViewOutcome {
     Refused,
     /// Another incarnation holds the position.
     Deposed,
-    /// Metadata does not answer, and was not asked for the change. Only for one that adds a replica: that can wait.
+    /// The metadata is unreachable, and the change was not sent. Only for a change that adds a replica, which can wait.
     Away,
 }
 
-/// How far a learner has come.
+/// A learner's progress towards joining the view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Its report is awaited.
@@ -45,7 +45,7 @@ struct Learner {
     progress: Time,
 }
 
-/// When a replica may be tried as a learner again, and the delay after its next failure.
+/// The earliest time of a replica's next try as a learner, and the delay after its next failure.
 #[derive(Clone, Copy, Debug)]
 struct Backoff {
     until: Time,
@@ -54,11 +54,11 @@ struct Backoff {
 
 #[derive(Debug)]
 pub(super) struct Views {
-    /// That of the last change known to be applied.
+    /// The view of the last change known to be applied.
     view: View,
     proposed: Option<View>,
     pub(super) min_view: usize,
-    /// By slot.
+    /// Replica ids by slot.
     ids: Vec<ReplicaId>,
     /// The slots of the members of `view`, and of `proposed`.
     members: MemberSet,
@@ -171,7 +171,7 @@ impl Views {
         self.proposed = Some(next);
     }
 
-    /// Takes the outcome of the proposal. Returns whether the view has changed.
+    /// Applies the outcome of the proposal. Returns whether the view has changed.
     pub(super) fn decide(&mut self, now: Time, applied: bool) -> bool {
         let Some(next) = self.proposed.take() else { return false };
         let members = std::mem::take(&mut self.proposed_members);
@@ -183,7 +183,7 @@ impl Views {
         }
         for id in std::mem::replace(&mut self.view, next).members {
             if !self.view.members.contains(&id) {
-                // It may be slow and not gone.
+                // A dropped member may only be slow, so it stays a candidate.
                 self.candidates.push(id);
                 self.back_off(now, id);
             }
@@ -211,16 +211,16 @@ impl Views {
         self.learner.is_some() || self.is_changing() || !self.candidates.is_empty() || !self.retired().is_empty()
     }
 
-    /// Whether the shard has replicas enough to do without a member.
+    /// Whether the shard has enough replicas to lose a member.
     pub(super) fn has_spare(&self) -> bool {
         self.members().len() + self.candidates.len() > self.min_view
     }
 
     // ---- learners ----
 
-    /// Returns whether the replica is outside of the view.
+    /// Makes a replica outside the view a candidate. Returns whether it is outside the view.
     pub(super) fn mark_reachable(&mut self, now: Time, id: ReplicaId) -> bool {
-        // Whatever made it fail, it begins anew.
+        // The replica has reconnected, so the cause of its last failure may be gone.
         if let Some(backoff) = self.backoffs.get_mut(&id) {
             backoff.until = backoff.until.min(now.after(ADD_PAUSE_MICROS));
         }
@@ -231,7 +231,7 @@ impl Views {
         is_outside
     }
 
-    /// The replica is no candidate any more, and no learner unless it is in the proposed view.
+    /// Removes the replica from the candidates, and aborts it as a learner unless it is in the proposed view.
     pub(super) fn mark_unreachable(&mut self, now: Time, id: ReplicaId) {
         self.candidates.retain(|other| *other != id);
         let is_proposed = self.proposed.as_ref().is_some_and(|next| next.members.contains(&id));
@@ -255,7 +255,7 @@ impl Views {
         self.learner()
     }
 
-    /// The learner, if any, does not join now; it is tried again after a growing delay.
+    /// Aborts the learner, if any. It is tried again after an exponential backoff.
     pub(super) fn abort_learner(&mut self, now: Time) {
         if let Some(learner) = self.learner.take() {
             self.aborted_learners += 1;
@@ -264,13 +264,13 @@ impl Views {
     }
 
     fn back_off(&mut self, now: Time, id: ReplicaId) {
-        // Failures of long ago say nothing of the next attempt.
+        // Old failures do not lengthen the backoff.
         self.backoffs.retain(|_, backoff| now < backoff.until.after(MAX_ADD_PAUSE_MICROS));
         let backoff = self.backoffs.entry(id).or_insert(Backoff { until: now, next: ADD_PAUSE_MICROS });
         *backoff = Backoff { until: now.after(backoff.next), next: (backoff.next * 2).min(MAX_ADD_PAUSE_MICROS) };
     }
 
-    /// The donor among these. It rotates with every aborted learner, since one that died silently never answers.
+    /// Chooses a donor among `slots`. The choice rotates with every aborted learner, since a dead donor never answers.
     pub(super) fn choose_donor(&self, slots: &[usize]) -> Option<usize> {
         slots.get(self.aborted_learners % slots.len().max(1)).copied()
     }

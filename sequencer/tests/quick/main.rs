@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
-//! Whole trees of positions, leaders and model members, under any interleaving of messages: late, lost or from processes
-//! that were replaced and do not know it, with positions claimed again at any moment. A root with one shard is the case
-//! that tests a leader most closely. Planted faults show that the checks can fail.
+//! Whole trees of positions, leaders and model members, under any interleaving of messages: late, lost or from
+//! processes that were replaced and do not know it, with positions claimed again at any moment. A root with one shard
+//! is the case that tests a leader most closely. Planted faults show that the checks can fail.
 
 mod checker;
 mod member;

@@ -1,5 +1,5 @@
-//! View changes while the leader writes: stalled members are dropped, members that lost messages are brought back in sync,
-//! and a learner is sealed, copies, follows, catches up during a pause of all writes, and joins.
+//! View changes while the leader writes: stalled members are dropped, members that lost messages are brought back in
+//! sync, and a learner is sealed, copies, follows, catches up during a pause of all writes, and joins.
 
 use std::cmp::Reverse;
 
@@ -19,7 +19,7 @@ impl Leading {
     /// Drops stalled and retired members, and aborts or starts a learner.
     pub(super) fn check_progress(&mut self, cx: &mut Context) {
         let members = cx.views.members();
-        // Before the flush, that all members lag is the leader's own doing.
+        // Members cannot be blamed for lagging behind entries that have not been flushed yet.
         let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
         let writes = (self.tokens.lacking(cx.detector.stalled) & members) | lagging.collect();
         let confirmations = self.tails.lacking(members);
@@ -31,9 +31,9 @@ impl Leading {
         if keeps_records {
             cx.propose(cx.views.without(gone));
         }
-        // A member that cannot be dropped blocks this leader for good if it alone has records that are in the log already,
-        // or during recovery, when the commit is unknown and no learner can join. A new leader seals the members that are
-        // left and recovers from them: they have all that was acknowledged.
+        // A member that cannot be dropped blocks this leader permanently if it alone has records that are already in
+        // the log, or during recovery, when the commit is unknown and no learner can join. A new leader seals the
+        // remaining members and recovers from them: they have every acknowledged record.
         let is_blocked = !cx.views.is_changing() && (!keeps_records || !self.serves());
         if is_blocked && cx.views.has_spare() && cx.detector.is_reclaim_due(cx.now) {
             self.request_reclaim(cx);
@@ -59,7 +59,8 @@ impl Leading {
         }
     }
 
-    /// From here on completion, commit and confirmation need the members that the outcome leaves in force.
+    /// Applies the outcome of a view change. Completion, commit and confirmation then need the members that remain in
+    /// force.
     pub(in crate::shard) fn on_view_outcome(&mut self, cx: &mut Context, outcome: ViewOutcome) {
         if cx.decide(outcome) {
             let new_view = self.log.append(Body::NewView(cx.views.view().clone()));
@@ -67,11 +68,11 @@ impl Leading {
                 self.stage = Stage::Recovering(new_view);
             }
         } else if outcome == ViewOutcome::Away {
-            // Else the shard would stand still each time that the learner has caught up.
+            // Otherwise the shard would stall each time the learner has caught up.
             self.abort_learner(cx);
         }
         let members = cx.views.in_force();
-        // Tokens that are in no request yet need a new member too.
+        // Tokens that have not been requested yet also need the new member's report.
         let waiting = self.numbering.requests.take_waiting().into_iter().chain(self.commands.take_complete());
         waiting.for_each(|token| self.tokens.requeue(token));
         let complete = self.tokens.set_needed(cx.now, members);
@@ -90,7 +91,7 @@ impl Leading {
         }
     }
 
-    /// A member reports again: it is sent what it has missed.
+    /// Handles a member's repeated report, and sends it the entries that it has missed.
     pub(super) fn on_member_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) {
         cx.note_progress(slot);
         self.tails.rounds.forget(slot);
@@ -98,7 +99,8 @@ impl Leading {
         if !self.log.covers(epoch, last) {
             return self.expel(cx, slot, last);
         }
-        // It has lost recovered entries, perhaps with the only copy of their records: the next leader recovers without them.
+        // It has lost recovered entries, perhaps with the only copy of their records: the next leader recovers without
+        // them.
         if !self.serves() && last < self.log.acked(slot) {
             self.request_reclaim(cx);
         }
@@ -107,7 +109,7 @@ impl Leading {
         self.log.set_acked(slot, last);
         let committed = self.log.set_needed(cx.views.in_force());
         self.on_commit(cx, &committed);
-        // Even without entries: it may have missed a commit.
+        // Sent even without entries, since the member may have missed a commit.
         if let Some(entries) = self.log.entries_after(last).filter(|entries| was_unsynced || !entries.is_empty()) {
             cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
         }
@@ -118,8 +120,8 @@ impl Leading {
         self.resend_confirm(cx, slot);
     }
 
-    /// Drops a member that lacks entries which it had acknowledged. With too few others a new leader has it copy them: this
-    /// one may have counted it for a commit since.
+    /// Drops a member that lacks entries which it had acknowledged. If too few would remain, a new leader has it copy
+    /// them: this leader may have counted its acknowledgement towards a commit.
     fn expel(&mut self, cx: &mut Context, slot: usize, last: Lsn) {
         let (member, commit) = (cx.views.id(slot), self.log.commit());
         let lost = StopReason::Lost { member, last, commit };
@@ -142,21 +144,22 @@ impl Leading {
         cx.note_progress(slot);
         self.tails.rounds.forget(slot);
         if cx.views.learner_follows() && report.commit >= self.log.commit() {
-            // It has nothing to copy, yet lacks records of later entries that no member has under these numbers, as when
-            // another leader has taken over. A retry at once would fail again and again.
+            // The learner has nothing to copy, yet lacks records of later entries that no member has under these
+            // numbers, as when another leader has taken over. An immediate retry would fail repeatedly.
             self.abort_learner(cx);
         } else {
             self.start_copy(cx, slot);
         }
     }
 
-    /// Has the learner copy what is committed now; later entries are retained for it.
+    /// Has the learner copy the committed state. Later entries are retained for it.
     fn start_copy(&mut self, cx: &mut Context, slot: usize) {
         // The member with the longest log is least likely to keep it waiting.
         let mut donors: Vec<usize> = cx.views.members().iter().collect();
         donors.sort_by_key(|donor| (cx.views.unsynced.contains(*donor), Reverse(self.log.acked(*donor))));
         let Some(donor) = cx.views.choose_donor(&donors) else { return };
-        // Nothing counts from its time as a member: the copy replaces lost messages, and it may have dropped staged records.
+        // State from its time as a member is obsolete: the copy replaces lost messages, and it may have dropped staged
+        // records.
         cx.views.unsynced.remove(slot);
         self.tokens.forget_member(slot);
         self.tails.rounds.forget(slot);
@@ -164,15 +167,15 @@ impl Leading {
         cx.send(slot, ToMember::Learn { from: cx.views.id(donor), behind: self.log.start_retaining() });
     }
 
-    /// The learner has copied what was committed at `upto`, and is sent the entries from there on. That holds for one that
-    /// follows already, too: a second `Learn` may have crossed its first answer.
+    /// The learner has copied the state as of `upto`, and is sent the later entries. This also applies to a learner
+    /// that already follows: a second `Learn` may have crossed its first answer.
     pub(super) fn on_learned(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
         if cx.views.step() == Some(Step::Sealing) {
             cx.ignored.out_of_turn += 1;
             return;
         }
         cx.note_progress(slot);
-        // If it took too long, the next copy is shorter.
+        // If the copy took so long that the entries are gone, it copies again, with less to copy.
         let Some(entries) = self.log.entries_after(upto) else { return self.start_copy(cx, slot) };
         self.log.set_acked(slot, upto);
         cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });

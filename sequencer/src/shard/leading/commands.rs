@@ -1,8 +1,9 @@
-//! Commands, see [`flexlog_protocol::transfer`]: the leader is their only judge, and numbers imported appends itself.
+//! The commands of [`flexlog_protocol::transfer`]. The leader alone validates them, and numbers imported appends
+//! itself.
 //!
-//! It promises that an imported append gets the numbers of its placement or none; that a color is closed only once every append
-//! that a member had staged has its numbers, and gets none afterwards; and that between a hold and its snapshot nothing is numbered
-//! or noted that was asked for after the hold.
+//! It guarantees that an imported append gets the numbers of its placement or none; that a color is closed only once
+//! every staged append has its numbers, and gets none afterwards; and that no number or note requested after a hold is
+//! written before the hold's snapshot.
 
 use std::collections::BTreeMap;
 
@@ -19,17 +20,18 @@ const MAX_COMMANDS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Commands {
-    /// As of the last entry, each with its LSN; 0 for one that was recovered. A forgotten color stays dropped until
-    /// the next leader, which follows each batch of them: members report its appends until they learn of the commit.
+    /// Each color's phase as of the last entry, with the LSN of the change (0 if it was recovered). A forgotten color
+    /// stays dropped until the next leader, which follows each batch of forgotten colors: members report its appends
+    /// until they learn of the commit.
     phases: BTreeMap<Color, (PhaseChange, Lsn)>,
-    /// With the member that has asked, oldest first.
+    /// Unwritten commands, oldest first, each with the slot of its sender.
     waiting: Vec<(usize, Command)>,
     /// Complete appends to colors that are being imported, in the order of their release.
     imports: Vec<Staged>,
-    /// The same for closed colors, which may open again.
+    /// Complete appends to closed colors, which may reopen.
     parked: Vec<Staged>,
     placements: FxHashMap<Token, (Color, Placement)>,
-    /// The snapshot that the shard is held for, and until when.
+    /// The id of the snapshot that the shard is held for, and the hold's deadline.
     hold: Option<(u64, Time)>,
 }
 
@@ -86,14 +88,14 @@ impl Commands {
         self.hold.take_if(|(_, until)| *until <= now);
     }
 
-    /// Takes out the complete appends that wait here, which need every member of a new view too.
+    /// Removes and returns the complete appends that wait here, since they need every member of a new view too.
     pub(super) fn take_complete(&mut self) -> impl Iterator<Item = Token> {
         self.imports.drain(..).chain(self.parked.drain(..)).map(|staged| staged.token)
     }
 }
 
 impl Leading {
-    /// Has complete tokens numbered, by their owner or by their placements.
+    /// Queues complete tokens for numbering, by their owner or by their placements.
     pub(super) fn enqueue(&mut self, complete: &[Staged]) {
         for run in complete.chunk_by(|one, next| one.color == next.color) {
             match self.commands.phase(run[0].color) {
@@ -106,7 +108,7 @@ impl Leading {
         }
     }
 
-    /// Only while writes are not paused, and after trims and notes.
+    /// Writes the waiting imports and commands. Call it only while writes are not paused, and after trims and notes.
     pub(super) fn write_commands(&mut self, cx: &mut Context) {
         if !self.serves() || self.log.is_full() {
             return;
@@ -186,7 +188,7 @@ impl Leading {
                 self.write(Time::default(), Command::Enter(PhaseChange { phase: Closing, ..wanted }));
                 return Verdict::Wait;
             }
-            // A member reports what it has staged before it acknowledges a later entry.
+            // A member reports its staged appends before it acknowledges a later entry.
             (Closing, Closed | Dropped) => {
                 let is_committed = known.is_some_and(|(_, lsn)| lsn <= self.log.commit());
                 let is_drained = is_committed && !self.commands.is_held() && !self.tokens.has(color);
@@ -220,7 +222,7 @@ impl Leading {
             }
             let parked = std::mem::take(&mut self.commands.parked);
             self.enqueue(&parked);
-            // Behind the change: no reader is to be told that records are trimmed which are elsewhere now.
+            // The trim follows the phase change, so that no reader sees moved records as trimmed.
             if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
                 self.log.append(Body::Trim { color: change.color, upto });
             }
