@@ -18,7 +18,7 @@
 //! the role    Recovering ───────────────────────────▶ Serving      all own colors are numbered
 //!
 //!                        its seal               all children have answered it
-//! the parent   Detached ──────────▶ Answering ──────────────────────────────▶ Attached      only then do requests go up
+//! the parent   Detached ──────────▶ Answering ──────────────────────────────▶ Attached      requests are sent
 //!                  ▲                    ▲───────────── a newer seal ─────────────┤
 //!                  └──────────────── it is replaced (in either state) ───────────┘          (the root is always Root)
 //! ```
@@ -186,7 +186,7 @@ impl Role {
         if !owner.has(color) {
             let end = recovery.ends.get(&color).copied();
             // A narrow color can only have been reported by its one shard.
-            let is_reported = (end.is_some() && !color.is_wide()) || missing.spares(color);
+            let is_reported = (end.is_some() && !color.is_wide()) || missing.is_unaffected(color);
             if !is_reported || recovery.latest >= owner.epoch {
                 return None;
             }
@@ -313,7 +313,7 @@ impl Sequencer {
             // A missing shard may hold unsettled numbers, which stable must not pass.
             self.wide.retain_dirty(|color| {
                 let is_own = color.owner() == self.me.position;
-                self.missing.spares(color) && (!is_own || self.role.owner_of(color, &mut self.missing).is_some())
+                self.missing.is_unaffected(color) && (!is_own || self.role.owner_of(color, &mut self.missing).is_some())
             });
             self.wide.flush(is_attached.then_some(&self.parent), &self.children, out);
         }
@@ -360,8 +360,8 @@ impl Sequencer {
         if let Some(owner) = self.owner() {
             ensure(self.reclaim_requested || !owner.is_full, "a full epoch is reported")?;
         } else {
-            let waits = self.children.len() == 0 || self.children.awaited().next().is_some();
-            ensure(waits || self.reclaim_requested, "recovery ends with the last report")?;
+            let is_waiting = self.children.len() == 0 || self.children.awaited().next().is_some();
+            ensure(is_waiting || self.reclaim_requested, "recovery ends with the last report")?;
             ensure(self.rounds.in_flight().is_none(), "no tail is requested during recovery")?;
         }
         self.parent.validate(&self.children)
@@ -490,7 +490,7 @@ impl Sequencer {
             // The predecessor may have reported late, after it was known to be replaced.
             self.forget(child);
         }
-        self.wide.take_report(child, &colors);
+        self.wide.apply_report(child, &colors);
         if self.missing.set(child, missing) {
             self.wide.mark_all_dirty();
             if self.parent.link() == Link::Attached {
@@ -592,7 +592,12 @@ impl Sequencer {
 
     /// Answers a tail query. Colors that wait for a missing shard are omitted so that they block no others; their
     /// leaders ask again.
-    fn answer_query(&mut self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+    fn answer_query(
+        &mut self,
+        query: &Query<Vec<Color>>,
+        parent_tails: &FxHashMap<Color, Numbers>,
+        out: &mut Vec<Output>,
+    ) {
         query.colors.iter().for_each(|color| self.start_successor(*color));
         let tail = |color: &Color| {
             let tail = if color.owner() == self.me.position {
@@ -601,7 +606,7 @@ impl Sequencer {
                 // A color whose owner is not on the path to the root never has numbers here.
                 Numbers { first: SeqNum::MIN, ends: None }
             } else {
-                *above.get(color)?
+                *parent_tails.get(color)?
             };
             Some((*color, tail.first, tail.ends))
         };
@@ -632,8 +637,9 @@ impl Sequencer {
                 }
             }
             (None, FromParent::Tails { round, tails }) => {
-                let above = tails.into_iter().map(|(color, first, ends)| (color, Numbers { first, ends })).collect();
-                self.rounds.finish(round).iter().for_each(|query| self.answer_query(query, &above, out));
+                let parent_tails =
+                    tails.into_iter().map(|(color, first, ends)| (color, Numbers { first, ends })).collect();
+                self.rounds.finish(round).iter().for_each(|query| self.answer_query(query, &parent_tails, out));
             }
             (None, FromParent::Stable(colors)) => self.wide.raise_stable(colors),
         }

@@ -16,7 +16,7 @@ pub(crate) struct Requests<P> {
     /// The colors with waiting parts, in the order of their first parts.
     waiting: Vec<Color>,
     /// The number of the last request; 0 before the first.
-    batches: u64,
+    last_batch: u64,
 }
 
 /// One color's parts, each with its count of numbers.
@@ -36,7 +36,7 @@ struct Request<P> {
 
 impl<P> Requests<P> {
     pub(crate) fn new() -> Self {
-        Self { colors: FxHashMap::default(), waiting: Vec::new(), batches: 0 }
+        Self { colors: FxHashMap::default(), waiting: Vec::new(), last_batch: 0 }
     }
 
     /// Queues one part or more.
@@ -56,12 +56,13 @@ impl<P> Requests<P> {
                 let mut taken = 1;
                 while let Some((_, more)) = waiting.get(taken).filter(|part| count.saturating_add(part.1) <= max_count)
                 {
-                    (count, taken) = (count.saturating_add(*more), taken + 1);
+                    count = count.saturating_add(*more);
+                    taken += 1;
                 }
                 let rest = waiting.split_off(taken);
-                self.batches += 1;
-                in_flight.push_back(Request { batch: self.batches, count, parts: std::mem::replace(waiting, rest) });
-                send(ToParent::Order { batch: self.batches, color, count });
+                self.last_batch += 1;
+                in_flight.push_back(Request { batch: self.last_batch, count, parts: std::mem::replace(waiting, rest) });
+                send(ToParent::Order { batch: self.last_batch, color, count });
             }
         }
     }
@@ -96,13 +97,13 @@ impl<P> Requests<P> {
     }
 
     /// Whether a request is in flight for one of these colors.
-    pub(crate) fn is_any_in_flight(&self, is_meant: impl Fn(Color) -> bool) -> bool {
-        self.colors.iter().any(|(color, queue)| is_meant(*color) && !queue.in_flight.is_empty())
+    pub(crate) fn is_any_in_flight(&self, is_selected: impl Fn(Color) -> bool) -> bool {
+        self.colors.iter().any(|(color, queue)| is_selected(*color) && !queue.in_flight.is_empty())
     }
 
     /// Whether a request was ever sent.
     pub(crate) fn has_sent(&self) -> bool {
-        self.batches > 0
+        self.last_batch > 0
     }
 
     /// Removes and returns the parts that have not been sent yet.
@@ -156,7 +157,7 @@ mod tests {
         sent
     }
 
-    /// Each part with its first counter and its count, of a grant that begins at 10.
+    /// Splits a grant that begins at counter 10, and returns each part with its first counter and count.
     fn split(requests: &mut Named, color: Color, batch: u64, count: u32) -> Option<Vec<(Option<char>, u32, u32)>> {
         let parts = requests.split(color, batch, Range { first: SeqNum::new(Epoch(1), 10), count })?;
         Some(parts.map(|(part, range)| (part, range.first.counter(), range.count)).collect())
@@ -172,11 +173,11 @@ mod tests {
         assert_eq!((merge(&mut requests), requests.in_flight().len()), (vec![], 2));
         requests.push(RED, [(Some('e'), 4)]);
         assert_eq!(merge(&mut requests), [order(3, RED, 4)]);
-        assert_eq!(split(&mut requests, RED, 3, 4), None, "the older one first");
-        assert_eq!(split(&mut requests, RED, 1, 5), None, "another count");
+        assert_eq!(split(&mut requests, RED, 3, 4), None, "the older request must be granted first");
+        assert_eq!(split(&mut requests, RED, 1, 5), None, "the count differs");
         let parts = vec![(Some('a'), 10, 3), (Some('b'), 13, 2), (Some('d'), 15, 1)];
         assert_eq!(split(&mut requests, RED, 1, 6), Some(parts));
-        assert_eq!(split(&mut requests, RED, 1, 6), None, "once");
+        assert_eq!(split(&mut requests, RED, 1, 6), None, "a request is granted once");
         assert!(split(&mut requests, RED, 3, 4).is_some() && split(&mut requests, BLUE, 2, 9).is_some());
         assert!(requests.colors.is_empty(), "nothing is kept");
     }

@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(rounds.begin(|_| true), None, "one at a time");
         assert_eq!(rounds.finish(2), []);
         assert_eq!(rounds.finish(1), [query(0, &[BLUE, OWN]), query(1, &[RED, BLUE])]);
-        assert_eq!(rounds.finish(1), [], "once");
+        assert_eq!(rounds.finish(1), [], "a round finishes once");
         assert_eq!(rounds.begin(|_| true), Some((2, vec![RED])));
         rounds.forget(2);
         assert_eq!(rounds.in_flight(), Some((2, &[RED][..])));

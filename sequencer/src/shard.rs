@@ -257,10 +257,11 @@ impl ShardLeader {
     #[must_use]
     pub fn status(&self) -> Status {
         let views = &self.cx.views;
-        let (epoch, ignored, learner) =
-            (self.cx.me.epoch, self.cx.ignored.total(), views.learner().map(|s| views.id(s)));
-        let (phase, last, commit) = (LeaderPhase::Sealing, Lsn(0), Lsn(0));
-        let status = Status { epoch, phase, last, commit, sessions: 0, pending: 0, ignored, learner };
+        let epoch = self.cx.me.epoch;
+        let ignored = self.cx.ignored.total();
+        let learner = views.learner().map(|s| views.id(s));
+        let phase = LeaderPhase::Sealing;
+        let status = Status { epoch, phase, last: Lsn(0), commit: Lsn(0), sessions: 0, pending: 0, ignored, learner };
         match &self.role {
             Role::Sealing(_) => status,
             Role::Leading(leading) => leading.status(status),

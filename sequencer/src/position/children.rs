@@ -80,7 +80,12 @@ impl Children {
     /// Accepts the report if it is its sender's first and answers the latest seal. Returns whether it was accepted.
     pub(super) fn accept_report(&mut self, child: usize, from: Incarnation, nth: u32) -> bool {
         let peer = &mut self.all[child];
-        nth == peer.reseals && std::mem::replace(&mut peer.state, State::Reported(from)) != peer.state
+        if nth != peer.reseals {
+            return false;
+        }
+        let is_first = peer.state != State::Reported(from);
+        peer.state = State::Reported(from);
+        is_first
     }
 
     pub(super) fn reseal(&mut self, child: usize, incarnation: Option<Incarnation>, out: &mut Vec<Output>) {

@@ -13,7 +13,7 @@ use flexlog_protocol::peer::Range;
 #[derive(Debug, Default)]
 pub(super) struct Granted {
     /// Ranges not known to be settled, ascending, each with the child that received it.
-    open: VecDeque<(Range, usize)>,
+    unsettled: VecDeque<(Range, usize)>,
     /// By child: the exclusive end of its settled ranges.
     settled: Vec<SeqNum>,
     /// The exclusive end of all grants.
@@ -25,7 +25,7 @@ pub(super) struct Granted {
 impl Granted {
     /// Records a grant to a child. The range lies above all earlier ones.
     pub(super) fn grant(&mut self, range: Range, child: usize) {
-        self.open.push_back((range, child));
+        self.unsettled.push_back((range, child));
         self.upto = self.upto.max(range.end());
     }
 
@@ -36,38 +36,38 @@ impl Granted {
 
     /// Marks the ranges of `child` below `upto` as settled.
     pub(super) fn settle(&mut self, child: usize, upto: SeqNum) {
-        let settled = self.of(child);
+        let settled = self.settled_mut(child);
         *settled = upto.max(*settled);
     }
 
     /// Replaces the ranges of `child` with `own`, the only ones that its new incarnation found in its logs.
     pub(super) fn replace(&mut self, child: usize, own: &[Range]) {
-        *self.of(child) = SeqNum::MIN;
+        *self.settled_mut(child) = SeqNum::MIN;
         let floor = self.floor;
-        let mut all: Vec<_> = self.open.drain(..).filter(|(_, other)| *other != child).collect();
+        let mut all: Vec<_> = self.unsettled.drain(..).filter(|(_, other)| *other != child).collect();
         all.extend(own.iter().filter(|range| range.end() > floor).map(|range| (*range, child)));
         all.sort_unstable();
         self.upto = all.iter().fold(self.upto, |upto, (range, _)| upto.max(range.end()));
-        self.open = all.into();
+        self.unsettled = all.into();
     }
 
     /// Whether `child` has an unsettled range.
     pub(super) fn has(&self, child: usize) -> bool {
-        self.open.iter().any(|(_, other)| *other == child)
+        self.unsettled.iter().any(|(_, other)| *other == child)
     }
 
     /// Returns the number below which all are settled or lost. Call it only when every child has reported, since the
     /// ranges of the others are unknown.
     pub(super) fn floor(&mut self) -> SeqNum {
         let settled = |child: usize| self.settled.get(child).copied().unwrap_or_default();
-        let done = self.open.iter().take_while(|(range, child)| range.end() <= settled(*child)).count();
-        self.open.drain(..done);
-        let floor = self.open.front().map_or(self.upto, |(range, _)| range.first);
+        let done = self.unsettled.iter().take_while(|(range, child)| range.end() <= settled(*child)).count();
+        self.unsettled.drain(..done);
+        let floor = self.unsettled.front().map_or(self.upto, |(range, _)| range.first);
         self.floor = self.floor.max(floor);
         self.floor
     }
 
-    fn of(&mut self, child: usize) -> &mut SeqNum {
+    fn settled_mut(&mut self, child: usize) -> &mut SeqNum {
         if self.settled.len() <= child {
             self.settled.resize(child + 1, SeqNum::MIN);
         }
@@ -101,7 +101,7 @@ mod tests {
         granted.settle(0, n(7, 3));
         assert_eq!(granted.floor(), n(7, 5));
         granted.settle(0, n(7, 2));
-        assert_eq!(granted.floor(), n(7, 5), "what was said later is older");
+        assert_eq!(granted.floor(), n(7, 5), "a stale settlement is ignored");
         granted.settle(0, n(7, 6));
         assert_eq!(granted.floor(), n(7, 6));
         granted.grant(range(6, 1), 2);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_new_child_does_not_have_is_lost() {
+    fn ranges_that_a_new_child_lacks_are_lost() {
         let mut granted = Granted::default();
         granted.grant(range(0, 4), 0);
         granted.grant(range(4, 4), 1);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_what_is_settled_already_takes_nothing_back() {
+    fn a_report_of_settled_ranges_does_not_lower_the_floor() {
         let mut granted = Granted::default();
         granted.grant(range(0, 4), 0);
         granted.settle(0, n(7, 4));
@@ -132,11 +132,11 @@ mod tests {
         granted.replace(0, &[range(0, 4)]);
         assert_eq!(granted.floor(), n(7, 4));
         granted.grant(range(4, 1), 0);
-        assert_eq!(granted.floor(), n(7, 4), "what the old child settled says nothing of the new one's");
+        assert_eq!(granted.floor(), n(7, 4), "the old child's settlement does not apply to the new child");
     }
 
     #[test]
-    fn what_a_position_finds_when_it_starts_is_in_order() {
+    fn reported_ranges_are_sorted_across_children() {
         let mut granted = Granted::default();
         granted.replace(1, &[range(2, 1), range(7, 2)]);
         granted.settle(1, n(7, 3));

@@ -86,7 +86,7 @@ impl Missing {
     }
 
     /// Whether the color is known to be on no missing shard. Starts a lookup if its shards are unknown.
-    pub(super) fn spares(&mut self, color: Color) -> bool {
+    pub(super) fn is_unaffected(&mut self, color: Color) -> bool {
         if self.is_empty() {
             return true;
         }

@@ -170,29 +170,29 @@ mod tests {
     }
 
     #[test]
-    fn a_query_costs_nothing() {
+    fn a_query_creates_no_state() {
         let owner = Owner::new(Epoch(7), u32::MAX, []);
         assert_eq!((owner.tail(RED), owner.colors()), (numbers(n(7, 0), None), 0));
     }
 
     #[test]
-    fn what_does_not_fit_is_not_given_and_neither_is_what_comes_behind_it() {
+    fn a_request_that_does_not_fit_blocks_later_ones() {
         let mut owner = Owner::new(Epoch(7), 128, []);
         assert_eq!(owner.grant(RED, 126).map(|n| n.first), Some(n(7, 0)));
         assert!(!owner.is_full);
         assert_eq!(owner.grant(RED, 3), None);
         assert!(owner.is_full);
-        assert_eq!(owner.grant(RED, 1), None, "not before the one that did not fit");
+        assert_eq!(owner.grant(RED, 1), None, "it must not overtake the request that did not fit");
         assert_eq!(owner.grant(BLUE, 1).map(|n| n.first), Some(n(7, 0)));
         assert_eq!(owner.tail(RED).first, n(7, 126));
     }
 
     #[test]
-    fn a_new_epoch_is_asked_for_shortly_before_the_last_number() {
+    fn a_new_epoch_is_requested_shortly_before_the_last_number() {
         let mut owner = Owner::new(Epoch(7), 128, []);
         assert!(owner.grant(RED, 126).is_some() && !owner.is_full);
         assert!(owner.grant(RED, 1).is_some() && owner.is_full);
-        assert!(owner.grant(RED, 1).is_some(), "the rest is still given");
+        assert!(owner.grant(RED, 1).is_some(), "the remaining numbers are still granted");
         let mut owner = Owner::new(Epoch(7), u32::MAX, []);
         assert_eq!(owner.grant(RED, u32::MAX).map(|n| n.first), Some(n(7, 0)));
         assert_eq!((owner.grant(RED, 1), owner.tail(RED).first), (None, n(7, u32::MAX)));

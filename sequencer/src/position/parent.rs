@@ -98,7 +98,8 @@ impl Parent {
             // The new parent forwards its predecessor's pending seals again.
             self.seals.clear();
         }
-        (self.link, self.sealed_to) = (Link::Answering, Some((from, nth)));
+        self.link = Link::Answering;
+        self.sealed_to = Some((from, nth));
         if let Some(known) = self.seals.iter_mut().find(|known| known.by == by) {
             known.nth = nth;
             return false;
@@ -165,9 +166,9 @@ mod tests {
     fn a_wrong_link_is_caught() {
         assert_caught(attached(), |position| position.parent.link = Link::Root, "the root has no parent");
         assert_caught(attached(), |position| position.parent.sealed_to = None, "begins with a seal");
-        let stranger = |position: &mut Sequencer| {
+        let add_unknown_reporter = |position: &mut Sequencer| {
             position.parent.seals.push_back(PendingSeal { by: me(), nth: 0, reports: [(9, vec![])].into() });
         };
-        assert_caught(attached(), stranger, "only sealed children");
+        assert_caught(attached(), add_unknown_reporter, "only sealed children");
     }
 }

@@ -1,31 +1,31 @@
-//! One test beside each rule of a position: inputs in, the list of outputs out.
+//! One test for each rule of a position. Each supplies inputs and checks the list of outputs.
 
 use flexlog_protocol::peer::Range;
 use uuid::Uuid;
 
 use super::*;
 
-/// The position itself, one above, one below; a shard of its own.
+/// The position under test, its parent, its child position and its own shard.
 const ME: Position = Position(3);
-const ABOVE: Position = Position(1);
-const BELOW: Position = Position(7);
+const PARENT_POSITION: Position = Position(1);
+const CHILD_POSITION: Position = Position(7);
 const LEADER: Child = Child::Shard(ShardId(4));
-const CHILD: Child = Child::Position(BELOW);
+const CHILD: Child = Child::Position(CHILD_POSITION);
 
-fn someone(position: Position, epoch: u32) -> Incarnation {
+fn incarnation(position: Position, epoch: u32) -> Incarnation {
     Incarnation { position, epoch: Epoch(epoch), uuid: Uuid::from_u128(epoch.into()) }
 }
 
 pub(super) fn me() -> Incarnation {
-    someone(ME, 5)
+    incarnation(ME, 5)
 }
 
 fn parent() -> Incarnation {
-    someone(ABOVE, 4)
+    incarnation(PARENT_POSITION, 4)
 }
 
 fn child() -> Incarnation {
-    someone(BELOW, 3)
+    incarnation(CHILD_POSITION, 3)
 }
 
 fn color(owner: Position, wide: bool) -> Color {
@@ -58,7 +58,7 @@ fn wide_end(color: Color, own: &[Range]) -> ColorEnd {
 }
 
 fn down(message: FromParent) -> Output {
-    Output::Child { to: BELOW, message: PositionEnvelope { from: me(), to: Some(child()), message } }
+    Output::Child { to: CHILD_POSITION, message: PositionEnvelope { from: me(), to: Some(child()), message } }
 }
 
 fn seal_down(by: Incarnation) -> Output {
@@ -67,7 +67,7 @@ fn seal_down(by: Incarnation) -> Output {
 
 fn seal_down_again(by: Incarnation, nth: u32) -> Output {
     let message = FromParent::Seal { by, nth };
-    Output::Child { to: BELOW, message: PositionEnvelope { from: me(), to: None, message } }
+    Output::Child { to: CHILD_POSITION, message: PositionEnvelope { from: me(), to: None, message } }
 }
 
 fn to_leader(message: FromParent) -> Output {
@@ -85,12 +85,12 @@ impl Rig {
         let mut sequencer = Sequencer::new(me(), false, &[CHILD, LEADER]).with_limit(128);
         let mut out = Vec::new();
         sequencer.start(&mut out);
-        let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
-        assert_eq!(out, [seal_down(me()), to_leader(FromParent::Seal { by: me(), nth: 0 }), here]);
+        let seal_request = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
+        assert_eq!(out, [seal_down(me()), to_leader(FromParent::Seal { by: me(), nth: 0 }), seal_request]);
         Self(sequencer)
     }
 
-    /// All below have reported that there is nothing.
+    /// A position whose children have all sent empty reports.
     fn serving() -> Self {
         let mut rig = Self::new();
         assert_eq!(rig.child(sealed(me(), &[])), []);
@@ -98,7 +98,7 @@ impl Rig {
         rig
     }
 
-    /// And the parent has sealed.
+    /// A serving position that has answered its parent's seal.
     fn attached() -> Self {
         let mut rig = Self::serving();
         rig.attach(parent());
@@ -127,7 +127,7 @@ impl Rig {
 
     fn child_as(&mut self, from: Incarnation, message: ToParent) -> Vec<Output> {
         let to = (message != ToParent::RequestSeal).then_some(me());
-        self.input(Input::Child { from: BELOW, message: PositionEnvelope { from, to, message } })
+        self.input(Input::Child { from: CHILD_POSITION, message: PositionEnvelope { from, to, message } })
     }
 
     fn parent_as(&mut self, from: Incarnation, message: FromParent) -> Vec<Output> {
@@ -148,29 +148,29 @@ impl Rig {
         out
     }
 
-    fn ignores(&mut self, what: impl FnOnce(&mut Self) -> Vec<Output>) {
+    fn assert_ignored(&mut self, step: impl FnOnce(&mut Self) -> Vec<Output>) {
         let before = self.0.status().ignored;
-        assert_eq!(what(self), []);
+        assert_eq!(step(self), []);
         assert_eq!(self.0.status().ignored, before + 1);
     }
 }
 
 #[test]
-fn it_counts_when_all_below_have_reported_behind_what_they_know() {
+fn numbering_starts_after_all_children_have_reported() {
     let own = color(ME, false);
     let mut rig = Rig::new();
-    rig.ignores(|rig| rig.leader(order(1, own, 1)));
+    rig.assert_ignored(|rig| rig.leader(order(1, own, 1)));
     assert_eq!(rig.leader(sealed(me(), &[ColorEnd::narrow(own, n(2, 9), false)])), []);
-    assert_eq!((rig.leader(order(1, own, 2)), rig.0.serves()), (vec![], false), "held");
+    assert_eq!((rig.leader(order(1, own, 2)), rig.0.serves()), (vec![], false), "the request is deferred");
     assert_eq!(rig.0.status().awaited, [CHILD]);
     let granted = FromParent::Grant { batch: 1, color: own, first: n(5, 0), count: 2, ends: Some(n(2, 9)) };
     assert_eq!(rig.child(sealed(me(), &[])), [Output::Serving, to_leader(granted)]);
-    rig.ignores(|rig| rig.child(sealed(me(), &[])));
+    rig.assert_ignored(|rig| rig.child(sealed(me(), &[])));
 }
 
 #[test]
-fn what_waits_together_goes_up_as_one_and_is_split_exactly() {
-    let above = color(ABOVE, false);
+fn waiting_requests_are_merged_and_the_grant_is_split_exactly() {
+    let above = color(PARENT_POSITION, false);
     let mut rig = Rig::serving();
     assert_eq!(rig.leader(order(8, above, 3)), []);
     assert_eq!(rig.flush(), [], "no parent yet");
@@ -178,15 +178,15 @@ fn what_waits_together_goes_up_as_one_and_is_split_exactly() {
     rig.child(order(2, above, 2));
     assert_eq!(rig.flush(), [up(parent(), order(1, above, 5))]);
     assert_eq!(rig.flush(), []);
-    rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 4)));
+    rig.assert_ignored(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 4)));
     let split = [to_leader(grant(8, above, n(4, 10), 3)), down(grant(2, above, n(4, 13), 2))];
     assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 10), 5)), split);
-    rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 5)));
+    rig.assert_ignored(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 5)));
 }
 
 #[test]
-fn the_tails_of_own_colors_are_told_at_once_and_others_asked_for_together() {
-    let (own, above) = (color(ME, false), color(ABOVE, false));
+fn owned_tails_are_answered_at_once_and_others_share_a_round() {
+    let (own, above) = (color(ME, false), color(PARENT_POSITION, false));
     let mut rig = Rig::attached();
     let ask = |round, colors: &[Color]| ToParent::Tails { round, colors: colors.to_vec() };
     let tails = |round, tails: &[(Color, SeqNum, Option<SeqNum>)]| FromParent::Tails { round, tails: tails.to_vec() };
@@ -202,132 +202,140 @@ fn the_tails_of_own_colors_are_told_at_once_and_others_asked_for_together() {
 }
 
 #[test]
-fn a_new_parent_is_told_what_all_below_know_and_asked_again() {
-    let (own, above) = (color(ME, false), color(ABOVE, false));
+fn a_new_parent_gets_the_merged_report_and_the_open_requests() {
+    let (own, above) = (color(ME, false), color(PARENT_POSITION, false));
     let mut rig = Rig::attached();
     rig.leader(order(8, above, 3));
     rig.flush();
     rig.leader(order(9, above, 1));
     rig.flush();
-    let new = someone(ABOVE, 6);
+    let new = incarnation(PARENT_POSITION, 6);
     assert_eq!(rig.seal(new, new), [seal_down(new), to_leader(FromParent::Seal { by: new, nth: 0 })]);
-    rig.ignores(|rig| rig.seal(new, new));
-    assert_eq!(rig.seal(parent(), parent()), [up(new, ToParent::RequestSeal)], "it is told who has replaced it");
-    rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 0), 3)));
+    rig.assert_ignored(|rig| rig.seal(new, new));
+    assert_eq!(
+        rig.seal(parent(), parent()),
+        [up(new, ToParent::RequestSeal)],
+        "the stale incarnation is told of its successor"
+    );
+    rig.assert_ignored(|rig| rig.parent_as(parent(), grant(1, above, n(4, 0), 3)));
     rig.leader(order(10, above, 1));
     assert_eq!(rig.flush(), [], "nothing before the report");
     let (one, two) = (ColorEnd::narrow(above, n(4, 2), false), ColorEnd::narrow(above, n(4, 5), false));
     assert_eq!(rig.child(sealed(new, &[one])), []);
     let told = rig.leader(sealed(new, &[two.clone(), ColorEnd::narrow(own, n(2, 2), false)]));
     let again = [up(new, sealed(new, &[two])), up(new, order(1, above, 3)), up(new, order(2, above, 1))];
-    assert_eq!(told, again, "colors of its own are its own affair");
+    assert_eq!(told, again, "owned colors are not reported to the parent");
     assert_eq!(rig.flush(), [up(new, order(3, above, 1))]);
     assert_eq!(rig.parent_as(new, grant(1, above, n(6, 0), 3)), [to_leader(grant(8, above, n(6, 0), 3))]);
 }
 
 #[test]
-fn a_seal_from_further_up_is_handed_down_and_the_parent_stays() {
-    let root = someone(Position(0), 8);
+fn an_ancestors_seal_is_forwarded_and_the_parent_stays() {
+    let root = incarnation(Position(0), 8);
     let mut rig = Rig::serving();
-    rig.ignores(|rig| rig.seal(parent(), root));
+    rig.assert_ignored(|rig| rig.seal(parent(), root));
     rig.attach(parent());
     assert_eq!(rig.seal(parent(), root), [seal_down(root), to_leader(FromParent::Seal { by: root, nth: 0 })]);
-    rig.ignores(|rig| rig.seal(parent(), root));
-    rig.leader(order(8, color(ABOVE, false), 3));
+    rig.assert_ignored(|rig| rig.seal(parent(), root));
+    rig.leader(order(8, color(PARENT_POSITION, false), 3));
     assert_eq!(rig.flush().len(), 1, "the parent has its report");
     rig.child(sealed(root, &[]));
     assert_eq!(rig.leader(sealed(root, &[])), [up(parent(), sealed(root, &[]))]);
 }
 
 #[test]
-fn a_new_child_is_sealed_anew_with_all_seals_in_their_order() {
-    let root = someone(Position(0), 8);
+fn a_new_child_gets_all_pending_seals_in_order() {
+    let root = incarnation(Position(0), 8);
     let mut rig = Rig::serving();
     rig.seal(parent(), parent());
     rig.seal(parent(), root);
     let seals = |nth| [seal_down_again(me(), nth), seal_down(parent()), seal_down(root)];
-    let new = someone(BELOW, 9);
+    let new = incarnation(CHILD_POSITION, 9);
     assert_eq!(rig.child_as(new, ToParent::RequestSeal), seals(1));
-    assert_eq!(rig.input(Input::ChildReplaced(BELOW)), seals(2));
-    rig.ignores(|rig| rig.child_as(new, sealed_again(me(), 1, &[])));
-    rig.ignores(|rig| rig.child_as(new, order(1, color(ME, false), 1)));
+    assert_eq!(rig.input(Input::ChildReplaced(CHILD_POSITION)), seals(2));
+    rig.assert_ignored(|rig| rig.child_as(new, sealed_again(me(), 1, &[])));
+    rig.assert_ignored(|rig| rig.child_as(new, order(1, color(ME, false), 1)));
     assert_eq!(rig.child_as(new, sealed_again(me(), 2, &[])), []);
-    rig.ignores(|rig| rig.child(order(1, color(ME, false), 1)));
+    rig.assert_ignored(|rig| rig.child(order(1, color(ME, false), 1)));
     let message = PositionEnvelope { from: me(), to: Some(new), message: FromParent::Stable(vec![]) };
     assert_eq!(
         rig.child(ToParent::RequestSeal),
-        [Output::Child { to: BELOW, message }],
-        "it is told who has replaced it"
+        [Output::Child { to: CHILD_POSITION, message }],
+        "the stale incarnation is told of its successor"
     );
 }
 
 #[test]
-fn when_what_was_said_may_be_lost_the_parent_asks_again() {
-    let above = color(ABOVE, false);
+fn requests_are_resent_after_each_new_seal_of_the_parent() {
+    let above = color(PARENT_POSITION, false);
     let mut rig = Rig::attached();
     rig.leader(order(8, above, 3));
     rig.flush();
-    let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
-    assert_eq!(rig.input(Input::ParentReplaced), [here]);
+    let seal_request = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
+    assert_eq!(rig.input(Input::ParentReplaced), [seal_request]);
     rig.leader(order(9, above, 1));
-    assert_eq!(rig.flush(), [], "it would not count");
-    rig.ignores(|rig| rig.seal(parent(), parent()));
+    assert_eq!(rig.flush(), [], "the parent would ignore a request");
+    rig.assert_ignored(|rig| rig.seal(parent(), parent()));
     let again = |rig: &mut Rig, nth| {
         rig.seal_again(parent(), parent(), nth);
         rig.child(sealed(parent(), &[]));
         rig.leader(sealed(parent(), &[]))
     };
     let told = |nth| [up(parent(), sealed_again(parent(), nth, &[])), up(parent(), order(1, above, 3))];
-    assert_eq!(again(&mut rig, 1), told(1), "by the same one");
-    rig.ignores(|rig| rig.seal_again(parent(), parent(), 1));
-    assert_eq!(again(&mut rig, 2), told(2), "of a loss this one has not heard");
-    assert_eq!(rig.child(ToParent::RequestSeal), [seal_down_again(me(), 1)], "as this one does");
-    rig.ignores(|rig| rig.child(order(1, above, 1)));
+    assert_eq!(again(&mut rig, 1), told(1), "the same parent seals again");
+    rig.assert_ignored(|rig| rig.seal_again(parent(), parent(), 1));
+    assert_eq!(again(&mut rig, 2), told(2), "the parent seals after a loss that this position has not noticed");
+    assert_eq!(
+        rig.child(ToParent::RequestSeal),
+        [seal_down_again(me(), 1)],
+        "this position also seals its child again"
+    );
+    rig.assert_ignored(|rig| rig.child(order(1, above, 1)));
     assert_eq!(rig.child(sealed_again(me(), 1, &[])), []);
 }
 
 #[test]
-fn a_report_of_a_child_that_was_replaced_counts_for_nothing_of_the_new_ones() {
-    let above = color(ABOVE, false);
-    let new = someone(BELOW, 9);
+fn a_replaced_childs_report_does_not_count_for_its_successor() {
+    let above = color(PARENT_POSITION, false);
+    let new = incarnation(CHILD_POSITION, 9);
     let mut rig = Rig::attached();
-    rig.input(Input::ChildReplaced(BELOW));
-    // It is not known yet by whom.
+    rig.input(Input::ChildReplaced(CHILD_POSITION));
+    // The replacing incarnation is not known yet.
     assert_eq!(rig.child(sealed_again(me(), 1, &[])), []);
     rig.child(order(1, above, 2));
     rig.flush();
     rig.child_as(new, ToParent::RequestSeal);
     rig.child_as(new, sealed_again(me(), 2, &[]));
-    assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 2)), [], "the new one asked for nothing");
+    assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 2)), [], "the new child requested nothing");
 
     let mut rig = Rig::attached();
     rig.child_as(new, ToParent::RequestSeal);
-    rig.ignores(|rig| rig.child(sealed_again(me(), 1, &[])));
+    rig.assert_ignored(|rig| rig.child(sealed_again(me(), 1, &[])));
 }
 
 #[test]
-fn a_parent_that_is_about_to_seal_again_has_one_answer() {
-    let above = color(ABOVE, false);
+fn a_parent_that_is_about_to_seal_again_gets_one_answer() {
+    let above = color(PARENT_POSITION, false);
     let mut rig = Rig::serving();
     rig.leader(order(8, above, 3));
     rig.seal(parent(), parent());
     rig.child(sealed(parent(), &[]));
     assert_eq!(rig.input(Input::ParentReplaced).len(), 1);
-    assert_eq!(rig.leader(sealed(parent(), &[])), [], "it comes when the parent has heard");
+    assert_eq!(rig.leader(sealed(parent(), &[])), [], "the answer waits for the parent's next seal");
     assert_eq!(rig.flush(), []);
     assert_eq!(rig.seal_again(parent(), parent(), 1), [up(parent(), sealed_again(parent(), 1, &[]))]);
     assert_eq!(rig.flush(), [up(parent(), order(1, above, 3))]);
 }
 
 #[test]
-fn what_a_replaced_child_waits_for_is_nobodys() {
-    let above = color(ABOVE, true);
+fn numbers_granted_for_a_replaced_child_are_lost() {
+    let above = color(PARENT_POSITION, true);
     let mut rig = Rig::attached();
     rig.child(order(1, above, 2));
     rig.leader(order(1, above, 3));
     rig.flush();
-    rig.input(Input::ChildReplaced(BELOW));
-    rig.child_as(someone(BELOW, 9), sealed(me(), &[]));
+    rig.input(Input::ChildReplaced(CHILD_POSITION));
+    rig.child_as(incarnation(CHILD_POSITION, 9), sealed(me(), &[]));
     assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 5)), [to_leader(grant(1, above, n(4, 2), 3))]);
     assert_eq!(rig.flush(), [up(parent(), ToParent::Settle(vec![(above, n(4, 2))]))], "lost, so it is not waited for");
     rig.leader(ToParent::Settle(vec![(above, n(4, 5))]));
@@ -335,7 +343,7 @@ fn what_a_replaced_child_waits_for_is_nobodys() {
 }
 
 #[test]
-fn an_owner_tells_stable_to_those_that_follow() {
+fn an_owner_sends_stable_to_followers() {
     let own = color(ME, true);
     let stable = |upto| FromParent::Stable(vec![(own, upto)]);
     let mut rig = Rig::serving();
@@ -348,26 +356,26 @@ fn an_owner_tells_stable_to_those_that_follow() {
     rig.leader(ToParent::Settle(vec![(own, n(5, 2))]));
     assert_eq!(rig.flush(), [down(stable(n(5, 4))), to_leader(stable(n(5, 4)))]);
     rig.child(order(2, own, 4));
-    rig.input(Input::ChildReplaced(BELOW));
-    let (new, kept) = (someone(BELOW, 9), Range { first: n(5, 5), count: 1 });
+    rig.input(Input::ChildReplaced(CHILD_POSITION));
+    let (new, kept) = (incarnation(CHILD_POSITION, 9), Range { first: n(5, 5), count: 1 });
     rig.child_as(new, sealed_again(me(), 1, &[wide_end(own, &[kept])]));
     let message = PositionEnvelope { from: me(), to: Some(new), message: stable(n(5, 5)) };
-    let told = [Output::Child { to: BELOW, message }, to_leader(stable(n(5, 5)))];
-    assert_eq!(rig.flush(), told, "what it does not have is lost, what it has is waited for");
+    let told = [Output::Child { to: CHILD_POSITION, message }, to_leader(stable(n(5, 5)))];
+    assert_eq!(rig.flush(), told, "unreported numbers are lost, and reported ones hold back stable");
 }
 
 #[test]
-fn a_color_that_is_heard_of_from_a_new_child_only_is_stable_up_to_its_tail() {
+fn a_color_first_reported_by_a_new_child_is_stable_up_to_its_tail() {
     let own = color(ME, true);
     let mut rig = Rig::serving();
-    rig.input(Input::ChildReplaced(BELOW));
+    rig.input(Input::ChildReplaced(CHILD_POSITION));
     rig.child(sealed_again(me(), 1, &[wide_end(own, &[])]));
     assert_eq!(rig.flush(), [down(FromParent::Stable(vec![(own, n(5, 0))]))]);
 }
 
 #[test]
-fn stable_from_above_goes_to_those_that_follow_only() {
-    let above = color(ABOVE, true);
+fn the_parents_stable_goes_only_to_followers() {
+    let above = color(PARENT_POSITION, true);
     let stable = || FromParent::Stable(vec![(above, n(4, 6))]);
     let mut rig = Rig::attached();
     rig.leader(ToParent::Tails { round: 1, colors: vec![above] });
@@ -378,11 +386,11 @@ fn stable_from_above_goes_to_those_that_follow_only() {
 
 #[test]
 fn stable_without_followers_is_kept_for_later_ones() {
-    let above = color(ABOVE, true);
+    let above = color(PARENT_POSITION, true);
     let mut rig = Rig::serving();
     rig.seal(parent(), parent());
     rig.child(sealed(parent(), &[]));
-    // A member asked its leader meanwhile: the parent knows of it before this position does.
+    // A member queried its leader meanwhile, so the parent learns of the color before this position does.
     assert_eq!(rig.leader(sealed(parent(), &[wide_end(above, &[])])).len(), 1);
     let stable = || FromParent::Stable(vec![(above, n(4, 6))]);
     assert_eq!((rig.parent_as(parent(), stable()), rig.flush()), (vec![], vec![]));
@@ -391,7 +399,7 @@ fn stable_without_followers_is_kept_for_later_ones() {
 }
 
 #[test]
-fn a_full_epoch_is_told_once_and_shortly_before_its_end() {
+fn a_full_epoch_is_reported_once_shortly_before_its_end() {
     let own = color(ME, false);
     let mut rig = Rig::serving();
     assert_eq!(rig.leader(order(1, own, 126)).len(), 1);
@@ -401,38 +409,40 @@ fn a_full_epoch_is_told_once_and_shortly_before_its_end() {
 }
 
 #[test]
-fn the_root_gives_no_numbers_of_a_color_without_an_owner() {
+fn the_root_grants_no_numbers_of_a_color_without_an_owner() {
     let foreign = color(Position(6), false);
     let mut rig = Rig(Sequencer::new(me(), true, &[LEADER]));
     rig.leader(sealed(me(), &[]));
-    rig.ignores(|rig| rig.leader(order(1, foreign, 1)));
-    rig.ignores(|rig| rig.seal(parent(), parent()));
+    rig.assert_ignored(|rig| rig.leader(order(1, foreign, 1)));
+    rig.assert_ignored(|rig| rig.seal(parent(), parent()));
     let tails = FromParent::Tails { round: 1, tails: vec![(foreign, SeqNum::MIN, None)] };
     assert_eq!(rig.leader(ToParent::Tails { round: 1, colors: vec![foreign] }), [to_leader(tails)]);
 }
 
 #[test]
-fn a_neighbour_that_was_replaced_before_this_one_began_changes_nothing() {
-    let mut sequencer = Sequencer::new(me(), false, &[CHILD]).with_neighbours([(ABOVE, Epoch(4)), (BELOW, Epoch(3))]);
+fn a_neighbour_replaced_before_this_claim_is_ignored() {
+    let mut sequencer = Sequencer::new(me(), false, &[CHILD])
+        .with_neighbours([(PARENT_POSITION, Epoch(4)), (CHILD_POSITION, Epoch(3))]);
     let mut out = Vec::new();
     sequencer.start(&mut out);
     out.clear();
-    let (old_parent, old_child) = (someone(ABOVE, 3), someone(BELOW, 2));
+    let (old_parent, old_child) = (incarnation(PARENT_POSITION, 3), incarnation(CHILD_POSITION, 2));
     let seal = FromParent::Seal { by: old_parent, nth: 0 };
     sequencer.handle(Input::Parent(PositionEnvelope { from: old_parent, to: None, message: seal }), &mut out);
     let report = PositionEnvelope { from: old_child, to: Some(me()), message: sealed(me(), &[]) };
-    sequencer.handle(Input::Child { from: BELOW, message: report.clone() }, &mut out);
-    let here = PositionEnvelope { from: old_child, to: None, message: ToParent::RequestSeal };
-    sequencer.handle(Input::Child { from: BELOW, message: here }, &mut out);
-    // But that they are told so.
+    sequencer.handle(Input::Child { from: CHILD_POSITION, message: report.clone() }, &mut out);
+    let seal_request = PositionEnvelope { from: old_child, to: None, message: ToParent::RequestSeal };
+    sequencer.handle(Input::Child { from: CHILD_POSITION, message: seal_request }, &mut out);
+    // The only outputs tell them that they were replaced.
     assert_eq!((out.len(), sequencer.serves(), sequencer.status().ignored), (2, false, 3));
-    sequencer.handle(Input::Child { from: BELOW, message: PositionEnvelope { from: child(), ..report } }, &mut out);
+    sequencer
+        .handle(Input::Child { from: CHILD_POSITION, message: PositionEnvelope { from: child(), ..report } }, &mut out);
     assert!(sequencer.serves());
 }
 
-/// Metadata that went back gives epochs out again.
+/// Metadata that was rolled back reuses epochs.
 #[test]
-fn a_position_that_is_not_above_what_came_before_claims_again() {
+fn a_position_with_a_reused_epoch_claims_again() {
     let own = color(ME, false);
     for seen in [5, 6] {
         let mut rig = Rig::new();
@@ -440,57 +450,58 @@ fn a_position_that_is_not_above_what_came_before_claims_again() {
         assert_eq!(rig.child(sealed(me(), &[])), [Output::EpochFull]);
         assert_eq!((rig.leader(order(1, own, 2)), rig.0.serves()), (vec![], false), "numbers of {seen} were given");
     }
-    // Readers were told that all is settled up to the epoch of another one, which gave no number.
+    // Readers saw a stable mark in the epoch of another incarnation, which granted no number.
     let told = ColorEnd { stable: n(5, 0), ..wide_end(color(ME, true), &[]) };
     let mut rig = Rig::new();
     rig.leader(sealed(me(), &[told]));
     assert_eq!(rig.child(sealed(me(), &[])), [Output::EpochFull]);
-    // A neighbour that knows a newer one says so, once is enough. It may know no more than the epoch.
+    // One notice from a neighbour that knows a newer incarnation is enough. It may know only the epoch.
     let newer = Incarnation { uuid: Uuid::from_u128(77), ..me() };
-    let by_epoch = |epoch| Incarnation { uuid: Uuid::nil(), ..someone(ME, epoch) };
-    let here = |to| Input::Child {
-        from: BELOW,
+    let by_epoch = |epoch| Incarnation { uuid: Uuid::nil(), ..incarnation(ME, epoch) };
+    let seal_request = |to| Input::Child {
+        from: CHILD_POSITION,
         message: PositionEnvelope { from: child(), to: Some(to), message: ToParent::RequestSeal },
     };
-    let nothing =
+    let rejection =
         |to| Input::Parent(PositionEnvelope { from: parent(), to: Some(to), message: FromParent::Stable(vec![]) });
-    for told in [here(newer), nothing(newer), here(by_epoch(6)), nothing(by_epoch(6))] {
+    for told in [seal_request(newer), rejection(newer), seal_request(by_epoch(6)), rejection(by_epoch(6))] {
         let mut rig = Rig::serving();
         assert_eq!(rig.input(told.clone()), [Output::EpochFull]);
         assert_eq!(rig.input(told), []);
     }
-    for mine_or_older in [someone(ME, 4), by_epoch(5)] {
-        Rig::serving().ignores(|rig| rig.input(here(mine_or_older)));
-        Rig::serving().ignores(|rig| rig.input(nothing(mine_or_older)));
+    for mine_or_older in [incarnation(ME, 4), by_epoch(5)] {
+        Rig::serving().assert_ignored(|rig| rig.input(seal_request(mine_or_older)));
+        Rig::serving().assert_ignored(|rig| rig.input(rejection(mine_or_older)));
     }
 }
 
 #[test]
-fn a_neighbour_that_was_replaced_is_told_by_whom() {
+fn a_replaced_neighbour_is_told_of_its_successor() {
     let mut rig = Rig::attached();
-    for claimed_again in [someone(ABOVE, 3), Incarnation { uuid: Uuid::from_u128(77), ..parent() }] {
+    for claimed_again in [incarnation(PARENT_POSITION, 3), Incarnation { uuid: Uuid::from_u128(77), ..parent() }] {
         assert_eq!(rig.seal(claimed_again, claimed_again), [up(parent(), ToParent::RequestSeal)]);
     }
-    let nothing = |to| {
+    let rejection = |to| {
         let message = PositionEnvelope { from: me(), to: Some(to), message: FromParent::Stable(vec![]) };
-        Output::Child { to: BELOW, message }
+        Output::Child { to: CHILD_POSITION, message }
     };
-    assert_eq!(rig.child_as(someone(BELOW, 2), ToParent::RequestSeal), [nothing(child())]);
+    assert_eq!(rig.child_as(incarnation(CHILD_POSITION, 2), ToParent::RequestSeal), [rejection(child())]);
 
     let mut out = Vec::new();
-    let mut rig = Rig(Sequencer::new(me(), false, &[CHILD]).with_neighbours([(ABOVE, Epoch(9)), (BELOW, Epoch(8))]));
+    let mut rig = Rig(Sequencer::new(me(), false, &[CHILD])
+        .with_neighbours([(PARENT_POSITION, Epoch(9)), (CHILD_POSITION, Epoch(8))]));
     rig.0.start(&mut out);
-    let claimed = |position, epoch| Incarnation { uuid: Uuid::nil(), ..someone(position, epoch) };
-    assert_eq!(rig.seal(parent(), parent()), [up(claimed(ABOVE, 9), ToParent::RequestSeal)]);
-    assert_eq!(rig.child_as(child(), ToParent::RequestSeal), [nothing(claimed(BELOW, 8))]);
+    let claimed = |position, epoch| Incarnation { uuid: Uuid::nil(), ..incarnation(position, epoch) };
+    assert_eq!(rig.seal(parent(), parent()), [up(claimed(PARENT_POSITION, 9), ToParent::RequestSeal)]);
+    assert_eq!(rig.child_as(child(), ToParent::RequestSeal), [rejection(claimed(CHILD_POSITION, 8))]);
 }
 
 #[test]
-fn an_owner_does_not_count_below_an_epoch_that_readers_of_a_color_without_numbers_were_told_of() {
-    for (told, said) in [(4, Output::Serving), (6, Output::EpochFull)] {
+fn an_owner_does_not_number_below_an_epoch_that_readers_have_seen() {
+    for (told, expected) in [(4, Output::Serving), (6, Output::EpochFull)] {
         let end = ColorEnd { stable: n(told, 0), ..ColorEnd::narrow(color(ME, false), SeqNum::MIN, false) };
         let mut rig = Rig(Sequencer::new(me(), true, &[LEADER]));
-        assert!(rig.leader(sealed(me(), &[end])).contains(&said), "{told}");
+        assert!(rig.leader(sealed(me(), &[end])).contains(&expected), "{told}");
     }
 }
 
@@ -498,7 +509,7 @@ pub(super) fn attached() -> Sequencer {
     Rig::attached().0
 }
 
-/// The position is sound, and with the planted fault it breaks the invariant that has these words.
+/// Asserts that the position is valid, and that `plant` breaks the invariant whose description contains `words`.
 pub(super) fn assert_caught(mut position: Sequencer, plant: impl FnOnce(&mut Sequencer), words: &str) {
     assert_eq!(position.validate(), Ok(()));
     plant(&mut position);
@@ -507,7 +518,11 @@ pub(super) fn assert_caught(mut position: Sequencer, plant: impl FnOnce(&mut Seq
 
 #[test]
 fn a_wrong_state_is_caught() {
-    assert_caught(attached(), |position| _ = position.min_epochs.insert(ABOVE, Epoch(9)), "a replaced parent");
+    assert_caught(
+        attached(),
+        |position| _ = position.min_epochs.insert(PARENT_POSITION, Epoch(9)),
+        "a replaced parent",
+    );
     assert_caught(attached(), |position| position.role = Role::Recovering(Recovery::default()), "recovery ends");
     let overflow = |position: &mut Sequencer| {
         let Role::Serving(owner) = &mut position.role else { panic!("it serves") };
@@ -515,7 +530,7 @@ fn a_wrong_state_is_caught() {
     };
     assert_caught(attached(), overflow, "a full epoch");
     let begin_round = |position: &mut Sequencer| {
-        position.rounds.push(Query { from: 0, id: 1, colors: vec![color(ABOVE, false)] });
+        position.rounds.push(Query { from: 0, id: 1, colors: vec![color(PARENT_POSITION, false)] });
         position.rounds.begin(|_| true);
     };
     assert_caught(Rig::serving().0, begin_round, "before a parent has sealed");
@@ -528,14 +543,14 @@ fn a_wrong_state_is_caught() {
 #[cfg(debug_assertions)]
 #[should_panic(expected = "a replaced parent")]
 fn a_step_checks_the_invariants() {
-    attached().with_neighbours([(ABOVE, Epoch(9))]).flush(&mut Vec::new());
+    attached().with_neighbours([(PARENT_POSITION, Epoch(9))]).flush(&mut Vec::new());
 }
 
 #[test]
 fn ignored_messages_are_counted_by_cause() {
     let mut rig = Rig::attached();
-    let red = color(ABOVE, false);
-    rig.child_as(someone(BELOW, 2), order(1, red, 1));
+    let red = color(PARENT_POSITION, false);
+    rig.child_as(incarnation(CHILD_POSITION, 2), order(1, red, 1));
     (0..2).for_each(|_| _ = rig.input(Input::Shard { from: ShardId(99), message: order(1, red, 1) }));
     (0..3).for_each(|_| _ = rig.parent_as(parent(), grant(1, red, n(4, 0), 1)));
     assert_eq!((rig.0.ignored, rig.0.status().ignored), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));

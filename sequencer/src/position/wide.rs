@@ -73,7 +73,7 @@ impl WideColors {
     }
 
     /// Applies a child's report. Of the ranges granted to it and its predecessors, only those in its logs remain.
-    pub(super) fn take_report(&mut self, child: usize, colors: &[ColorEnd]) {
+    pub(super) fn apply_report(&mut self, child: usize, colors: &[ColorEnd]) {
         for (color, wide) in self.colors.iter_mut().filter(|(_, wide)| wide.granted.has(child)) {
             wide.granted.replace(child, &[]);
             self.dirty.insert(*color);

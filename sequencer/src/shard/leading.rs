@@ -22,7 +22,7 @@ use super::context::Context;
 use super::log::{Acked, ShardLog, runs};
 use super::numbering::Numbering;
 use super::recovery::Recovered;
-use super::sealing::Early;
+use super::sealing::EarlyMessages;
 use super::tails::Tails;
 use super::tokens::Tokens;
 use super::{LeaderPhase, Output, Status};
@@ -58,25 +58,28 @@ enum Stage {
 
 impl Leading {
     /// Sends each member its missing entries of the recovered log, and appends `NewView`.
-    pub(super) fn new(cx: &mut Context, recovered: Recovered, early: Early) -> Self {
-        let Recovered { last, acked, above, numbered, colors, sessions, staged, phases } = recovered;
-        let (slots, members) = (cx.views.in_order(), cx.views.members());
+    pub(super) fn new(cx: &mut Context, recovered: Recovered, early: EarlyMessages) -> Self {
+        let Recovered { last, acked, unreplicated, numbered, colors, sessions, staged, phases } = recovered;
+        let slots = cx.views.in_order();
+        let members = cx.views.members();
 
         let mut tokens = Tokens::new(cx.shard, members);
         sessions.into_iter().for_each(|id| tokens.open(cx.now, id, None));
         numbered.iter().for_each(|run| tokens.advance_past(run));
-        above.iter().flat_map(|entry| runs(entry)).for_each(|run| tokens.mark_numbered(run));
+        unreplicated.iter().flat_map(|entry| runs(entry)).for_each(|run| tokens.mark_numbered(run));
 
         let mut by_slot = Acked::default();
         slots.iter().zip(acked).for_each(|(slot, acked)| by_slot[*slot] = acked);
-        let mut log = ShardLog::new(cx.me.epoch, last, by_slot, members, above);
+        let mut log = ShardLog::new(cx.me.epoch, last, by_slot, members, unreplicated);
         for slot in &slots {
             if let Some(entries) = log.entries_after(by_slot[*slot]).filter(|entries| !entries.is_empty()) {
                 cx.send(*slot, ToMember::Entries { entries, commit: log.commit() });
             }
         }
         let stage = Stage::Recovering(log.append(Body::NewView(cx.views.view().clone())));
-        let (numbering, tails, notes) = (Numbering::new(colors), Tails::default(), BTreeSet::new());
+        let numbering = Numbering::new(colors);
+        let tails = Tails::default();
+        let notes = BTreeSet::new();
         let commands = Commands::new(phases);
         let mut leading = Self { stage, log, tokens, numbering, tails, notes, commands, reclaim_requested: false };
 
@@ -106,7 +109,8 @@ impl Leading {
     /// Completes `status` with this role's fields.
     pub(super) fn status(&self, status: Status) -> Status {
         let phase = if self.serves() { LeaderPhase::Serving } else { LeaderPhase::Recovering };
-        let (sessions, pending) = (self.tokens.sessions(), self.tokens.pending());
+        let sessions = self.tokens.sessions();
+        let pending = self.tokens.pending();
         Status { phase, last: self.log.last(), commit: self.log.commit(), sessions, pending, ..status }
     }
 
@@ -127,7 +131,8 @@ impl Leading {
     }
 
     pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
-        let (members, in_force) = (cx.views.members(), cx.views.in_force());
+        let members = cx.views.members();
+        let in_force = cx.views.in_force();
         for needed in [self.log.needed(), self.tokens.needed()] {
             ensure(members.is_subset(needed), "completion and commit need every member (I2)")?;
             ensure(needed.is_subset(in_force), "only members in force are waited for")?;
@@ -201,7 +206,7 @@ impl Leading {
         }
         for late in self.tokens.take_late(cx.now) {
             // Nothing can be pulled from an unreachable member: it is awaited, or dropped.
-            let Some(source) = (late.have - cx.views.unsynced).iter().next() else { continue };
+            let Some(source) = (late.holders - cx.views.unsynced).iter().next() else { continue };
             let from = cx.views.id(source);
             late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
         }
@@ -299,13 +304,13 @@ impl Leading {
     /// At [`MAX_SESSIONS`], an idle session is evicted.
     fn open_session(&mut self, cx: &mut Context, slot: usize, nonce: Uuid) {
         let is_new = !self.tokens.knows(nonce);
-        let lacks_room = |tokens: &Tokens| is_new && tokens.sessions() >= MAX_SESSIONS;
-        if lacks_room(&self.tokens)
+        let is_at_limit = |tokens: &Tokens| is_new && tokens.sessions() >= MAX_SESSIONS;
+        if is_at_limit(&self.tokens)
             && let Some(idle) = self.tokens.evictable(cx.now)
         {
             self.close_session(idle);
         }
-        if self.log.is_full() || lacks_room(&self.tokens) {
+        if self.log.is_full() || is_at_limit(&self.tokens) {
             return cx.send(slot, ToMember::SessionRefused { nonce });
         }
         let lsn = self.log.append(Body::OpenSession { nonce });
@@ -381,7 +386,8 @@ mod tests {
         assert_caught(planted(|leading| _ = leading.log.set_needed(more)), "only members in force");
         assert_caught(planted(|leading| leading.stage = Stage::Recovered), "nothing is requested");
         let committed = |leading: &mut Leading| {
-            (leading.stage, leading.numbering) = (Stage::Recovering(leading.log.commit()), Numbering::new(vec![]));
+            leading.stage = Stage::Recovering(leading.log.commit());
+            leading.numbering = Numbering::new(vec![]);
         };
         assert_caught(planted(committed), "recovery ends");
     }

@@ -62,11 +62,11 @@ pub(super) fn ranges(entry: &Entry) -> impl Iterator<Item = (Color, Range)> {
 }
 
 impl ShardLog {
-    /// Creates the log of the leader of `epoch`, which continues after `last`. `above` are the recovered entries that
-    /// some needed member lacks.
-    pub(super) fn new(epoch: Epoch, last: Lsn, acked: Acked, needed: MemberSet, above: Vec<Arc<Entry>>) -> Self {
+    /// Creates the log of the leader of `epoch`, which continues after `last`. `unreplicated` are the recovered entries
+    /// that some needed member lacks.
+    pub(super) fn new(epoch: Epoch, last: Lsn, acked: Acked, needed: MemberSet, unreplicated: Vec<Arc<Entry>>) -> Self {
         let commit = needed.iter().map(|slot| acked[slot]).min().unwrap_or_default();
-        Self { epoch, last, commit, acked, needed, uncommitted: above.into(), ..Self::default() }
+        Self { epoch, last, commit, acked, needed, uncommitted: unreplicated.into(), ..Self::default() }
     }
 
     pub(super) fn last(&self) -> Lsn {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_is_what_every_member_has() {
+    fn the_commit_is_the_lowest_acknowledgement() {
         let mut log = log();
         log.assign(run(1, 0));
         log.assign(run(2, 1));
@@ -280,8 +280,12 @@ mod tests {
         assert_eq!((log.commit(), log.take_unsent()), (Lsn(11), Some((vec![], Lsn(11)))));
         assert_eq!(log.take_settled(), [(RED, SeqNum::new(Epoch(3), 2))]);
         assert!(log.ack(2, Lsn(12)).is_some());
-        assert_eq!(log.take_settled(), [], "an end is no number");
-        assert_eq!((log.ack(2, Lsn(11)), log.ack(2, Lsn(13))), (None, None), "neither back nor beyond");
+        assert_eq!(log.take_settled(), [], "an epoch end settles no number");
+        assert_eq!(
+            (log.ack(2, Lsn(11)), log.ack(2, Lsn(13))),
+            (None, None),
+            "an acknowledgement neither decreases nor passes the last entry"
+        );
         assert_eq!((log.commit(), log.uncommitted.len()), (Lsn(12), 0));
     }
 
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_full_until_commit_catches_up() {
+    fn the_log_is_full_until_the_commit_catches_up() {
         let mut log = log();
         for i in 0..MAX_UNCOMMITTED_ENTRIES {
             assert!(!log.is_full(), "{i}");

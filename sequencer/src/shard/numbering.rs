@@ -149,13 +149,15 @@ impl Numbering {
     /// Gives a token numbers that it [may import](Self::may_import).
     pub(super) fn import(&mut self, log: &mut ShardLog, token: Token, color: Color, numbers: Range) {
         let state = self.color(color);
-        let (end, next) = (state.known.end, numbers.first.epoch());
+        let end = state.known.end;
+        let next = numbers.first.epoch();
         if !color.is_wide() && end > SeqNum::MIN && end.epoch() < next {
             log.append(Body::EpochEnd { color, end, next });
         }
         state.write_hole(log, state.lost_below(numbers.first));
         log.assign(Assign::one(token, color, numbers.first, numbers.count));
-        (state.known.end, state.known.closed) = (numbers.end(), false);
+        state.known.end = numbers.end();
+        state.known.closed = false;
     }
 
     /// Ends the last epoch of an imported color, so that its owner need not know of it.
@@ -163,7 +165,8 @@ impl Numbering {
         let state = self.color(color);
         if end > SeqNum::MIN {
             log.append(Body::EpochEnd { color, end, next });
-            (state.known.end, state.known.closed) = (end, true);
+            state.known.end = end;
+            state.known.closed = true;
         }
         if let Some(upto) = trim {
             log.append(Body::Trim { color, upto });
@@ -231,9 +234,9 @@ impl Numbering {
     /// in this log.
     pub(super) fn take_stable(&mut self, is_live: impl Fn(Color) -> bool) -> Option<Vec<(Color, SeqNum)>> {
         let unsent = (!self.unsent_stable.is_empty()).then(|| std::mem::take(&mut self.unsent_stable))?;
-        let told =
+        let capped =
             |(color, upto): (Color, SeqNum)| (color, if is_live(color) { upto } else { upto.min(self.end(color)) });
-        Some(unsent.into_iter().map(told).collect())
+        Some(unsent.into_iter().map(capped).collect())
     }
 
     /// The value of `number` for each wide color, where it is above the minimum.
@@ -275,6 +278,7 @@ impl ColorState {
             self.write_hole(log, self.lost_below(end));
         }
         self.end_entry = Some((next, log.append(Body::EpochEnd { color, end, next })));
-        (self.known.end, self.known.closed) = (end, true);
+        self.known.end = end;
+        self.known.closed = true;
     }
 }

@@ -104,7 +104,7 @@ pub(super) struct Recovered {
     /// Each member's last LSN, by its index in the view.
     pub(super) acked: Vec<Lsn>,
     /// The entries of the longest log above the minimum of `acked`.
-    pub(super) above: Vec<Arc<Entry>>,
+    pub(super) unreplicated: Vec<Arc<Entry>>,
     /// The reported runs at or below the minimum of `acked`.
     pub(super) numbered: Vec<Assign>,
     /// The colors that have numbers, after applying the longest log.
@@ -142,10 +142,10 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let colors = colors(reports, longest, &entries, &phases);
     let is_open = |staged: &Staged| !numbered.contains(&staged.token);
     let staged = reports.iter().map(|report| report.staged.iter().copied().filter(is_open).collect()).collect();
-    let least = acked.iter().min().copied().unwrap_or_default();
-    let (above, below): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lsn > least);
+    let min_acked = acked.iter().min().copied().unwrap_or_default();
+    let (unreplicated, below): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lsn > min_acked);
     let numbered = below.iter().flat_map(|entry| runs(entry)).copied().collect();
-    Ok(Recovered { last, acked, above, numbered, colors, sessions, staged, phases })
+    Ok(Recovered { last, acked, unreplicated, numbered, colors, sessions, staged, phases })
 }
 
 /// The index of the member with the longest log, provided that every other log is a prefix of it and reaches the
@@ -155,8 +155,8 @@ fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> 
     let commit = reports.iter().map(|report| report.commit).max().unwrap_or_default();
     let mut unfit: Vec<(usize, StopReason)> = Vec::new();
     let longest = loop {
-        let fits = |index: &usize| unfit.iter().all(|(other, _)| other != index);
-        let Some(longest) = (0..reports.len()).filter(fits).max_by_key(|index| reports[*index].last) else {
+        let is_fit = |index: &usize| unfit.iter().all(|(other, _)| other != index);
+        let Some(longest) = (0..reports.len()).filter(is_fit).max_by_key(|index| reports[*index].last) else {
             // All are unfit.
             return Err(unfit.first().map_or(StopReason::ViewSize(0), |(_, reason)| *reason).into());
         };
@@ -238,7 +238,8 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
         }
         if let Body::EpochEnd { color, end, next } = entry.body {
             let known = colors.entry(color).or_insert(unnumbered(color));
-            (known.end, known.closed) = (end, true);
+            known.end = end;
+            known.closed = true;
             // No owner keeps an import out of the epochs that this entry skips.
             if !color.is_wide() && phases.iter().any(|change| change.color == color) {
                 known.stable = known.stable.max(SeqNum::first_of(next));
@@ -264,7 +265,8 @@ pub(super) fn unnumbered(color: Color) -> ColorEnd {
 
 /// Advances a color's end over a range that the log uses for records or as a hole.
 pub(super) fn extend(known: &mut ColorEnd, range: Range) {
-    (known.end, known.closed) = (range.end(), false);
+    known.end = range.end();
+    known.closed = false;
     match known.own.last_mut() {
         Some(last) if last.end() == range.first => last.count = last.count.saturating_add(range.count),
         _ => known.own.extend(known.color.is_wide().then_some(range)),
@@ -318,7 +320,7 @@ mod tests {
         Body::Assign(vec![Assign::one(token(seq), RED, n(2, counter), 1)])
     }
 
-    /// A member that is committed up to 10, of epoch 2, with these entries above.
+    /// The report of a member with commit 10, in epoch 2, and these later entries.
     fn report(entries: &[Arc<Entry>], staged: Vec<Staged>) -> SealReport {
         SealReport {
             last: entries.last().map_or((Epoch(2), Lsn(10)), |entry| (entry.epoch, entry.lsn)),
@@ -336,7 +338,7 @@ mod tests {
         recover(Epoch(3), &view(), &reports)
     }
 
-    /// The others can do without the member at this index.
+    /// The result when only the member at this index is unfit.
     fn without(index: usize, reason: StopReason) -> Result<Recovered, RecoveryError> {
         Err(RecoveryError::Unfit(vec![(index, reason)]))
     }
@@ -352,12 +354,12 @@ mod tests {
             ..report(&[], vec![])
         };
         let found = run(vec![empty.clone(), empty.clone(), empty]).unwrap();
-        assert_eq!((found.last, found.acked, found.above), (Lsn(0), vec![Lsn(0); 3], vec![]));
+        assert_eq!((found.last, found.acked, found.unreplicated), (Lsn(0), vec![Lsn(0); 3], vec![]));
         assert_eq!((found.colors, found.sessions, found.staged), (vec![], vec![], vec![vec![]; 3]));
     }
 
     #[test]
-    fn the_longest_log_is_taken_and_what_it_numbers_is_not_staged() {
+    fn the_longest_log_wins_and_its_tokens_are_not_staged() {
         let log = [entry(11, assign(1, 0)), entry(12, assign(2, 1)), entry(13, assign(3, 2))];
         let reports = vec![
             report(&log[..1], vec![staged(2), staged(3), staged(4)]),
@@ -366,27 +368,27 @@ mod tests {
         ];
         let found = run(reports).unwrap();
         assert_eq!((found.last, found.acked), (Lsn(13), vec![Lsn(11), Lsn(13), Lsn(12)]));
-        assert_eq!(found.above, log[1..]);
+        assert_eq!(found.unreplicated, log[1..]);
         assert_eq!(found.staged, [vec![staged(4)], vec![staged(4)], vec![]]);
         assert_eq!(found.colors, [ColorEnd::narrow(RED, n(2, 3), false)]);
     }
 
     #[test]
-    fn a_higher_leader_epoch_is_longer_than_a_higher_lsn_claims() {
-        // Members that kept the rules never look like this: it must not be taken for a log that goes on.
-        let mut odd = report(&[], vec![]);
-        odd.last = (Epoch(1), Lsn(12));
+    fn a_higher_leader_epoch_beats_a_higher_lsn() {
+        // No correct member reports this, so it must not be treated as the longest log.
+        let mut inconsistent = report(&[], vec![]);
+        inconsistent.last = (Epoch(1), Lsn(12));
         let log = [entry(11, assign(1, 0))];
         let stop = StopReason::Diverged { member: ReplicaId(12), at: Lsn(12) };
-        assert_eq!(run(vec![report(&log, vec![]), odd.clone(), report(&log, vec![])]), without(1, stop));
-        // It knows its entry to be committed: then it may be the others who are wrong.
-        odd.commit = Lsn(12);
+        assert_eq!(run(vec![report(&log, vec![]), inconsistent.clone(), report(&log, vec![])]), without(1, stop));
+        // If it knows that its entry is committed, the others may be the faulty ones.
+        inconsistent.commit = Lsn(12);
         let lost = StopReason::Lost { member: ReplicaId(13), last: Lsn(11), commit: Lsn(12) };
-        assert_eq!(run(vec![report(&log, vec![]), odd, report(&log, vec![])]), Err(lost.into()));
+        assert_eq!(run(vec![report(&log, vec![]), inconsistent, report(&log, vec![])]), Err(lost.into()));
     }
 
     #[test]
-    fn colors_go_as_far_as_the_longest_log_says() {
+    fn color_ends_follow_the_longest_log() {
         let log = [
             entry(11, Body::EpochEnd { color: RED, end: n(1, 7), next: Epoch(2) }),
             entry(12, Body::Hole { color: BLUE, first: n(2, 0), count: 4 }),
@@ -394,11 +396,11 @@ mod tests {
         let found = run(vec![report(&log, vec![]), report(&log, vec![]), report(&log, vec![])]).unwrap();
         let ends = [ColorEnd::narrow(RED, n(1, 7), true), ColorEnd::narrow(BLUE, n(2, 4), false)];
         assert_eq!(found.colors, ends);
-        assert_eq!(found.above, []);
+        assert_eq!(found.unreplicated, []);
     }
 
     #[test]
-    fn sessions_are_open_as_the_longest_log_says() {
+    fn open_sessions_follow_the_longest_log() {
         let nonce = uuid::Uuid::from_u128(9);
         let log = [
             entry(11, Body::OpenSession { nonce }),
@@ -411,12 +413,13 @@ mod tests {
     }
 
     #[test]
-    fn the_others_do_without_a_member_that_breaks_the_rules() {
+    fn a_member_with_a_faulty_log_is_unfit() {
         let log = [entry(11, assign(1, 0)), entry(12, assign(2, 1))];
         let full = || report(&log, vec![]);
 
         let mut knows_more = full();
-        (knows_more.commit, knows_more.entries) = (Lsn(12), vec![]);
+        knows_more.commit = Lsn(12);
+        knows_more.entries = vec![];
         let lost = StopReason::Lost { member: ReplicaId(11), last: Lsn(11), commit: Lsn(12) };
         let reports = vec![report(&log[..1], vec![]), full(), knows_more];
         assert_eq!(run(reports), without(0, lost));
@@ -433,11 +436,13 @@ mod tests {
     }
 
     #[test]
-    fn the_only_log_with_what_is_committed_is_not_done_without() {
+    fn the_only_log_that_reaches_the_commit_is_not_dropped() {
         let log = [entry(11, assign(1, 0)), entry(12, assign(2, 1))];
-        // It knows all up to 12 to be committed, and lacks what follows on that; the others lack more.
+        // Its commit is 12, but it lacks the later entries; the others do not reach that commit.
         let mut needed = report(&log, vec![]);
-        (needed.commit, needed.entries, needed.last) = (Lsn(12), vec![], (Epoch(2), Lsn(14)));
+        needed.commit = Lsn(12);
+        needed.entries = vec![];
+        needed.last = (Epoch(2), Lsn(14));
         let lost = StopReason::Lost { member: ReplicaId(13), last: Lsn(11), commit: Lsn(12) };
         let short = || report(&log[..1], vec![]);
         assert_eq!(run(vec![needed.clone(), short(), short()]), Err(lost.into()));
@@ -448,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_that_is_older_than_the_log_stops_it() {
+    fn metadata_older_than_the_log_stops_recovery() {
         let log = [entry(11, assign(1, 0)), entry(12, assign(2, 1))];
         let full = || report(&log, vec![]);
         let old = StopReason::OldEpoch { log: Epoch(2) };

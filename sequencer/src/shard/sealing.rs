@@ -20,17 +20,17 @@ use flexlog_protocol::{Lsn, ReplicaId};
 use super::context::Context;
 use super::members::MemberSet;
 use super::recovery::{Recovered, RecoveryError, StopReason, gap, recover};
-use super::views::{Step, ViewOutcome};
+use super::views::{LearnerStep, ViewOutcome};
 use crate::checks::ensure;
 
 /// Messages that members sent after their reports, with the senders' slots. The next role handles them.
-pub(super) type Early = Vec<(usize, ToLeader)>;
+pub(super) type EarlyMessages = Vec<(usize, ToLeader)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
     /// The seal reports, by slot.
     reports: BTreeMap<usize, SealReport>,
-    early: Early,
+    early: EarlyMessages,
     unfit: MemberSet,
     /// The member that the learner copies from.
     donor: Option<usize>,
@@ -112,7 +112,7 @@ impl Sealing {
     }
 
     /// Recovers the log, if all members have reported and none is unfit.
-    pub(super) fn try_recover(&mut self, cx: &mut Context) -> Result<Option<(Recovered, Early)>, StopReason> {
+    pub(super) fn try_recover(&mut self, cx: &mut Context) -> Result<Option<(Recovered, EarlyMessages)>, StopReason> {
         // The membership is unknown until the proposal has an outcome.
         if cx.views.is_changing() {
             return Ok(None);
@@ -200,7 +200,7 @@ impl Sealing {
     /// Starts the learner's copy. Returns true if it is instead a member with nothing to copy: it has caught up
     /// meanwhile, or the others have lost more.
     fn on_learner_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) -> bool {
-        if cx.views.step() != Some(Step::Sealing) {
+        if cx.views.step() != Some(LearnerStep::Sealing) {
             // It was restarted, or lacks records that its donor has dropped. An immediate retry would fail repeatedly.
             cx.views.abort_learner(cx.now);
             return false;
@@ -221,7 +221,7 @@ impl Sealing {
             cx.report_fault(StopReason::Lost { member: cx.views.id(donor), last, commit });
         } else {
             self.donor = Some(donor);
-            cx.views.set_step(Step::Copying);
+            cx.views.set_step(LearnerStep::Copying);
             cx.send(donor, ToMember::Entries { entries: Vec::new(), commit });
             cx.send(slot, ToMember::Learn { from: cx.views.id(donor), behind: commit });
         }
@@ -230,7 +230,7 @@ impl Sealing {
 
     /// The learner has copied the state as of `upto`, and is sent the rest of its donor's log.
     fn on_learned(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
-        let (Some(report), Some(Step::Copying)) = (self.donor_report(), cx.views.step()) else {
+        let (Some(report), Some(LearnerStep::Copying)) = (self.donor_report(), cx.views.step()) else {
             cx.ignored.out_of_turn += 1;
             return;
         };
@@ -238,7 +238,7 @@ impl Sealing {
         if !entries.is_empty() {
             cx.send(slot, ToMember::Entries { entries, commit: upto.max(report.commit) });
         }
-        cx.views.set_step(Step::Following);
+        cx.views.set_step(LearnerStep::Following);
         self.on_learner_ack(cx, slot, upto);
     }
 

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_gone_is_not_answered() {
+    fn a_replaced_process_is_not_answered() {
         let all = MemberSet::first(1);
         let mut tails = Tails::default();
         ask(&mut tails, A, 1, RED);

@@ -1,4 +1,4 @@
-//! One test beside each rule of the leader: inputs in, the list of outputs out.
+//! One test for each rule of the leader. Each supplies inputs and checks the list of outputs.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ mod commands;
 const START: Time = Time(5);
 const RED: Color = Color(1);
 const BLUE: Color = Color(2);
-/// One that other shards have too.
+/// A color that is also on other shards.
 const WIDE: Color = Color(1 << 63 | 3);
 const A: ReplicaId = ReplicaId(11);
 const B: ReplicaId = ReplicaId(12);
@@ -26,7 +26,7 @@ fn me() -> Incarnation {
     Incarnation { position: Position(0), epoch: Epoch(3), uuid: Uuid::from_u128(3) }
 }
 
-/// A position that seals.
+/// The incarnation that issues a seal.
 fn by(epoch: u32) -> Incarnation {
     Incarnation { epoch: Epoch(epoch), ..me() }
 }
@@ -51,7 +51,7 @@ fn entry(lsn: u64, epoch: u32, body: Body) -> Arc<Entry> {
     Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(epoch), body })
 }
 
-/// A report of a member that is committed up to 10, with one open session.
+/// The report of a member with commit 10 and one open session.
 fn report(entries: &[Arc<Entry>], staged: &[Staged]) -> SealReport {
     SealReport {
         last: entries.last().map_or((Epoch(2), Lsn(10)), |entry| (entry.epoch, entry.lsn)),
@@ -73,7 +73,7 @@ fn to_all(message: &ToMember) -> Vec<Output> {
     [A, B, C].map(|member| to(member, message.clone())).into()
 }
 
-/// What every member is sent when the leader writes these bodies from `first` on.
+/// The messages to all members when the leader writes these bodies from LSN `first` on.
 fn entries(first: u64, bodies: Vec<Body>, commit: u64) -> Vec<Output> {
     let entries = (first..).zip(bodies).map(|(lsn, body)| entry(lsn, 3, body)).collect();
     to_all(&ToMember::Entries { entries, commit: Lsn(commit) })
@@ -87,7 +87,7 @@ fn grant(batch: u64, color: Color, first: SeqNum, count: u32, ends: Option<SeqNu
     Input::Parent(FromParent::Grant { batch, color, first, count, ends })
 }
 
-/// What a leader before this one was granted in epoch 2, and wrote nowhere.
+/// A hole for numbers that an earlier leader was granted in epoch 2 and never wrote.
 fn lost(counter: u32, count: u32) -> Body {
     Body::Hole { color: RED, first: n(2, counter), count }
 }
@@ -106,7 +106,7 @@ impl Rig {
         Self { leader, now: START }
     }
 
-    /// Serves, with its `NewView` at 11 and nothing else in the log above 10.
+    /// A serving leader whose `NewView` at LSN 11 is the only entry above 10.
     fn serving() -> Self {
         Self::serving_after(&report(&[], &[]))
     }
@@ -114,7 +114,7 @@ impl Rig {
     fn serving_after(report: &SealReport) -> Self {
         let mut rig = Self::sealing();
         for member in [A, B, C] {
-            assert_eq!(rig.say(member, ToLeader::Sealed(Box::new(report.clone()))), []);
+            assert_eq!(rig.receive(member, ToLeader::Sealed(Box::new(report.clone()))), []);
         }
         assert_eq!(rig.flush(), entries(11, vec![Body::NewView(view())], 10));
         rig.ack_all(11);
@@ -130,18 +130,18 @@ impl Rig {
         out
     }
 
-    fn say(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
+    fn receive(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
         self.input(Input::Member { from, message: LeaderEnvelope { leader: me(), message } })
     }
 
-    fn all_have(&mut self, list: &[Staged]) {
+    fn stage_on_all(&mut self, list: &[Staged]) {
         for member in [A, B, C] {
-            assert_eq!(self.say(member, ToLeader::Persisted(list.to_vec())), []);
+            assert_eq!(self.receive(member, ToLeader::Persisted(list.to_vec())), []);
         }
     }
 
     fn ack_all(&mut self, lsn: u64) -> Vec<Output> {
-        [A, B, C].map(|member| self.say(member, ToLeader::Acked(Lsn(lsn)))).concat()
+        [A, B, C].map(|member| self.receive(member, ToLeader::Acked(Lsn(lsn)))).concat()
     }
 
     fn seal(&mut self, epoch: u32) -> Vec<Output> {
@@ -165,29 +165,29 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     let log = [entry(11, 2, run(1, 0)), entry(12, 2, run(2, 1))];
     let mut rig = Rig::sealing();
     let sealed = |report| ToLeader::Sealed(Box::new(report));
-    assert_eq!(rig.say(A, sealed(report(&log[..1], &[staged(RED, 2, 1), staged(RED, 3, 1)]))), []);
-    assert_eq!(rig.say(A, ToLeader::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members go on");
-    assert_eq!(rig.say(B, sealed(report(&log, &[staged(RED, 3, 1)]))), []);
+    assert_eq!(rig.receive(A, sealed(report(&log[..1], &[staged(RED, 2, 1), staged(RED, 3, 1)]))), []);
+    assert_eq!(rig.receive(A, ToLeader::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members keep reporting");
+    assert_eq!(rig.receive(B, sealed(report(&log, &[staged(RED, 3, 1)]))), []);
     assert_eq!((rig.flush(), rig.leader.status().phase), (vec![], LeaderPhase::Sealing));
 
     let lacks = |member, from: usize| to(member, ToMember::Entries { entries: log[from..].to_vec(), commit: Lsn(10) });
-    assert_eq!(rig.say(C, sealed(report(&[], &[staged(RED, 3, 1)]))), [lacks(A, 1), lacks(C, 0)]);
+    assert_eq!(rig.receive(C, sealed(report(&[], &[staged(RED, 3, 1)]))), [lacks(A, 1), lacks(C, 0)]);
     assert_eq!(rig.flush(), entries(13, vec![Body::NewView(view())], 10));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leader.status().pending, 2);
 
     // Complete tokens wait, and so do tails.
-    rig.say(B, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
-    rig.say(C, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
-    rig.say(C, ToLeader::TailAsk { ask: 1, color: BLUE });
+    rig.receive(B, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
+    rig.receive(C, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
+    rig.receive(C, ToLeader::TailAsk { ask: 1, color: BLUE });
     assert_eq!(rig.flush(), []);
-    assert_eq!((rig.say(A, ToLeader::Acked(Lsn(13))), rig.say(B, ToLeader::Acked(Lsn(13)))), (vec![], vec![]));
-    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(12))), []);
-    assert_eq!(rig.seal(3), [], "not yet");
-    assert_eq!(rig.seal(4), [], "in its place");
+    assert_eq!((rig.receive(A, ToLeader::Acked(Lsn(13))), rig.receive(B, ToLeader::Acked(Lsn(13)))), (vec![], vec![]));
+    assert_eq!(rig.receive(C, ToLeader::Acked(Lsn(12))), []);
+    assert_eq!(rig.seal(3), [], "the seal waits for recovery");
+    assert_eq!(rig.seal(4), [], "a newer seal replaces it");
     let colors = vec![ColorEnd::narrow(RED, n(2, 2), false)];
     let sealed = Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors });
-    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(13))), [Output::Serving, sealed]);
+    assert_eq!(rig.receive(C, ToLeader::Acked(Lsn(13))), [Output::Serving, sealed]);
     let mut expected = entries(14, vec![], 13);
     expected.push(order(1, RED, 2));
     expected.push(Output::Parent(ToParent::Tails { round: 1, colors: vec![BLUE] }));
@@ -196,14 +196,14 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
 }
 
 #[test]
-fn a_leader_that_cannot_lead_stops_and_says_why() {
+fn a_leader_that_cannot_lead_stops_with_a_reason() {
     let mut rig = Rig::sealing();
-    rig.say(A, ToLeader::Sealed(Box::new(report(&[], &[]))));
-    rig.say(B, ToLeader::Sealed(Box::new(report(&[], &[]))));
+    rig.receive(A, ToLeader::Sealed(Box::new(report(&[], &[]))));
+    rig.receive(B, ToLeader::Sealed(Box::new(report(&[], &[]))));
     let later = View { number: ViewNumber(9), members: vec![A] };
     let ahead = SealReport { view: Some(later), ..report(&[], &[]) };
     let reason = StopReason::OldView { log: ViewNumber(9) };
-    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
+    assert_eq!(rig.receive(C, ToLeader::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
     assert_eq!((rig.ack_all(11), rig.flush(), rig.leader.next_deadline()), (vec![], vec![], None));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Stopped);
 
@@ -217,7 +217,7 @@ fn a_leader_that_cannot_lead_stops_and_says_why() {
 }
 
 #[test]
-fn other_incarnations_and_strangers_change_nothing() {
+fn other_incarnations_and_unknown_replicas_are_ignored() {
     let mut rig = Rig::serving();
     let message = ToLeader::Persisted(vec![staged(RED, 1, 1)]);
     for leader in [Incarnation { epoch: Epoch(2), ..me() }, Incarnation { uuid: Uuid::from_u128(4), ..me() }] {
@@ -228,30 +228,30 @@ fn other_incarnations_and_strangers_change_nothing() {
             );
         }
     }
-    assert_eq!(rig.say(ReplicaId(99), message), []);
+    assert_eq!(rig.receive(ReplicaId(99), message), []);
     let again = SealReport { last: (Epoch(3), Lsn(11)), ..report(&[], &[]) };
-    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(again))), [], "a second report");
+    assert_eq!(rig.receive(A, ToLeader::Sealed(Box::new(again))), [], "a second report");
     assert_eq!((rig.flush(), rig.ignored(), rig.leader.status().pending), (vec![], 7, 0));
 }
 
 #[test]
-fn numbers_are_asked_for_when_all_members_have_the_record() {
+fn numbers_are_requested_when_all_members_have_the_record() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1), staged(RED, 3, 5)]));
-    rig.say(B, ToLeader::Persisted(vec![staged(RED, 3, 5), staged(RED, 1, 2), staged(BLUE, 2, 1)]));
+    rig.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1), staged(RED, 3, 5)]));
+    rig.receive(B, ToLeader::Persisted(vec![staged(RED, 3, 5), staged(RED, 1, 2), staged(BLUE, 2, 1)]));
     assert_eq!(rig.flush(), []);
-    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1)]));
-    rig.say(C, ToLeader::Persisted(vec![staged(RED, 3, 5)]));
-    assert_eq!(rig.flush(), [order(1, RED, 7), order(2, BLUE, 1)], "one request a color");
+    rig.receive(C, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1)]));
+    rig.receive(C, ToLeader::Persisted(vec![staged(RED, 3, 5)]));
+    assert_eq!(rig.flush(), [order(1, RED, 7), order(2, BLUE, 1)], "one request for each color");
     assert_eq!(rig.flush(), []);
-    rig.all_have(&[staged(RED, 4, 1)]);
-    assert_eq!(rig.flush(), [order(3, RED, 1)], "several may be open");
+    rig.stage_on_all(&[staged(RED, 4, 1)]);
+    assert_eq!(rig.flush(), [order(3, RED, 1)], "several requests may be in flight");
 }
 
 #[test]
 fn grants_of_one_batch_share_an_entry_and_settle_when_all_have_it() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 2), staged(RED, 2, 2), staged(BLUE, 3, 1), staged(RED, 5, 2)]);
+    rig.stage_on_all(&[staged(RED, 1, 2), staged(RED, 2, 2), staged(BLUE, 3, 1), staged(RED, 5, 2)]);
     rig.flush();
     assert_eq!(rig.input(grant(1, RED, n(3, 0), 6, None)), []);
     assert_eq!(rig.input(grant(2, BLUE, n(3, 0), 1, None)), []);
@@ -261,25 +261,25 @@ fn grants_of_one_batch_share_an_entry_and_settle_when_all_have_it() {
         Assign::one(token(3), BLUE, n(3, 0), 1),
     ];
     assert_eq!(rig.flush(), entries(12, vec![Body::Assign(runs)], 11));
-    rig.say(A, ToLeader::Acked(Lsn(12)));
-    rig.say(B, ToLeader::Acked(Lsn(12)));
-    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 2)]));
+    rig.receive(A, ToLeader::Acked(Lsn(12)));
+    rig.receive(B, ToLeader::Acked(Lsn(12)));
+    rig.receive(C, ToLeader::Persisted(vec![staged(RED, 1, 2)]));
     assert_eq!((rig.flush(), rig.leader.status().pending), (vec![], 4), "a repeated report changes nothing");
-    rig.say(C, ToLeader::Acked(Lsn(12)));
+    rig.receive(C, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.leader.status().pending, 0);
     assert_eq!(rig.flush(), entries(13, vec![], 12));
     assert_eq!(rig.flush(), []);
 }
 
 #[test]
-fn commit_rides_on_the_next_entries() {
+fn the_commit_is_piggybacked_on_the_next_entries() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     rig.flush();
     rig.input(grant(1, RED, n(3, 0), 1, None));
     rig.flush();
     rig.ack_all(12);
-    rig.say(A, ToLeader::Trim { color: RED, upto: n(3, 0) });
+    rig.receive(A, ToLeader::Trim { color: RED, upto: n(3, 0) });
     let trim = Body::Trim { color: RED, upto: n(3, 0) };
     assert_eq!(rig.flush()[..3], entries(13, vec![trim], 12));
 }
@@ -287,7 +287,7 @@ fn commit_rides_on_the_next_entries() {
 #[test]
 fn acknowledgements_out_of_turn_are_ignored() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(1) });
+    rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(1) });
     assert_eq!(rig.ack_all(12), [], "not sent yet");
     assert_eq!(rig.ignored(), 3);
     rig.flush();
@@ -299,9 +299,9 @@ fn acknowledgements_out_of_turn_are_ignored() {
 #[test]
 fn grants_out_of_turn_are_ignored() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     rig.flush();
-    rig.all_have(&[staged(RED, 2, 1)]);
+    rig.stage_on_all(&[staged(RED, 2, 1)]);
     rig.flush();
     for input in [
         grant(2, RED, n(3, 0), 1, None),
@@ -321,9 +321,9 @@ fn grants_out_of_turn_are_ignored() {
 #[test]
 fn an_earlier_epochs_end_is_written_once_before_the_numbers() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     rig.flush();
-    rig.all_have(&[staged(RED, 2, 1)]);
+    rig.stage_on_all(&[staged(RED, 2, 1)]);
     rig.flush();
     rig.input(grant(1, RED, n(3, 0), 1, Some(n(2, 8))));
     rig.input(grant(2, RED, n(3, 1), 1, Some(n(2, 8))));
@@ -335,7 +335,7 @@ fn an_earlier_epochs_end_is_written_once_before_the_numbers() {
 }
 
 #[test]
-fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
+fn numbers_lost_with_a_leader_become_holes_before_the_epoch_end() {
     let known = |end, closed| SealReport { colors: vec![ColorEnd::narrow(RED, end, closed)], ..report(&[], &[]) };
     let end = |end, next| Body::EpochEnd { color: RED, end, next: Epoch(next) };
     let cases = [
@@ -346,7 +346,7 @@ fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
     ];
     for (last, closed, bodies) in cases {
         let mut rig = Rig::serving_after(&known(last, closed));
-        rig.all_have(&[staged(RED, 1, 1)]);
+        rig.stage_on_all(&[staged(RED, 1, 1)]);
         rig.flush();
         rig.input(grant(1, RED, n(3, 0), 1, Some(n(2, 8))));
         let run = Body::Assign(vec![Assign::one(token(1), RED, n(3, 0), 1)]);
@@ -357,7 +357,7 @@ fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
 #[test]
 fn a_session_outlasts_the_wait_for_its_numbers() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 2)]);
+    rig.stage_on_all(&[staged(RED, 1, 2)]);
     assert_eq!(rig.flush(), [order(1, RED, 2)]);
     rig.now = START.after(SESSION_IDLE_MICROS);
     assert_eq!(rig.leader.next_deadline(), Some(rig.now));
@@ -369,36 +369,36 @@ fn a_session_outlasts_the_wait_for_its_numbers() {
     assert_eq!(rig.input(Input::Tick), []);
     assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 12));
     assert_eq!((rig.leader.status().sessions, rig.leader.status().pending), (0, 0));
-    // And no report of that session counts any more.
-    rig.all_have(&[staged(RED, 2, 1)]);
+    // Later reports for that session are ignored.
+    rig.stage_on_all(&[staged(RED, 2, 1)]);
     assert_eq!((rig.flush(), rig.ignored()), (vec![], 3));
 }
 
 #[test]
-fn a_session_is_closed_for_its_client_once_its_numbers_are_committed() {
+fn a_client_closes_its_session_once_its_numbers_are_committed() {
     let mut rig = Rig::serving();
     let close = || ToLeader::CloseSession { session: SESSION };
-    rig.all_have(&[staged(RED, 1, 1)]);
-    rig.say(A, close());
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
+    rig.receive(A, close());
     assert_eq!(rig.flush(), [order(1, RED, 1)]);
-    rig.say(B, close());
+    rig.receive(B, close());
     rig.input(grant(1, RED, n(3, 0), 1, None));
-    rig.say(A, close());
+    rig.receive(A, close());
     assert_eq!(rig.flush(), entries(12, vec![Body::Assign(vec![Assign::one(token(1), RED, n(3, 0), 1)])], 11));
     rig.ack_all(12);
-    rig.say(A, close());
-    rig.say(C, close());
+    rig.receive(A, close());
+    rig.receive(C, close());
     assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 12), "once");
     assert_eq!(rig.leader.status().sessions, 0);
-    rig.all_have(&[staged(RED, 2, 1)]);
+    rig.stage_on_all(&[staged(RED, 2, 1)]);
     assert_eq!((rig.flush(), rig.ignored()), (vec![], 3));
 }
 
 #[test]
-fn the_longest_idle_session_makes_room_for_another() {
+fn the_longest_idle_session_is_evicted_for_a_new_one() {
     let mut rig = Rig::serving();
     for i in 2..=MAX_SESSIONS as u128 {
-        rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(i) });
+        rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(i) });
         rig.flush();
         let last = rig.leader.status().last.0;
         rig.ack_all(last);
@@ -409,20 +409,20 @@ fn the_longest_idle_session_makes_room_for_another() {
         token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(first) }, ..token(1) },
         ..staged(RED, 1, 1)
     };
-    rig.say(A, ToLeader::Persisted(vec![used]));
+    rig.receive(A, ToLeader::Persisted(vec![used]));
     rig.flush();
     let nonce = Uuid::from_u128(u128::MAX);
     rig.now = Time(START.0 + SESSION_SPARE_MICROS - 1);
     let refused = [to(B, ToMember::SessionRefused { nonce })];
-    assert_eq!(rig.say(B, ToLeader::OpenSession { nonce }), refused, "no session is idle for long enough");
+    assert_eq!(rig.receive(B, ToLeader::OpenSession { nonce }), refused, "no session is idle for long enough");
     rig.now = rig.now.after(3);
     let last = rig.leader.status().last.0;
-    assert_eq!(rig.say(B, ToLeader::OpenSession { nonce }), []);
+    assert_eq!(rig.receive(B, ToLeader::OpenSession { nonce }), []);
     let bodies = vec![Body::CloseSession(SESSION), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 1, bodies, last));
-    // The next one in age has something pending, so it is the one after it.
+    // The next oldest session has a pending token, so the one after it is evicted.
     let nonce = Uuid::from_u128(u128::MAX - 1);
-    rig.say(B, ToLeader::OpenSession { nonce });
+    rig.receive(B, ToLeader::OpenSession { nonce });
     let bodies =
         vec![Body::CloseSession(SessionId { epoch: Epoch(3), lsn: Lsn(first + 1) }), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 3, bodies, last));
@@ -430,27 +430,27 @@ fn the_longest_idle_session_makes_room_for_another() {
 }
 
 #[test]
-fn members_that_disagree_are_told() {
+fn a_member_with_a_different_append_gets_a_conflict() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    rig.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     let other = Staged { digest: 99, ..staged(RED, 1, 1) };
-    assert_eq!(rig.say(B, ToLeader::Persisted(vec![other])), [to(B, ToMember::Conflict { token: token(1) })]);
-    assert_eq!(rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 1)])), []);
+    assert_eq!(rig.receive(B, ToLeader::Persisted(vec![other])), [to(B, ToMember::Conflict { token: token(1) })]);
+    assert_eq!(rig.receive(C, ToLeader::Persisted(vec![staged(RED, 1, 1)])), []);
     assert_eq!(rig.flush(), []);
 }
 
 #[test]
 fn late_tokens_are_completed_from_a_member_that_has_them() {
     let mut rig = Rig::serving();
-    rig.say(B, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    rig.receive(B, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     rig.flush();
     let due = START.after(COMPLETION_DELAY_MICROS);
     assert_eq!(rig.leader.next_deadline(), Some(due));
     rig.now = due;
     let pull = ToMember::Complete { token: token(1), from: B };
     assert_eq!(rig.input(Input::Tick), [to(A, pull.clone()), to(C, pull)]);
-    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
-    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    rig.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    rig.receive(C, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     assert_eq!(rig.flush(), [order(1, RED, 1)]);
     assert_eq!(rig.leader.next_deadline(), Some(START.after(SESSION_IDLE_MICROS)), "nothing is late");
 }
@@ -459,21 +459,21 @@ fn late_tokens_are_completed_from_a_member_that_has_them() {
 fn a_nonce_names_one_session_and_sessions_are_bounded() {
     let mut rig = Rig::serving();
     let nonce = Uuid::from_u128;
-    rig.say(A, ToLeader::OpenSession { nonce: nonce(1) });
-    rig.say(B, ToLeader::OpenSession { nonce: nonce(1) });
+    rig.receive(A, ToLeader::OpenSession { nonce: nonce(1) });
+    rig.receive(B, ToLeader::OpenSession { nonce: nonce(1) });
     let open = Body::OpenSession { nonce: nonce(1) };
     assert_eq!(rig.flush(), entries(12, vec![open.clone(), open.clone()], 11));
     assert_eq!(rig.leader.status().sessions, 2);
     for i in 3..=MAX_SESSIONS as u128 {
-        assert_eq!(rig.say(A, ToLeader::OpenSession { nonce: nonce(i) }), []);
+        assert_eq!(rig.receive(A, ToLeader::OpenSession { nonce: nonce(i) }), []);
         rig.flush();
         let last = rig.leader.status().last.0;
         rig.ack_all(last);
     }
     let refused = [to(C, ToMember::SessionRefused { nonce: nonce(0) })];
-    assert_eq!(rig.say(C, ToLeader::OpenSession { nonce: nonce(0) }), refused);
+    assert_eq!(rig.receive(C, ToLeader::OpenSession { nonce: nonce(0) }), refused);
     rig.flush();
-    assert_eq!(rig.say(C, ToLeader::OpenSession { nonce: nonce(1) }), [], "this one is open");
+    assert_eq!(rig.receive(C, ToLeader::OpenSession { nonce: nonce(1) }), [], "this nonce's session is already open");
     assert_eq!(rig.flush()[0], entries(rig.leader.status().last.0, vec![open], rig.leader.status().commit.0)[0]);
 }
 
@@ -481,73 +481,73 @@ fn a_nonce_names_one_session_and_sessions_are_bounded() {
 fn trims_are_written_once_and_only_forward() {
     let mut rig = Rig::serving();
     let trim = |counter| ToLeader::Trim { color: RED, upto: n(2, counter) };
-    rig.say(A, trim(5));
-    rig.say(B, trim(7));
-    rig.say(C, trim(6));
+    rig.receive(A, trim(5));
+    rig.receive(B, trim(7));
+    rig.receive(C, trim(6));
     assert_eq!(rig.flush(), entries(12, vec![Body::Trim { color: RED, upto: n(2, 7) }], 11));
-    rig.say(A, trim(7));
-    rig.say(B, trim(3));
+    rig.receive(A, trim(7));
+    rig.receive(B, trim(3));
     assert_eq!(rig.flush(), []);
-    rig.say(B, trim(8));
+    rig.receive(B, trim(8));
     assert_eq!(rig.flush(), entries(13, vec![Body::Trim { color: RED, upto: n(2, 8) }], 11));
 }
 
 #[test]
-fn notes_are_written_as_they_are_asked_for_and_keep_a_session_in_use() {
+fn concurrent_requests_for_a_note_share_one_entry() {
     let mut rig = Rig::serving();
     let decision = Token { shard: ShardId(4), session: SESSION, seq: 9 };
     let note = Note::Decide { decision, commit: true };
-    rig.say(A, ToLeader::Note(note.clone()));
-    rig.say(B, ToLeader::Note(note.clone()));
-    assert_eq!(rig.flush(), entries(12, vec![Body::Note(note.clone())], 11), "once for all who ask meanwhile");
-    rig.say(A, ToLeader::Note(note.clone()));
-    assert_eq!(rig.flush(), entries(13, vec![Body::Note(note)], 11), "and again for who asks later");
+    rig.receive(A, ToLeader::Note(note.clone()));
+    rig.receive(B, ToLeader::Note(note.clone()));
+    assert_eq!(rig.flush(), entries(12, vec![Body::Note(note.clone())], 11), "concurrent requests share one entry");
+    rig.receive(A, ToLeader::Note(note.clone()));
+    assert_eq!(rig.flush(), entries(13, vec![Body::Note(note)], 11), "a later request gets a new entry");
 }
 
 #[test]
 fn a_tail_needs_the_owner_and_then_every_member() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeader::TailAsk { ask: 7, color: RED });
-    rig.say(B, ToLeader::TailAsk { ask: 8, color: BLUE });
+    rig.receive(A, ToLeader::TailAsk { ask: 7, color: RED });
+    rig.receive(B, ToLeader::TailAsk { ask: 8, color: BLUE });
     let asked = |round, colors| Output::Parent(ToParent::Tails { round, colors });
     assert_eq!(rig.flush(), [asked(1, vec![RED, BLUE])]);
-    rig.say(C, ToLeader::TailAsk { ask: 9, color: RED });
+    rig.receive(C, ToLeader::TailAsk { ask: 9, color: RED });
     for member in [A, B, C] {
-        assert_eq!(rig.say(member, ToLeader::Confirmed { round: 1 }), [], "before the owner's answer");
+        assert_eq!(rig.receive(member, ToLeader::Confirmed { round: 1 }), [], "before the owner's answer");
     }
     let tails = vec![(RED, n(3, 0), Some(n(2, 4))), (BLUE, n(3, 6), None)];
     let answer = FromParent::Tails { round: 1, tails };
     assert_eq!(rig.input(Input::Parent(answer.clone())), to_all(&ToMember::Confirm { round: 1 }));
     assert_eq!((rig.input(Input::Parent(answer)), rig.ignored()), (vec![], 1));
     let end = Body::EpochEnd { color: RED, end: n(2, 4), next: Epoch(3) };
-    // What was granted of the other one has not come, so that it was lost: no reader is to wait for it.
+    // The grants of `BLUE` never arrived, so they are lost and no reader may wait for them.
     let hole = Body::Hole { color: BLUE, first: n(3, 0), count: 6 };
     assert_eq!(rig.flush(), entries(12, vec![lost(0, 4), end, hole], 11), "one round at a time");
-    assert_eq!(rig.say(A, ToLeader::Confirmed { round: 1 }), []);
-    assert_eq!(rig.say(C, ToLeader::Confirmed { round: 1 }), []);
+    assert_eq!(rig.receive(A, ToLeader::Confirmed { round: 1 }), []);
+    assert_eq!(rig.receive(C, ToLeader::Confirmed { round: 1 }), []);
     let tail = |ask, tail, after| ToMember::Tail { ask, tail, after: Lsn(after) };
-    let told = [to(A, tail(7, n(3, 0), 13)), to(B, tail(8, n(3, 6), 14))];
-    assert_eq!(rig.say(B, ToLeader::Confirmed { round: 1 }), told);
+    let answers = [to(A, tail(7, n(3, 0), 13)), to(B, tail(8, n(3, 6), 14))];
+    assert_eq!(rig.receive(B, ToLeader::Confirmed { round: 1 }), answers);
     assert_eq!(rig.flush(), [asked(2, vec![RED])]);
     let tails = vec![(RED, n(3, 0), Some(n(2, 4)))];
     rig.input(Input::Parent(FromParent::Tails { round: 2, tails }));
     assert_eq!(rig.flush(), [], "the end is written already");
-    let told = [A, B, C].map(|member| rig.say(member, ToLeader::Confirmed { round: 2 })).concat();
-    assert_eq!(told, [to(C, tail(9, n(3, 0), 13))]);
+    let answers = [A, B, C].map(|member| rig.receive(member, ToLeader::Confirmed { round: 2 })).concat();
+    assert_eq!(answers, [to(C, tail(9, n(3, 0), 13))]);
 }
 
 #[test]
-fn with_too_much_uncommitted_numbers_wait() {
+fn requests_wait_while_too_many_entries_are_uncommitted() {
     let mut rig = Rig::serving();
     for i in 0..MAX_UNCOMMITTED_ENTRIES as u32 {
-        rig.say(A, ToLeader::Trim { color: RED, upto: n(2, i) });
+        rig.receive(A, ToLeader::Trim { color: RED, upto: n(2, i) });
         rig.flush();
     }
-    rig.all_have(&[staged(RED, 1, 1)]);
-    rig.say(A, ToLeader::Trim { color: RED, upto: n(2, 5000) });
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
+    rig.receive(A, ToLeader::Trim { color: RED, upto: n(2, 5000) });
     assert_eq!(rig.flush(), []);
     let nonce = Uuid::from_u128(1);
-    assert_eq!(rig.say(A, ToLeader::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
+    assert_eq!(rig.receive(A, ToLeader::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
     rig.ack_all(13);
     let last = rig.leader.status().last.0;
     let mut expected = entries(last + 1, vec![Body::Trim { color: RED, upto: n(2, 5000) }], 13);
@@ -556,29 +556,33 @@ fn with_too_much_uncommitted_numbers_wait() {
 }
 
 #[test]
-fn a_seal_is_answered_with_all_that_was_granted_so_far() {
+fn the_answer_to_a_seal_includes_all_grants() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 2), staged(BLUE, 2, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 2), staged(BLUE, 2, 1)]);
     rig.flush();
     rig.input(grant(1, RED, n(3, 0), 2, Some(n(2, 8))));
     let sealed = |by, colors| [Output::Parent(ToParent::Sealed { by, nth: 0, colors })];
-    assert_eq!(rig.seal(9), sealed(by(9), vec![ColorEnd::narrow(RED, n(3, 2), false)]), "nothing of it is sent yet");
+    assert_eq!(
+        rig.seal(9),
+        sealed(by(9), vec![ColorEnd::narrow(RED, n(3, 2), false)]),
+        "the report includes unsent entries"
+    );
     rig.input(grant(2, BLUE, n(3, 0), 1, None));
     let both = vec![ColorEnd::narrow(RED, n(3, 2), false), ColorEnd::narrow(BLUE, n(3, 1), false)];
     assert_eq!(rig.seal(10), sealed(by(10), both));
 }
 
 #[test]
-fn numbers_that_were_lost_on_the_way_become_a_hole() {
+fn numbers_lost_in_flight_become_a_hole() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 2)]);
+    rig.stage_on_all(&[staged(RED, 1, 2)]);
     rig.flush();
     rig.input(grant(1, RED, n(3, 4), 2, Some(n(2, 8))));
     let end = Body::EpochEnd { color: RED, end: n(2, 8), next: Epoch(3) };
     let hole = |counter, count| Body::Hole { color: RED, first: n(3, counter), count };
     let run = |seq, counter| Body::Assign(vec![Assign::one(token(seq), RED, n(3, counter), 2)]);
     assert_eq!(rig.flush(), entries(12, vec![lost(0, 8), end, hole(0, 4), run(1, 4)], 11));
-    rig.all_have(&[staged(RED, 2, 2)]);
+    rig.stage_on_all(&[staged(RED, 2, 2)]);
     rig.flush();
     rig.input(grant(2, RED, n(3, 9), 2, Some(n(2, 8))));
     assert_eq!(rig.flush(), entries(16, vec![hole(6, 3), run(2, 9)], 11));
@@ -587,7 +591,7 @@ fn numbers_that_were_lost_on_the_way_become_a_hole() {
 #[test]
 fn numbers_of_a_wide_color_are_settled_here_and_stable_everywhere() {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(WIDE, 1, 2), staged(WIDE, 2, 1)]);
+    rig.stage_on_all(&[staged(WIDE, 1, 2), staged(WIDE, 2, 1)]);
     assert_eq!(rig.flush(), [order(1, WIDE, 3)]);
     rig.input(grant(1, WIDE, n(3, 4), 3, None));
     let run = Assign::one(token(1), WIDE, n(3, 4), 2);
@@ -614,16 +618,16 @@ fn numbers_of_a_wide_color_are_settled_here_and_stable_everywhere() {
 }
 
 #[test]
-fn a_wide_color_that_is_asked_about_is_followed() {
+fn a_tail_query_makes_the_leader_follow_a_wide_color() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeader::TailAsk { ask: 1, color: RED });
-    rig.say(A, ToLeader::TailAsk { ask: 2, color: WIDE });
+    rig.receive(A, ToLeader::TailAsk { ask: 1, color: RED });
+    rig.receive(A, ToLeader::TailAsk { ask: 2, color: WIDE });
     let followed = vec![ColorEnd::narrow(WIDE, SeqNum::MIN, false)];
     assert_eq!(rig.seal(9), [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: followed })]);
 }
 
 #[test]
-fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
+fn a_new_leader_merges_the_members_reports_on_a_wide_color() {
     let mut rig = Rig::sealing();
     let end = |stable, own: &[(u32, u32)]| ColorEnd {
         stable,
@@ -632,9 +636,9 @@ fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
     };
     let log = [entry(11, 2, Body::Assign(vec![Assign::one(token(1), WIDE, n(2, 9), 2)]))];
     let sealed = |report, end| ToLeader::Sealed(Box::new(SealReport { colors: vec![end], ..report }));
-    rig.say(A, sealed(report(&log, &[]), end(n(2, 3), &[(3, 2), (7, 2)])));
-    rig.say(B, sealed(report(&[], &[]), end(n(2, 6), &[(7, 2)])));
-    rig.say(C, sealed(report(&[], &[]), end(n(2, 1), &[(1, 4), (7, 2)])));
+    rig.receive(A, sealed(report(&log, &[]), end(n(2, 3), &[(3, 2), (7, 2)])));
+    rig.receive(B, sealed(report(&[], &[]), end(n(2, 6), &[(7, 2)])));
+    rig.receive(C, sealed(report(&[], &[]), end(n(2, 1), &[(1, 4), (7, 2)])));
     rig.flush();
     rig.ack_all(12);
     let expected = ColorEnd { end: n(2, 11), ..end(n(2, 6), &[(7, 4)]) };
@@ -642,28 +646,28 @@ fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
     assert_eq!(rig.seal(9), [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: vec![expected] }), settle]);
 }
 
-/// Metadata that went back gives epochs out again.
+/// Metadata that was rolled back reuses epochs.
 #[test]
 fn a_leader_that_is_not_above_all_epochs_has_its_position_claimed_again() {
     for newest in [3, 4] {
         let mut rig = Rig::sealing();
-        assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(&[], &[])))), []);
-        // As a member that follows a newer leader says, or whose log has entries of one.
+        assert_eq!(rig.receive(A, ToLeader::Sealed(Box::new(report(&[], &[])))), []);
+        // The report of a member that follows a newer leader, or has entries from one.
         let newer = SealReport { last: (Epoch(newest), Lsn(10)), ..report(&[], &[]) };
-        assert_eq!(rig.say(B, ToLeader::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
-        assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(newer))), [], "once");
+        assert_eq!(rig.receive(B, ToLeader::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
+        assert_eq!(rig.receive(C, ToLeader::Sealed(Box::new(newer))), [], "once");
     }
 }
 
 /// A serving leader with a request in flight.
 pub(super) fn serving_with_a_request() -> ShardLeader {
     let mut rig = Rig::serving();
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     assert_eq!((rig.flush(), rig.leader.validate()), (vec![order(1, RED, 1)], Ok(())));
     rig.leader
 }
 
-/// The leader breaks the invariant that has these words.
+/// Asserts that the leader breaks the invariant whose description contains `words`.
 pub(super) fn assert_caught(leader: ShardLeader, words: &str) {
     assert!(leader.validate().is_err_and(|broken| broken.contains(words)), "{:?}", leader.validate());
 }
@@ -693,7 +697,7 @@ fn a_wrong_state_is_caught() {
     assert_caught(serving(&joins_early), "while a learner joins");
     let pauses = |leader: &mut ShardLeader| {
         add_learner(leader);
-        leader.cx.views.set_step(views::Step::CatchingUp(START));
+        leader.cx.views.set_step(views::LearnerStep::CatchingUp(START));
     };
     assert_caught(sealing(&pauses), "not paused before the first");
 }
@@ -710,8 +714,8 @@ fn a_step_checks_the_invariants() {
 #[test]
 fn ignored_messages_are_counted_by_cause() {
     let mut rig = Rig::serving();
-    rig.say(ReplicaId(99), ToLeader::Acked(Lsn(11)));
-    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
+    rig.receive(ReplicaId(99), ToLeader::Acked(Lsn(11)));
+    rig.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
     rig.ack_all(12);
     assert_eq!((rig.leader.cx.ignored, rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

@@ -88,34 +88,35 @@ struct Pending {
     records: u32,
     digest: u64,
     /// The members that have it.
-    have: MemberSet,
+    holders: MemberSet,
     /// The members that have a different append under this token, and were sent `Conflict`.
-    differ: MemberSet,
+    conflicting: MemberSet,
     /// Whether every needed member has reported the token.
     complete: bool,
     times_late: u32,
 }
 
 impl Pending {
-    /// The members whose report is still to come; none once the token is complete or in dispute everywhere.
+    /// The members whose report is awaited; none once the token is complete or all others have reported a conflict.
     fn lacking(&self, needed: MemberSet) -> MemberSet {
-        if self.complete { MemberSet::default() } else { needed - self.have - self.differ }
+        if self.complete { MemberSet::default() } else { needed - self.holders - self.conflicting }
     }
 
     /// Whether it may still become complete without its client: a member has it, and no other has another append.
     fn may_complete(&self, needed: MemberSet) -> bool {
-        (self.differ & needed).is_empty() && !(self.have & needed).is_empty()
+        (self.conflicting & needed).is_empty() && !(self.holders & needed).is_empty()
     }
 }
 
 impl Queues {
-    fn of(&mut self, color: Color) -> &mut Queue {
+    fn queue_mut(&mut self, color: Color) -> &mut Queue {
         if self.by_color.len() > self.prune_at.max(MIN_QUEUES_TO_PRUNE) {
             // No client has this many seqs open, so it has given up any append that arrives so late.
             let newest = self.by_color.values().map(|q| q.waiting.back().map_or(0, |seq| *seq).max(q.watermark)).max();
             let watermark = newest.unwrap_or_default().saturating_sub(TOKEN_WINDOW).max(self.watermark);
             self.by_color.retain(|_, queue| !queue.waiting.is_empty() || queue.watermark > watermark);
-            (self.watermark, self.prune_at) = (watermark, 2 * self.by_color.len());
+            self.watermark = watermark;
+            self.prune_at = 2 * self.by_color.len();
         }
         self.by_color.entry(color).or_insert_with(|| Queue { watermark: self.watermark, ..Queue::default() })
     }
@@ -142,13 +143,13 @@ impl Queue {
         alone
     }
 
-    /// Releases complete tokens up to the first that waits for a member, and skips those that no member has any more or
-    /// that members disagree on. `like` is any token of the session.
+    /// Releases complete tokens up to the first that waits for a member. Skips tokens that no member has any more or
+    /// that members disagree on. `session_token` is any token of the session.
     fn release(
         &mut self,
         needed: MemberSet,
         pending: &mut FxHashMap<u64, Pending>,
-        like: Token,
+        session_token: Token,
         out: &mut Vec<Staged>,
     ) {
         while self.complete > 0
@@ -157,7 +158,7 @@ impl Queue {
             match pending.get(&seq) {
                 Some(&Pending { complete: true, color, records, digest, .. }) => {
                     self.complete -= 1;
-                    out.push(Staged { token: Token { seq, ..like }, color, records, digest });
+                    out.push(Staged { token: Token { seq, ..session_token }, color, records, digest });
                 }
                 Some(token) if token.may_complete(needed) => return,
                 _ => _ = pending.remove(&seq),
@@ -170,9 +171,9 @@ impl Queue {
 
 /// A late token: the members that have it, and those that must pull it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Late {
+pub(super) struct LateToken {
     pub(super) token: Token,
-    pub(super) have: MemberSet,
+    pub(super) holders: MemberSet,
     pub(super) lacking: MemberSet,
 }
 
@@ -202,18 +203,20 @@ impl Tokens {
         reports: &[Staged],
         ignored: &mut Ignored,
     ) -> (Vec<Staged>, Vec<Token>) {
-        let (mut released, mut conflicts, needed) = (Vec::new(), Vec::new(), self.needed);
-        for of_session in reports.chunk_by(|one, next| one.token.session == next.token.session) {
-            let first = of_session[0].token;
+        let mut released = Vec::new();
+        let mut conflicts = Vec::new();
+        let needed = self.needed;
+        for session_reports in reports.chunk_by(|one, next| one.token.session == next.token.session) {
+            let first = session_reports[0].token;
             let Some(Session { last_used, pending, queues, .. }) = self.sessions.get_mut(&first.session) else {
-                ignored.stale += of_session.len() as u64;
+                ignored.stale += session_reports.len() as u64;
                 continue;
             };
             *last_used = now;
-            let mut disputed = Vec::new();
-            for of_color in of_session.chunk_by(|one, next| one.color == next.color) {
-                let queue = queues.of(of_color[0].color);
-                for staged in of_color {
+            let mut conflicting_colors = Vec::new();
+            for color_reports in session_reports.chunk_by(|one, next| one.color == next.color) {
+                let queue = queues.queue_mut(color_reports[0].color);
+                for staged in color_reports {
                     let Staged { token, color, records, digest } = *staged;
                     if token.shard != self.shard || records == 0 {
                         ignored.malformed += 1;
@@ -230,11 +233,11 @@ impl Tokens {
                         }
                     };
                     if (known.color, known.records, known.digest) != (color, records, digest) {
-                        if known.differ.insert(slot) {
+                        if known.conflicting.insert(slot) {
                             conflicts.push(token);
-                            disputed.push(known.color);
+                            conflicting_colors.push(known.color);
                         }
-                    } else if known.have.insert(slot) && !known.complete && needed.is_subset(known.have) {
+                    } else if known.holders.insert(slot) && !known.complete && needed.is_subset(known.holders) {
                         known.complete = true;
                         if queue.mark_complete(token.seq) {
                             released.push(*staged);
@@ -244,7 +247,9 @@ impl Tokens {
                     }
                 }
             }
-            disputed.into_iter().for_each(|color| queues.of(color).release(needed, pending, first, &mut released));
+            conflicting_colors
+                .into_iter()
+                .for_each(|color| queues.queue_mut(color).release(needed, pending, first, &mut released));
         }
         (released, conflicts)
     }
@@ -258,7 +263,7 @@ impl Tokens {
     /// Raises the watermark past a numbered run, so that earlier tokens of its session and color are ignored.
     pub(super) fn advance_past(&mut self, run: &Assign) {
         if let Some(session) = self.sessions.get_mut(&run.token.session) {
-            let queue = session.queues.of(run.color);
+            let queue = session.queues.queue_mut(run.color);
             queue.watermark = queue.watermark.max(run.token.seq + u64::from(run.tokens) - 1);
         }
     }
@@ -305,9 +310,9 @@ impl Tokens {
     /// releases, since a token that no member has is not waited for.
     pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
         let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
-        self.recount(now, |token, have| {
+        self.recount(now, |token, holders| {
             if !has.contains(&token) {
-                have.remove(slot);
+                holders.remove(slot);
             }
         })
     }
@@ -316,15 +321,16 @@ impl Tokens {
     /// released ones, in order. Tokens that are no longer complete become late at once, keeping the order in which
     /// members must pull them.
     fn recount(&mut self, now: Time, update: impl Fn(Token, &mut MemberSet)) -> Vec<Staged> {
-        let (mut released, mut late) = (Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut late = Vec::new();
         for (session, Session { pending, queues, .. }) in &mut self.sessions {
             let token = |seq| Token { shard: self.shard, session: *session, seq };
             for queue in queues.by_color.values_mut() {
                 queue.complete = 0;
                 for seq in &queue.waiting {
                     let Some(known) = pending.get_mut(seq) else { continue };
-                    update(token(*seq), &mut known.have);
-                    let was_complete = std::mem::replace(&mut known.complete, self.needed.is_subset(known.have));
+                    update(token(*seq), &mut known.holders);
+                    let was_complete = std::mem::replace(&mut known.complete, self.needed.is_subset(known.holders));
                     queue.complete += usize::from(known.complete);
                     late.extend((was_complete && !known.complete).then(|| token(*seq)));
                 }
@@ -342,7 +348,7 @@ impl Tokens {
         if let Some(Session { pending, queues, .. }) = self.sessions.get_mut(&token.session)
             && let Some(known) = pending.get(&token.seq)
         {
-            let queue = queues.of(known.color);
+            let queue = queues.queue_mut(known.color);
             queue.insert(token.seq);
             queue.watermark = queue.watermark.min(token.seq - 1);
         }
@@ -351,14 +357,14 @@ impl Tokens {
     /// Whether one of these members has each token that was complete and is not settled.
     pub(super) fn all_held_by(&self, members: MemberSet) -> bool {
         let mut pending = self.sessions.values().flat_map(|session| session.pending.values());
-        pending.all(|pending| !pending.complete || !(pending.have & members).is_empty())
+        pending.all(|pending| !pending.complete || !(pending.holders & members).is_empty())
     }
 
     /// Discards a replica's reports.
     pub(super) fn forget_member(&mut self, slot: usize) {
         for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
-            pending.have.remove(slot);
-            pending.differ.remove(slot);
+            pending.holders.remove(slot);
+            pending.conflicting.remove(slot);
         }
     }
 
@@ -382,15 +388,17 @@ impl Tokens {
     /// The members that lack a token which they can pull from a member that is not `stalled`.
     pub(super) fn lacking(&self, stalled: MemberSet) -> MemberSet {
         let oldest = self.incomplete.iter().take(MAX_SCANNED).filter_map(|(_, token)| self.awaited(*token));
-        oldest.filter(|late| !late.have.is_subset(stalled)).fold(MemberSet::default(), |all, late| all | late.lacking)
+        oldest
+            .filter(|late| !late.holders.is_subset(stalled))
+            .fold(MemberSet::default(), |all, late| all | late.lacking)
     }
 
     /// The members that have and that lack a token. `None` if it waits for no report.
-    fn awaited(&self, token: Token) -> Option<Late> {
+    fn awaited(&self, token: Token) -> Option<LateToken> {
         let pending = self.sessions.get(&token.session)?.pending.get(&token.seq)?;
         let lacking = pending.lacking(self.needed);
         // Nothing can be pulled from a former member.
-        (!lacking.is_empty()).then_some(Late { token, have: pending.have & self.needed, lacking })
+        (!lacking.is_empty()).then_some(LateToken { token, holders: pending.holders & self.needed, lacking })
     }
 
     /// Drops the oldest queued tokens that wait for no report, so that [`Tokens::next_deadline`] is accurate.
@@ -402,8 +410,9 @@ impl Tokens {
 
     /// Returns the late tokens, and queues each again with the same delay. If there are many, each is returned only
     /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
-    pub(super) fn take_late(&mut self, now: Time) -> Vec<Late> {
-        let (mut list, are_few) = (Vec::new(), self.incomplete.len() <= MAX_SCANNED);
+    pub(super) fn take_late(&mut self, now: Time) -> Vec<LateToken> {
+        let mut list = Vec::new();
+        let are_few = self.incomplete.len() <= MAX_SCANNED;
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(late) = self.awaited(token)
                 && let Some(pending) = self.sessions.get_mut(&token.session).and_then(|s| s.pending.get_mut(&token.seq))
@@ -510,7 +519,7 @@ mod tests {
         tokens
     }
 
-    /// What becomes complete, what is in conflict, how many are not counted.
+    /// Returns the released tokens, the conflicts and the number of ignored reports.
     fn report(tokens: &mut Tokens, now: Time, member: usize, list: &[Staged]) -> (Vec<Staged>, Vec<Token>, u64) {
         let mut ignored = Ignored::default();
         let (complete, conflicts) = tokens.report(now, member, list, &mut ignored);
@@ -544,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_told_once_and_never_complete() {
+    fn a_conflict_is_reported_once_and_never_completes() {
         let others = [
             Staged { digest: 78, ..staged(1) },
             Staged { records: 3, ..staged(1) },
@@ -562,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_no_open_session_are_not_counted() {
+    fn invalid_reports_are_ignored() {
         let mut t = tokens();
         let mut elsewhere = staged(1);
         elsewhere.token.shard = ShardId(5);
@@ -574,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_late_comes_again_until_it_is_complete() {
+    fn a_late_token_is_retried_until_it_is_complete() {
         let mut t = tokens();
         report(&mut t, START, 0, &[staged(1), staged(2), staged(3)]);
         report(&mut t, START, 1, &[staged(1), staged(2)]);
@@ -583,10 +592,10 @@ mod tests {
         let due = START.after(COMPLETION_DELAY_MICROS);
         assert_eq!(t.next_deadline(), Some(due));
         assert_eq!(t.take_late(Time(due.0 - 1)), []);
-        let expected = |have: usize, lacking: &[usize], seq| {
+        let expected = |holders: usize, lacking: &[usize], seq| {
             let mut set = MemberSet::default();
             lacking.iter().for_each(|member| assert!(set.insert(*member)));
-            Late { token: staged(seq).token, have: MemberSet::first(have), lacking: set }
+            LateToken { token: staged(seq).token, holders: MemberSet::first(holders), lacking: set }
         };
         assert_eq!(t.take_late(due), [expected(2, &[2], 2), expected(1, &[1, 2], 3)]);
         assert_eq!(t.take_late(due), []);
@@ -596,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn many_that_are_late_come_again_seldom() {
+    fn many_late_tokens_are_retried_less_often() {
         let mut t = tokens();
         report(&mut t, START, 0, &(1..=1000).map(staged).collect::<Vec<_>>());
         let late: Vec<_> = (1..=11).map(|nth| t.take_late(START.after(nth * COMPLETION_DELAY_MICROS)).len()).collect();
@@ -604,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_is_used_otherwise_is_not_idle() {
+    fn a_touched_session_is_not_idle() {
         let mut t = tokens();
         t.touch(START.after(1), SESSION);
         assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
@@ -628,9 +637,9 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_closed_for_its_client_unless_something_of_it_is_pending() {
+    fn a_client_closes_its_session_unless_a_token_is_pending() {
         let mut t = tokens();
-        assert!(!t.close(SessionId { lsn: Lsn(3), ..SESSION }), "of no open session");
+        assert!(!t.close(SessionId { lsn: Lsn(3), ..SESSION }), "the session is not open");
         let closes = |t: &mut Tokens| (t.close(SESSION), t.is_open(SESSION));
         report(&mut t, START, 0, &[staged(1)]);
         assert_eq!(closes(&mut t), (false, true), "members are awaited");
@@ -642,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_to_spare_is_the_one_that_is_idle_for_longest() {
+    fn the_longest_idle_session_is_evicted() {
         let session = |lsn| SessionId { lsn: Lsn(lsn), ..SESSION };
         let mut t = tokens();
         t.open(START.after(2), session(3), None);
@@ -673,23 +682,23 @@ mod tests {
         report(&mut t, START, 0, &[staged(1)]);
         assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
         (1..3).for_each(|member| _ = report(&mut t, START, member, &[Staged { digest: 1, ..staged(1) }]));
-        assert_eq!(t.close_idle(START.after(3 * SESSION_IDLE_MICROS)), [SESSION], "a dispute is not waited for");
+        assert_eq!(t.close_idle(START.after(3 * SESSION_IDLE_MICROS)), [SESSION], "a conflict is not waited for");
     }
 
     #[test]
-    fn what_an_earlier_incarnation_numbered_is_not_pending() {
+    fn a_token_numbered_by_an_earlier_incarnation_is_not_pending() {
         let mut tokens = tokens();
         let run = Assign::one(staged(1).token, Color(1), SeqNum::new(Epoch(1), 0), 2);
         tokens.mark_numbered(&run);
         let late = report(&mut tokens, START, 0, &[staged(1), staged(2)]);
-        assert_eq!((late, tokens.pending()), ((vec![], vec![], 0), 1), "only the other one");
+        assert_eq!((late, tokens.pending()), ((vec![], vec![], 0), 1), "only token 2 is pending");
         tokens.forget(&run);
         report(&mut tokens, START, 0, &[staged(1)]);
-        assert_eq!(tokens.pending(), 1, "nor once that is committed");
+        assert_eq!(tokens.pending(), 1, "token 1 is also ignored after its commit");
     }
 
     #[test]
-    fn a_session_s_tokens_of_a_color_come_in_order() {
+    fn tokens_of_one_session_and_color_are_released_in_order() {
         let mut t = tokens();
         let blue = Staged { color: Color(2), ..staged(3) };
         report(&mut t, START, 0, &[staged(1), staged(2), blue, staged(4)]);
@@ -712,7 +721,7 @@ mod tests {
 
     #[test]
     fn a_token_that_cannot_complete_is_not_waited_for() {
-        // Two members disagree on the first, and only one that is dropped has the second.
+        // Two members disagree on token 1, and only the member that is dropped has token 2.
         let mut t = tokens();
         report(&mut t, START, 0, &[staged(1), staged(2), staged(3)]);
         report(&mut t, START, 1, &[Staged { digest: 1, ..staged(1) }, staged(3)]);
@@ -722,7 +731,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_keeps_its_place() {
+    fn a_requeued_token_keeps_its_order() {
         let mut t = tokens();
         (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1), staged(2), staged(3)]));
         // The new member has the last one only.
@@ -734,25 +743,25 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_in_its_order_needs_a_new_member_too() {
+    fn an_unreleased_token_needs_a_new_member_too() {
         let mut t = tokens();
         (0..2).for_each(|member| _ = report(&mut t, START, member, &[staged(1), staged(2)]));
         assert_eq!(report(&mut t, START, 2, &[staged(2)]).0, []);
         assert_eq!(t.set_needed(START, MemberSet::first(4)), []);
         assert_eq!(report(&mut t, START, 3, &[staged(1)]).0, []);
         assert_eq!(report(&mut t, START, 2, &[staged(1)]).0, [staged(1)]);
-        assert_eq!(t.take_late(START).len(), 1, "the new member is to get the other at once");
+        assert_eq!(t.take_late(START).len(), 1, "the new member must pull token 2 at once");
         assert_eq!(report(&mut t, START, 3, &[staged(2)]).0, [staged(2)]);
     }
 
     #[test]
-    fn what_a_member_has_lost_is_not_waited_for() {
+    fn a_token_that_its_only_holder_lost_is_not_waited_for() {
         let mut t = tokens();
-        // Only the first has the first one, and says later that it has not.
+        // Only member 0 has token 1, and its next report lacks it.
         report(&mut t, START, 0, &[staged(1), staged(2)]);
         (1..3).for_each(|member| _ = report(&mut t, START, member, &[staged(2), staged(3)]));
         assert_eq!(t.resync(START, 0, &[staged(2)]), [staged(2)]);
-        // Another one has the last, and loses it.
+        // Member 1 has token 3, and loses it.
         assert_eq!(t.resync(START, 1, &[]), []);
         assert_eq!(report(&mut t, START, 0, &[staged(3)]).0, []);
         assert_eq!(report(&mut t, START, 1, &[staged(3)]).0, [staged(3)]);

@@ -1,4 +1,4 @@
-//! One test beside each rule of a changing view.
+//! One test for each rule of view changes.
 
 use std::sync::Arc;
 
@@ -81,14 +81,14 @@ impl Rig {
         Self { leader, now: START }
     }
 
-    /// Serves with its `NewView` at 11, all acknowledged, under a parent that has sealed it.
+    /// A serving leader whose `NewView` at LSN 11 is committed, and which has answered its parent's seal.
     fn serving(members: &[ReplicaId], min_view: u32) -> Self {
         let mut rig = Self::sealing(members, min_view);
         for member in members {
-            rig.say(*member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
+            rig.receive(*member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
         }
         rig.flush();
-        members.iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(11))));
+        members.iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(11))));
         rig.flush();
         rig.input(Input::Parent(FromParent::Seal { by: me(), nth: 0 }));
         rig
@@ -100,7 +100,7 @@ impl Rig {
         out
     }
 
-    fn say(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
+    fn receive(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
         self.input(Input::Member { from, message: LeaderEnvelope { leader: me(), message } })
     }
 
@@ -110,7 +110,7 @@ impl Rig {
         out
     }
 
-    /// All that comes of the time going on so far, with a tick at each deadline, questions for records aside.
+    /// Advances the time with a tick at each deadline, and returns all outputs except requests to pull records.
     fn wait(&mut self, micros: u64) -> Vec<Output> {
         let until = self.now.after(micros);
         let mut all = Vec::new();
@@ -126,36 +126,36 @@ impl Rig {
         all
     }
 
-    fn order(&mut self, seq: u64, members: &[ReplicaId]) {
-        members.iter().for_each(|member| _ = self.say(*member, ToLeader::Persisted(vec![staged(seq)])));
+    fn stage_on(&mut self, seq: u64, members: &[ReplicaId]) {
+        members.iter().for_each(|member| _ = self.receive(*member, ToLeader::Persisted(vec![staged(seq)])));
     }
 
     fn grant(&mut self, batch: u64, counter: u32) -> Vec<Output> {
         self.input(Input::Parent(FromParent::Grant { batch, color: RED, first: n(counter), count: 1, ends: None }))
     }
 
-    /// Has D copied, and following from `upto` on.
+    /// Adds D as a learner that has copied up to `upto`.
     fn learner_follows(&mut self, upto: u64) -> Vec<Output> {
         self.input(Input::Present(D));
         assert_eq!(self.wait(0), [to(D, ToMember::Seal)]);
         assert_eq!(
-            self.say(D, ToLeader::Sealed(Box::new(report(3)))),
+            self.receive(D, ToLeader::Sealed(Box::new(report(3)))),
             [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]
         );
-        self.say(D, ToLeader::Learned { upto: Lsn(upto) })
+        self.receive(D, ToLeader::Learned { upto: Lsn(upto) })
     }
 }
 
 #[test]
-fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
+fn a_stalled_member_is_dropped_and_waiting_appends_continue() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.order(1, &[A, B, C]);
+    rig.stage_on(1, &[A, B, C]);
     rig.flush();
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B, C], 12, vec![assign(1, 0)], 11));
-    rig.say(A, ToLeader::Acked(Lsn(12)));
-    rig.say(B, ToLeader::Acked(Lsn(12)));
-    rig.order(2, &[A, B]);
+    rig.receive(A, ToLeader::Acked(Lsn(12)));
+    rig.receive(B, ToLeader::Acked(Lsn(12)));
+    rig.stage_on(2, &[A, B]);
     rig.flush();
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS - 1), []);
     let (old, new) = (view(1, &[A, B, C]), view(2, &[A, B]));
@@ -163,82 +163,82 @@ fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
     assert_eq!(
         (rig.leader.status().commit, rig.wait(5_000_000)),
         (Lsn(11), vec![]),
-        "both views count until it is known"
+        "both views are in force until the outcome is known"
     );
 
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     let mut expected = entries(&[A, B], 13, vec![Body::NewView(new)], 12);
     expected.push(Output::Parent(ToParent::Order { batch: 2, color: RED, count: 1 }));
     assert_eq!((rig.flush(), rig.leader.status().commit), (expected, Lsn(12)));
-    assert_eq!((rig.say(C, ToLeader::Acked(Lsn(13))), rig.leader.status().ignored), (vec![], 1));
+    assert_eq!((rig.receive(C, ToLeader::Acked(Lsn(13))), rig.leader.status().ignored), (vec![], 1));
 }
 
 #[test]
 fn progress_keeps_a_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     for seq in 1..30 {
-        rig.order(seq, &[A, B, C]);
+        rig.stage_on(seq, &[A, B, C]);
         rig.flush();
         rig.grant(seq, seq as u32 - 1);
         rig.flush();
-        [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(11 + seq))));
-        rig.say(C, ToLeader::Acked(Lsn(10 + seq)));
+        [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(11 + seq))));
+        rig.receive(C, ToLeader::Acked(Lsn(10 + seq)));
         rig.flush();
         assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 3), [], "{seq}");
     }
 }
 
 #[test]
-fn one_that_confirms_tails_and_acknowledges_nothing_is_dropped() {
+fn a_member_that_confirms_tails_but_acknowledges_nothing_is_dropped() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.order(1, &[A, B, C]);
+    rig.stage_on(1, &[A, B, C]);
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
-    // A reader asks all the time, and C, whose store has failed, answers.
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
+    // A reader queries the tail continually, and C confirms although its store has failed.
     let (mut seen, dropped) = (Vec::new(), change(view(1, &[A, B, C]), view(2, &[A, B])));
     for round in 1..=8 {
-        rig.say(A, ToLeader::TailAsk { ask: round, color: RED });
+        rig.receive(A, ToLeader::TailAsk { ask: round, color: RED });
         rig.flush();
         rig.input(Input::Parent(FromParent::Tails { round, tails: vec![(RED, n(1), None)] }));
-        [A, B, C].iter().for_each(|member| _ = rig.say(*member, ToLeader::Confirmed { round }));
+        [A, B, C].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Confirmed { round }));
         seen.extend(rig.wait(REPLICA_TIMEOUT_MICROS / 4));
     }
     assert_eq!(seen, [dropped]);
 }
 
 #[test]
-fn a_view_keeps_its_least_and_an_idle_shard_drops_nobody() {
+fn a_view_keeps_min_view_members_and_an_idle_shard_drops_none() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     assert_eq!((rig.wait(10 * REPLICA_TIMEOUT_MICROS), rig.leader.next_deadline().is_some()), (vec![], true));
-    rig.order(1, &[A]);
+    rig.stage_on(1, &[A]);
     rig.flush();
     assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one of three is too few");
-    rig.say(B, ToLeader::Persisted(vec![staged(1)]));
+    rig.receive(B, ToLeader::Persisted(vec![staged(1)]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
 }
 
 #[test]
 fn silent_members_are_dropped_before_the_log_is_recovered() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
-    rig.say(C, ToLeader::Sealed(Box::new(report(10))));
-    assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one alone may not put out the others");
-    rig.say(B, ToLeader::Sealed(Box::new(report(10))));
+    rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
+    assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one member is fewer than min_view");
+    rig.receive(B, ToLeader::Sealed(Box::new(report(10))));
     let (old, new) = (view(1, &[A, B, C]), view(2, &[B, C]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(old, new.clone())]);
-    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(10)))), [], "it is not known whether it is a member");
+    assert_eq!(rig.receive(A, ToLeader::Sealed(Box::new(report(10)))), [], "it is not known whether it is a member");
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 11, vec![Body::NewView(new)], 10));
-    rig.say(B, ToLeader::Acked(Lsn(11)));
-    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(11))), [Output::Serving]);
+    rig.receive(B, ToLeader::Acked(Lsn(11)));
+    assert_eq!(rig.receive(C, ToLeader::Acked(Lsn(11))), [Output::Serving]);
 }
 
 #[test]
-fn a_change_that_was_refused_leaves_the_view_and_a_deposed_leader_stops() {
+fn a_refused_change_keeps_the_view_and_a_deposed_leader_stops() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
-    rig.say(B, ToLeader::Sealed(Box::new(report(10))));
-    rig.say(C, ToLeader::Sealed(Box::new(report(10))));
+    rig.receive(B, ToLeader::Sealed(Box::new(report(10))));
+    rig.receive(C, ToLeader::Sealed(Box::new(report(10))));
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).len(), 1);
     rig.input(Input::View(ViewOutcome::Refused));
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).len(), 1, "it asks again");
@@ -246,86 +246,97 @@ fn a_change_that_was_refused_leaves_the_view_and_a_deposed_leader_stops() {
 }
 
 #[test]
-fn a_member_that_lost_what_it_was_sent_reports_and_goes_on() {
+fn a_member_that_lost_messages_reports_and_catches_up() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.order(1, &[A, B, C]);
+    rig.stage_on(1, &[A, B, C]);
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
     assert_eq!(rig.input(Input::Lost(C)), [to(C, ToMember::Seal)]);
-    rig.order(2, &[A, B, C]);
-    rig.order(3, &[A, B]);
+    rig.stage_on(2, &[A, B, C]);
+    rig.stage_on(3, &[A, B]);
     rig.flush();
     rig.grant(2, 1);
-    assert_eq!(rig.flush(), entries(&[A, B], 13, vec![assign(2, 1)], 11), "nothing behind what is lost");
+    assert_eq!(rig.flush(), entries(&[A, B], 13, vec![assign(2, 1)], 11), "an unsynced member is sent no entries");
     let again = SealReport { last: (Epoch(3), Lsn(11)), staged: vec![staged(3)], ..report(11) };
-    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(again))), entries(&[C], 12, vec![assign(1, 0), assign(2, 1)], 11));
+    assert_eq!(
+        rig.receive(C, ToLeader::Sealed(Box::new(again))),
+        entries(&[C], 12, vec![assign(1, 0), assign(2, 1)], 11)
+    );
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
-    rig.say(C, ToLeader::Acked(Lsn(13)));
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
+    rig.receive(C, ToLeader::Acked(Lsn(13)));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(13))));
     assert_eq!(rig.leader.status().commit, Lsn(13));
 }
 
 #[test]
-fn a_member_that_lost_what_was_committed_is_put_out() {
+fn a_member_that_lost_committed_entries_is_dropped() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Lost(C));
-    let put_out = change(view(1, &[A, B, C]), view(2, &[A, B]));
-    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(report(10)))), [put_out]);
+    let drop_member = change(view(1, &[A, B, C]), view(2, &[A, B]));
+    assert_eq!(rig.receive(C, ToLeader::Sealed(Box::new(report(10)))), [drop_member]);
 
     let mut rig = Rig::serving(&[A], 1);
     rig.input(Input::Lost(A));
     let lost = StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) };
-    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(10)))), [Output::ClaimAgain], "a new leader has it copy");
+    assert_eq!(
+        rig.receive(A, ToLeader::Sealed(Box::new(report(10)))),
+        [Output::ClaimAgain],
+        "a new leader has it copy"
+    );
     assert_eq!(rig.leader.take_unfit(), [lost]);
-    assert_eq!(rig.say(A, ToLeader::Acked(Lsn(11))), [], "once, and it counts no more");
+    assert_eq!(
+        rig.receive(A, ToLeader::Acked(Lsn(11))),
+        [],
+        "the claim is requested once, and the member no longer counts"
+    );
 }
 
 #[test]
-fn a_learner_copies_follows_and_joins_behind_everything() {
+fn a_learner_copies_follows_and_joins_once_it_has_every_entry() {
     let mut rig = Rig::serving(&[A, B], 2);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(0), [to(D, ToMember::Seal)]);
     let learn = to(D, ToMember::Learn { from: A, behind: Lsn(11) });
-    assert_eq!(rig.say(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
+    assert_eq!(rig.receive(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B], 12, vec![assign(1, 0)], 11), "it does not follow yet");
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
-    assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 12, vec![assign(1, 0)], 12));
+    assert_eq!(rig.receive(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 12, vec![assign(1, 0)], 12));
 
-    // It is close: nothing is written until it has all.
-    rig.order(2, &[A, B]);
+    // The learner is close, so writes are paused until it has every entry.
+    rig.stage_on(2, &[A, B]);
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 2, color: RED, count: 1 })]);
     assert_eq!(rig.grant(2, 1), []);
-    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
-    rig.order(3, &[A, B]);
+    rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.stage_on(3, &[A, B]);
     assert_eq!(rig.flush(), [], "neither entries nor requests");
-    rig.say(D, ToLeader::Acked(Lsn(12)));
+    rig.receive(D, ToLeader::Acked(Lsn(12)));
     let (old, new) = (view(1, &[A, B]), view(2, &[A, B, D]));
     assert_eq!(rig.flush(), [change(old, new.clone())]);
     assert_eq!((rig.flush(), rig.wait(10 * REPLICA_TIMEOUT_MICROS)), (vec![], vec![]));
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     let bodies = vec![Body::NewView(new), assign(2, 1), Body::OpenSession { nonce: Uuid::from_u128(7) }];
     let behind = entries(&[A, B, D], 13, bodies, 12);
-    assert_eq!(rig.flush(), behind, "what waited comes behind, and 3 needs the new member");
+    assert_eq!(rig.flush(), behind, "deferred inputs follow NewView, and token 3 needs the new member");
     rig.now = rig.now.after(100_000);
     let complete = ToMember::Complete { token: staged(3).token, from: A };
     assert_eq!(rig.input(Input::Tick), [to(D, complete)]);
-    rig.say(D, ToLeader::Persisted(vec![staged(3)]));
+    rig.receive(D, ToLeader::Persisted(vec![staged(3)]));
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(15))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(15))));
     assert_eq!(rig.leader.status().commit, Lsn(12));
-    rig.say(D, ToLeader::Acked(Lsn(15)));
+    rig.receive(D, ToLeader::Acked(Lsn(15)));
     assert_eq!(rig.leader.status().commit, Lsn(15));
 }
 
 #[test]
-fn a_member_that_was_slow_is_taken_in_again_without_being_announced() {
+fn a_slow_member_rejoins_without_being_announced() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 10).len(), 1);
     rig.input(Input::View(ViewOutcome::Applied));
@@ -334,63 +345,63 @@ fn a_member_that_was_slow_is_taken_in_again_without_being_announced() {
     assert_eq!(rig.wait(ADD_PAUSE_MICROS), [to(C, ToMember::Seal)]);
     let rig = &mut Rig::serving(&[A, B, C], 2);
     rig.input(Input::Replicas(vec![A, B, D]));
-    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS), [], "one that goes stays until the new one has joined");
+    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS), [], "a retired member stays until its replacement has joined");
     rig.input(Input::Replicas(vec![A, B]));
     assert_eq!(rig.wait(0), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
-    assert_eq!(rig.wait(5 * REPLICA_TIMEOUT_MICROS), [], "it is not taken in again");
+    assert_eq!(rig.wait(5 * REPLICA_TIMEOUT_MICROS), [], "a retired replica does not rejoin");
 }
 
 #[test]
-fn a_leader_that_did_not_run_suspects_no_member() {
+fn a_suspended_leader_suspects_no_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     rig.wait(REPLICA_TIMEOUT_MICROS / 10);
     rig.now = rig.now.after(10 * REPLICA_TIMEOUT_MICROS);
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 2), []);
-    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS).len(), 1, "but then");
+    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS).len(), 1, "the member is dropped after a full timeout");
 }
 
 #[test]
-fn a_learner_that_does_not_catch_up_in_time_is_let_go_and_tried_again_later() {
+fn a_learner_that_does_not_catch_up_in_time_is_aborted_and_retried() {
     let mut rig = Rig::serving(&[A, B], 2);
     assert_eq!(rig.learner_follows(11), entries(&[D], 0, vec![], 11));
-    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     assert_eq!(rig.flush(), entries(&[A, B, D], 12, vec![Body::OpenSession { nonce: Uuid::from_u128(7) }], 11));
-    rig.say(B, ToLeader::OpenSession { nonce: Uuid::from_u128(8) });
+    rig.receive(B, ToLeader::OpenSession { nonce: Uuid::from_u128(8) });
     assert_eq!(rig.flush(), []);
     let held = entries(&[A, B], 13, vec![Body::OpenSession { nonce: Uuid::from_u128(8) }], 11);
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 20), held);
     assert_eq!(rig.leader.status().learner, None);
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(13))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
 #[test]
-fn where_metadata_is_away_the_shard_goes_on_and_the_learner_joins_later() {
+fn the_shard_continues_and_the_learner_waits_while_the_metadata_is_unreachable() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     let join = change(view(1, &[A, B]), view(2, &[A, B, D]));
     assert_eq!(rig.flush(), [join]);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     assert_eq!(rig.flush(), []);
     assert_eq!(rig.input(Input::View(ViewOutcome::Away)), []);
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 1, color: RED, count: 1 })]);
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B], 12, vec![assign(1, 0)], 11));
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
 #[test]
-fn the_pause_grows_with_failures_and_begins_anew_long_after_the_last() {
+fn the_backoff_grows_with_failures_and_resets_long_after_the_last() {
     let mut views = views::Views::new(view(1, &[A, B]));
     views.mark_reachable(START, D);
-    // Gives the pause behind an attempt that fails at `now`.
+    // Returns the backoff after a try that fails at `now`.
     let mut fail = |now: Time| {
         views.start_learner(now, members::MemberSet::default());
         views.abort_learner(now);
@@ -403,37 +414,37 @@ fn the_pause_grows_with_failures_and_begins_anew_long_after_the_last() {
 }
 
 #[test]
-fn a_learner_that_copies_too_long_copies_again_and_one_that_is_silent_is_given_up() {
+fn a_slow_learner_copies_again_and_a_silent_one_is_aborted() {
     let mut rig = Rig::serving(&[A, B], 2);
     assert_eq!(
         rig.learner_follows(10),
         [to(D, ToMember::Learn { from: A, behind: Lsn(11) })],
-        "10 is not here any more"
+        "the entries after LSN 10 were not retained"
     );
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS / 2), []);
-    rig.say(D, ToLeader::Learning);
+    rig.receive(D, ToLeader::Learning);
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS - 100_000), []);
     assert_eq!(rig.leader.status().learner, Some(D));
-    assert_eq!(rig.wait(400_000), [to(D, ToMember::Seal)], "given up, and tried anew");
+    assert_eq!(rig.wait(400_000), [to(D, ToMember::Seal)], "the learner is aborted and retried");
 }
 
 #[test]
-fn a_learner_that_restarts_begins_anew() {
+fn a_learner_that_restarts_is_aborted() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     assert_eq!(rig.input(Input::Lost(D)), []);
     assert_eq!(rig.leader.status().learner, None);
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(11))), []);
 }
 
 #[test]
-fn a_tail_round_goes_on_with_who_is_there() {
+fn a_tail_round_finishes_with_the_remaining_members() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.say(A, ToLeader::TailAsk { ask: 1, color: RED });
+    rig.receive(A, ToLeader::TailAsk { ask: 1, color: RED });
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Tails { round: 1, colors: vec![RED] })]);
     rig.input(Input::Parent(FromParent::Tails { round: 1, tails: vec![(RED, n(0), None)] }));
-    rig.say(A, ToLeader::Confirmed { round: 1 });
-    rig.say(B, ToLeader::Confirmed { round: 1 });
+    rig.receive(A, ToLeader::Confirmed { round: 1 });
+    rig.receive(B, ToLeader::Confirmed { round: 1 });
     rig.flush();
     let dropped = change(view(1, &[A, B, C]), view(2, &[A, B]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 10), [dropped]);
@@ -442,34 +453,34 @@ fn a_tail_round_goes_on_with_who_is_there() {
 }
 
 #[test]
-fn a_learner_that_reports_while_a_drop_is_in_doubt_is_taught() {
+fn a_learner_that_reports_while_a_drop_is_in_doubt_starts_to_copy() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(0), [to(D, ToMember::Seal)]);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     let dropped = view(2, &[A, B]);
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS), [change(view(1, &[A, B, C]), dropped)]);
-    let told = rig.say(D, ToLeader::Sealed(Box::new(report(3))));
-    assert_eq!(told, [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
-    // One that begins anew is given up, and nothing is asked of it as of a member.
+    let outputs = rig.receive(D, ToLeader::Sealed(Box::new(report(3))));
+    assert_eq!(outputs, [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
+    // A learner that restarts is aborted, and is not sealed again as a member would be.
     assert_eq!(rig.input(Input::Lost(D)), []);
     assert_eq!(rig.leader.status().learner, None);
 }
 
 #[test]
-fn what_a_learner_has_staged_counts_once_it_has_joined() {
+fn a_learners_staged_appends_count_only_after_it_has_joined() {
     let mut rig = Rig::serving(&[A, B], 1);
     rig.input(Input::Present(D));
     rig.wait(0);
-    rig.say(D, ToLeader::Sealed(Box::new(report(3))));
+    rig.receive(D, ToLeader::Sealed(Box::new(report(3))));
     // Numbered, committed and forgotten before the learner's report arrives.
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    [A, B].into_iter().for_each(|member| _ = rig.say(member, ToLeader::Acked(Lsn(12))));
-    rig.say(D, ToLeader::Persisted(vec![staged(1)]));
+    [A, B].into_iter().for_each(|member| _ = rig.receive(member, ToLeader::Acked(Lsn(12))));
+    rig.receive(D, ToLeader::Persisted(vec![staged(1)]));
     assert_eq!((rig.leader.status().pending, rig.leader.status().learner), (0, Some(D)));
 }
 
@@ -478,7 +489,7 @@ fn a_member_that_was_lost_while_it_sealed_is_sent_entries() {
     let mut rig = Rig::sealing(&[A, B], 2);
     assert_eq!(rig.input(Input::Lost(B)), [to(B, ToMember::Seal)]);
     for member in [A, B] {
-        rig.say(member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
+        rig.receive(member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
     }
     assert_eq!(rig.flush(), entries(&[A, B], 11, vec![Body::NewView(view(1, &[A, B]))], 10));
 }
@@ -486,25 +497,25 @@ fn a_member_that_was_lost_while_it_sealed_is_sent_entries() {
 #[test]
 fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     let mut rig = Rig::serving(&[A], 1);
-    rig.order(1, &[A]);
+    rig.stage_on(1, &[A]);
     rig.flush();
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(0), [to(D, ToMember::Seal)]);
-    rig.say(D, ToLeader::Sealed(Box::new(report(3))));
-    rig.say(D, ToLeader::Learned { upto: Lsn(11) });
+    rig.receive(D, ToLeader::Sealed(Box::new(report(3))));
+    rig.receive(D, ToLeader::Learned { upto: Lsn(11) });
     rig.flush();
-    rig.say(D, ToLeader::Acked(Lsn(11)));
+    rig.receive(D, ToLeader::Acked(Lsn(11)));
     rig.flush();
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    // A is silent, and D lacks the record. A new leader could do without both, should A be gone for good.
-    rig.say(D, ToLeader::Acked(Lsn(12)));
+    // A is silent, and D lacks the record. If A is permanently lost, a new leader can recover without that record.
+    rig.receive(D, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [Output::ClaimAgain]);
-    rig.say(D, ToLeader::Persisted(vec![staged(1)]));
+    rig.receive(D, ToLeader::Persisted(vec![staged(1)]));
     let (old, new) = (view(2, &[A, D]), view(3, &[D]));
-    rig.say(D, ToLeader::Acked(Lsn(13)));
+    rig.receive(D, ToLeader::Acked(Lsn(13)));
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(old, new)]);
 }
 
@@ -514,83 +525,84 @@ fn for_a_member_that_loses_a_recovered_entry_the_position_is_claimed_again() {
     let short = SealReport { view: None, ..report(10) };
     let body = Body::Trim { color: Color(1), upto: SeqNum::MIN };
     let entries = vec![Arc::new(Entry { lsn: Lsn(11), epoch: Epoch(2), body })];
-    rig.say(A, sealed(SealReport { last: (Epoch(2), Lsn(11)), entries, ..short.clone() }));
-    rig.say(B, sealed(short.clone()));
+    rig.receive(A, sealed(SealReport { last: (Epoch(2), Lsn(11)), entries, ..short.clone() }));
+    rig.receive(B, sealed(short.clone()));
     rig.flush();
-    assert!(!rig.say(B, sealed(short.clone())).contains(&Output::ClaimAgain), "it never had it");
-    assert!(rig.say(A, sealed(short)).contains(&Output::ClaimAgain));
+    assert!(!rig.receive(B, sealed(short.clone())).contains(&Output::ClaimAgain), "it never had it");
+    assert!(rig.receive(A, sealed(short)).contains(&Output::ClaimAgain));
 }
 
-/// What is committed is not known then, so this leader adds no learner; a new one does, before it recovers the log.
+/// The commit is unknown during recovery, so this leader adds no learner. A new leader adds one before it recovers the
+/// log.
 #[test]
 fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() {
     let recovering = |others: &[ReplicaId]| {
         let mut rig = Rig::sealing(&[A, B], 2);
         others.iter().for_each(|other| _ = rig.input(Input::Present(*other)));
         for member in [A, B] {
-            rig.say(member, sealed(SealReport { view: None, ..report(10) }));
+            rig.receive(member, sealed(SealReport { view: None, ..report(10) }));
         }
         rig.flush();
-        rig.say(A, ToLeader::Acked(Lsn(11)));
+        rig.receive(A, ToLeader::Acked(Lsn(11)));
         rig
     };
     let mut rig = recovering(&[D]);
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS - 1), [], "it may be slow");
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 2), [Output::ClaimAgain]);
     assert_eq!(rig.wait(5 * REPLICA_TIMEOUT_MICROS), [], "once");
-    assert_eq!(rig.say(B, ToLeader::Acked(Lsn(11))), [Output::Serving], "it was slow");
+    assert_eq!(rig.receive(B, ToLeader::Acked(Lsn(11))), [Output::Serving], "it was slow");
     assert_eq!(recovering(&[]).wait(5 * REPLICA_TIMEOUT_MICROS), [], "a new leader would wait for it, too");
 }
 
 #[test]
-fn a_member_that_reports_again_hears_how_far_all_is_committed() {
+fn a_member_that_reports_again_is_sent_the_commit() {
     let mut rig = Rig::serving(&[A, B], 2);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    rig.say(B, ToLeader::Acked(Lsn(12)));
+    rig.receive(B, ToLeader::Acked(Lsn(12)));
     rig.input(Input::Lost(B));
-    rig.say(A, ToLeader::Acked(Lsn(12)));
+    rig.receive(A, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.flush(), entries(&[A], 0, vec![], 12));
     let again = SealReport { last: (Epoch(3), Lsn(12)), ..report(11) };
-    assert_eq!(rig.say(B, ToLeader::Sealed(Box::new(again))), entries(&[B], 0, vec![], 12));
+    assert_eq!(rig.receive(B, ToLeader::Sealed(Box::new(again))), entries(&[B], 0, vec![], 12));
 }
 
 #[test]
-fn a_learner_that_reports_again_and_has_all_that_is_committed_is_left_alone_for_a_while() {
+fn a_learner_that_reports_again_with_all_committed_entries_backs_off() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     let again = SealReport { last: (Epoch(3), Lsn(11)), ..report(11) };
-    assert_eq!(rig.say(D, sealed(again)), []);
+    assert_eq!(rig.receive(D, sealed(again)), []);
     assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
 #[test]
-fn a_learner_that_learns_twice_goes_on_from_the_second_time() {
+fn a_learner_that_copies_twice_continues_from_the_second_copy() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     let learn = to(D, ToMember::Learn { from: A, behind: Lsn(11) });
-    assert_eq!(rig.say(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
+    assert_eq!(rig.receive(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
     for _ in 0..2 {
-        assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 0, vec![], 11));
+        assert_eq!(rig.receive(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 0, vec![], 11));
     }
 }
 
 #[test]
-fn what_waited_for_a_learner_that_is_lost_comes_before_all_else() {
+fn inputs_deferred_for_a_lost_learner_are_handled_first() {
     let mut rig = Rig::serving(&[A, B], 2);
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     rig.learner_follows(11);
-    // It lacks this one, so that the change is not asked for yet.
-    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
+    // The learner lacks this entry, so the view change is not proposed yet.
+    rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     rig.flush();
     assert_eq!(rig.grant(1, 0), [], "it waits");
     assert_eq!(rig.flush(), []);
     rig.input(Input::Lost(D));
-    rig.order(2, &[A, B]);
+    rig.stage_on(2, &[A, B]);
     assert_eq!(rig.flush()[..2], entries(&[A, B], 13, vec![assign(1, 0)], 11));
 }
 
@@ -598,40 +610,40 @@ fn what_waited_for_a_learner_that_is_lost_comes_before_all_else() {
 fn a_member_that_was_lost_and_dropped_is_sent_entries_when_it_is_back() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Lost(C));
-    rig.order(1, &[A, B]);
+    rig.stage_on(1, &[A, B]);
     rig.flush();
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     rig.input(Input::Present(C));
     rig.wait(ADD_PAUSE_MICROS);
     assert_eq!(
-        rig.say(C, ToLeader::Sealed(Box::new(report(10)))),
+        rig.receive(C, ToLeader::Sealed(Box::new(report(10)))),
         [to(C, ToMember::Learn { from: A, behind: Lsn(12) })]
     );
-    rig.say(C, ToLeader::Learned { upto: Lsn(12) });
-    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.receive(C, ToLeader::Learned { upto: Lsn(12) });
+    rig.receive(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     let body = Body::OpenSession { nonce: Uuid::from_u128(7) };
     assert_eq!(rig.flush()[..3], entries(&[A, B, C], 13, vec![body], 12));
 }
 
 #[test]
-fn a_member_that_reports_again_is_told_how_far_wide_colors_are_settled() {
+fn a_member_that_reports_again_is_sent_the_stable_marks() {
     let wide = Color::new(Position(0), true, 1).unwrap();
     let mut rig = Rig::serving(&[A, B], 1);
-    rig.say(A, ToLeader::TailAsk { ask: 1, color: wide });
+    rig.receive(A, ToLeader::TailAsk { ask: 1, color: wide });
     rig.input(Input::Parent(FromParent::Stable(vec![(wide, n(5))])));
     let stable = ToMember::Stable { upto: vec![(wide, n(5))], commit: Lsn(11) };
     assert!(rig.flush().contains(&to(B, stable.clone())));
     assert!(!rig.flush().contains(&to(B, stable.clone())), "once, as long as nothing is lost");
     rig.input(Input::Lost(B));
-    rig.say(B, ToLeader::Sealed(Box::new(report(11))));
+    rig.receive(B, ToLeader::Sealed(Box::new(report(11))));
     assert!(rig.flush().contains(&to(B, stable)));
 }
 
-/// A log of the sealed: committed up to 10, with one entry above.
+/// A seal report with the given commit and one entry at LSN 11.
 fn longer(commit: u64) -> SealReport {
     let entry = Entry { lsn: Lsn(11), epoch: Epoch(2), body: Body::CloseSession(SESSION) };
     SealReport {
@@ -643,10 +655,10 @@ fn longer(commit: u64) -> SealReport {
     }
 }
 
-/// A view that may not be smaller, of which A alone has reported for long; D is asked to.
-fn newcomer(members: &[ReplicaId]) -> Rig {
+/// A view of minimum size in which only A has reported within the timeout, so that D is sealed as a learner.
+fn exchanging_member(members: &[ReplicaId]) -> Rig {
     let mut rig = Rig::sealing(members, members.len() as u32);
-    rig.say(A, sealed(longer(10)));
+    rig.receive(A, sealed(longer(10)));
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS * 2), [to(D, ToMember::Seal)], "no member can be dropped");
     rig
@@ -658,163 +670,166 @@ fn sealed(report: SealReport) -> ToLeader {
 
 #[test]
 fn a_replica_takes_the_place_of_a_silent_member_before_the_log_is_recovered() {
-    let mut rig = newcomer(&[A, B]);
-    // It knows more of what is committed than A was told.
-    let hears = ToMember::Entries { entries: vec![], commit: Lsn(11) };
-    let told = rig.say(D, sealed(SealReport { entries: vec![], ..longer(11) }));
-    assert_eq!(told, [to(A, hears), to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
-    rig.say(D, ToLeader::Learning);
-    // As far as A had been told before.
+    let mut rig = exchanging_member(&[A, B]);
+    // D knows a higher commit than A.
+    let new_commit = ToMember::Entries { entries: vec![], commit: Lsn(11) };
+    let outputs = rig.receive(D, sealed(SealReport { entries: vec![], ..longer(11) }));
+    assert_eq!(outputs, [to(A, new_commit), to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
+    rig.receive(D, ToLeader::Learning);
+    // D has copied only up to A's earlier commit.
     let rest = ToMember::Entries { entries: longer(10).entries, commit: Lsn(10) };
-    assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(10) }), [to(D, rest)]);
+    assert_eq!(rig.receive(D, ToLeader::Learned { upto: Lsn(10) }), [to(D, rest)]);
     assert_eq!(rig.flush(), []);
-    let asked = change(view(1, &[A, B]), view(2, &[A, D]));
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), [asked]);
-    // B is back, but it may be out of the view by now.
-    assert_eq!(rig.say(B, sealed(longer(10))), []);
+    let proposal = change(view(1, &[A, B]), view(2, &[A, D]));
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(11))), [proposal]);
+    // B is back, but may already be out of the view.
+    assert_eq!(rig.receive(B, sealed(longer(10))), []);
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), [to(D, ToMember::Seal)]);
     assert_eq!(rig.flush(), []);
-    rig.say(D, sealed(longer(10)));
+    rig.receive(D, sealed(longer(10)));
     let first = vec![Body::NewView(view(2, &[A, D]))];
     assert_eq!(rig.flush(), entries(&[A, D], 12, first, 11));
-    assert_eq!(rig.say(A, ToLeader::Acked(Lsn(12))), []);
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(12))), [Output::Serving]);
+    assert_eq!(rig.receive(A, ToLeader::Acked(Lsn(12))), []);
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(12))), [Output::Serving]);
 }
 
 #[test]
 fn a_silent_member_that_is_back_in_time_keeps_its_place() {
-    let mut rig = newcomer(&[A, B]);
-    rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
-    rig.say(B, sealed(SealReport { view: None, ..report(10) }));
+    let mut rig = exchanging_member(&[A, B]);
+    rig.receive(D, sealed(report(3)));
+    rig.receive(D, ToLeader::Learned { upto: Lsn(10) });
+    rig.receive(B, sealed(SealReport { view: None, ..report(10) }));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leader.status().learner, None);
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(11))), []);
 }
 
 #[test]
 fn a_replica_whose_donor_is_lost_replaces_no_member() {
-    let mut rig = newcomer(&[A, B]);
-    rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
+    let mut rig = exchanging_member(&[A, B]);
+    rig.receive(D, sealed(report(3)));
+    rig.receive(D, ToLeader::Learned { upto: Lsn(10) });
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
-    // With A's report all begins anew.
-    rig.say(A, sealed(longer(10)));
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(11))), []);
+    // A's report restarts the exchange.
+    rig.receive(A, sealed(longer(10)));
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
 #[test]
-fn a_view_that_needs_a_silent_member_is_not_smaller_than_it_may_be() {
-    let mut rig = newcomer(&[A, B, C]);
-    rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
-    // One of the two that are gone stays until another replica takes its place.
-    let asked = change(view(1, &[A, B, C]), view(2, &[A, B, D]));
-    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), [asked]);
+fn a_silent_member_stays_if_min_view_needs_it() {
+    let mut rig = exchanging_member(&[A, B, C]);
+    rig.receive(D, sealed(report(3)));
+    rig.receive(D, ToLeader::Learned { upto: Lsn(10) });
+    // One of the two silent members stays until another replica replaces it.
+    let proposal = change(view(1, &[A, B, C]), view(2, &[A, B, D]));
+    assert_eq!(rig.receive(D, ToLeader::Acked(Lsn(11))), [proposal]);
 }
 
 #[test]
-fn a_member_that_lacks_what_a_newcomer_knows_to_be_committed_is_no_donor() {
-    let mut rig = newcomer(&[A, B]);
+fn a_member_behind_the_learners_commit_is_not_a_donor() {
+    let mut rig = exchanging_member(&[A, B]);
     let lost = StopReason::Lost { member: A, last: Lsn(11), commit: Lsn(12) };
-    assert_eq!(rig.say(D, sealed(report(12))), []);
+    assert_eq!(rig.receive(D, sealed(report(12))), []);
     assert_eq!(rig.leader.take_unfit(), [lost]);
-    // B has it, and A gets it from there.
-    rig.say(B, sealed(SealReport { view: None, ..report(12) }));
+    // B has the committed entry, and A copies it from B.
+    rig.receive(B, sealed(SealReport { view: None, ..report(12) }));
     assert_eq!(rig.leader.take_unfit(), [lost]);
 }
 
 #[test]
-fn a_learner_that_was_given_up_copies_from_another_member() {
+fn an_aborted_learner_copies_from_another_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Present(D));
     rig.wait(0);
-    // A is gone without a word, and is not waited for.
-    assert_eq!(rig.say(D, sealed(report(3))), [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
+    // A has failed silently, and is not waited for.
+    assert_eq!(rig.receive(D, sealed(report(3))), [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS + 2 * ADD_PAUSE_MICROS), [to(D, ToMember::Seal)]);
-    assert_eq!(rig.say(D, sealed(report(3))), [to(D, ToMember::Learn { from: B, behind: Lsn(11) })]);
+    assert_eq!(rig.receive(D, sealed(report(3))), [to(D, ToMember::Learn { from: B, behind: Lsn(11) })]);
 }
 
 #[test]
-fn a_newcomer_that_reports_again_is_left_alone_for_a_while() {
-    let mut rig = newcomer(&[A, B]);
-    rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
-    assert_eq!(rig.say(D, sealed(report(3))), []);
+fn a_replacement_that_reports_again_backs_off() {
+    let mut rig = exchanging_member(&[A, B]);
+    rig.receive(D, sealed(report(3)));
+    rig.receive(D, ToLeader::Learned { upto: Lsn(10) });
+    assert_eq!(rig.receive(D, sealed(report(3))), []);
     assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
-/// A leader's log ends at 12, of which some member knows that 11 is committed.
-fn whole() -> ToLeader {
+/// The report of a complete log, which ends at LSN 12 with commit 11.
+fn complete_report() -> ToLeader {
     let entry = Entry { lsn: Lsn(12), epoch: Epoch(2), body: Body::CloseSession(SESSION) };
     let (last, entries) = ((Epoch(2), Lsn(12)), vec![Arc::new(entry)]);
     sealed(SealReport { last, entries, view: None, ..report(11) })
 }
 
-fn short() -> ToLeader {
+fn truncated_report() -> ToLeader {
     sealed(SealReport { view: None, ..report(10) })
 }
 
 #[test]
-fn a_member_whose_log_lost_its_end_is_left_out_and_taken_in_again() {
+fn a_member_with_a_truncated_log_is_dropped_and_rejoins() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
-    rig.say(A, short());
-    rig.say(B, whole());
-    let put_out = change(view(1, &[A, B, C]), view(2, &[B, C]));
-    assert_eq!(rig.say(C, whole()), [put_out], "at once");
+    rig.receive(A, truncated_report());
+    rig.receive(B, complete_report());
+    let drop_member = change(view(1, &[A, B, C]), view(2, &[B, C]));
+    assert_eq!(rig.receive(C, complete_report()), [drop_member], "at once");
     assert_eq!(rig.leader.take_unfit(), [StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) }]);
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 13, vec![Body::NewView(view(2, &[B, C]))], 12));
-    [B, C].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
+    [B, C].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(13))));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Serving);
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(A, ToMember::Seal)]);
 }
 
 #[test]
-fn members_whose_logs_lost_their_ends_copy_first_where_the_view_needs_them() {
+fn members_with_truncated_logs_copy_first_if_the_view_needs_them() {
     let mut rig = Rig::sealing(&[A, B, C], 3);
-    rig.say(A, short());
-    rig.say(B, short());
-    assert_eq!(rig.say(C, whole()), [to(A, ToMember::Seal)]);
+    rig.receive(A, truncated_report());
+    rig.receive(B, truncated_report());
+    assert_eq!(rig.receive(C, complete_report()), [to(A, ToMember::Seal)]);
     for member in [A, B] {
-        let hears = ToMember::Entries { entries: vec![], commit: Lsn(11) };
-        assert_eq!(rig.say(member, short()), [to(C, hears), to(member, ToMember::Learn { from: C, behind: Lsn(11) })]);
-        let ToLeader::Sealed(donors) = whole() else { return };
+        let new_commit = ToMember::Entries { entries: vec![], commit: Lsn(11) };
+        assert_eq!(
+            rig.receive(member, truncated_report()),
+            [to(C, new_commit), to(member, ToMember::Learn { from: C, behind: Lsn(11) })]
+        );
+        let ToLeader::Sealed(donors) = complete_report() else { return };
         let rest = ToMember::Entries { entries: donors.entries, commit: Lsn(11) };
-        assert_eq!(rig.say(member, ToLeader::Learned { upto: Lsn(11) }), [to(member, rest)]);
-        assert_eq!(rig.say(member, ToLeader::Acked(Lsn(12))), [to(member, ToMember::Seal)]);
+        assert_eq!(rig.receive(member, ToLeader::Learned { upto: Lsn(11) }), [to(member, rest)]);
+        assert_eq!(rig.receive(member, ToLeader::Acked(Lsn(12))), [to(member, ToMember::Seal)]);
         let next = if member == A { vec![to(B, ToMember::Seal)] } else { vec![] };
-        assert_eq!(rig.say(member, whole()), next);
+        assert_eq!(rig.receive(member, complete_report()), next);
     }
     assert_eq!(rig.flush(), entries(&[A, B, C], 13, vec![Body::NewView(view(1, &[A, B, C]))], 12));
 }
 
 #[test]
-fn a_member_that_copies_first_and_is_started_again_begins_anew() {
+fn an_unfit_member_that_restarts_during_its_copy_starts_over() {
     let mut rig = Rig::sealing(&[A, B], 2);
-    rig.say(A, short());
-    assert_eq!(rig.say(B, whole()), [to(A, ToMember::Seal)]);
-    rig.say(A, short());
+    rig.receive(A, truncated_report());
+    assert_eq!(rig.receive(B, complete_report()), [to(A, ToMember::Seal)]);
+    rig.receive(A, truncated_report());
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
-    assert_eq!(rig.say(A, short()), [], "not at once");
+    assert_eq!(rig.receive(A, truncated_report()), [], "not at once");
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS), [to(A, ToMember::Seal)]);
-    // By now it has everything: its entries came to be durable after all.
+    // It now has the whole log: its entries became durable after all.
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
-    rig.say(A, whole());
+    rig.receive(A, complete_report());
     assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
 }
 
 #[test]
 fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
-    let mut rig = newcomer(&[A, B]);
+    let mut rig = exchanging_member(&[A, B]);
     rig.leader.do_without(rig.now, D, &mut Vec::new());
     rig.input(Input::Lost(D));
-    rig.say(B, sealed(longer(10)));
+    rig.receive(B, sealed(longer(10)));
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     rig.wait(ADD_PAUSE_MICROS * 2);
     rig.input(Input::Present(C));

@@ -27,7 +27,7 @@ pub enum ViewOutcome {
 
 /// A learner's progress towards joining the view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum LearnerStep {
     /// Its report is awaited.
     Sealing,
     /// It copies what it lacks from a donor.
@@ -41,7 +41,7 @@ pub(super) enum Step {
 #[derive(Clone, Copy, Debug)]
 struct Learner {
     slot: usize,
-    step: Step,
+    step: LearnerStep,
     progress: Time,
 }
 
@@ -177,7 +177,7 @@ impl Views {
         let members = std::mem::take(&mut self.proposed_members);
         if !applied {
             if self.writes_paused() {
-                self.set_step(Step::Following);
+                self.set_step(LearnerStep::Following);
             }
             return false;
         }
@@ -251,7 +251,7 @@ impl Views {
         if self.slot(id).is_none() && self.ids.len() < MAX_MEMBERS {
             self.ids.push(id);
         }
-        self.learner = Some(Learner { slot: self.slot(id)?, step: Step::Sealing, progress: now });
+        self.learner = Some(Learner { slot: self.slot(id)?, step: LearnerStep::Sealing, progress: now });
         self.learner()
     }
 
@@ -280,22 +280,22 @@ impl Views {
         self.learner.map(|learner| learner.slot)
     }
 
-    pub(super) fn step(&self) -> Option<Step> {
+    pub(super) fn step(&self) -> Option<LearnerStep> {
         self.learner.map(|learner| learner.step)
     }
 
-    pub(super) fn set_step(&mut self, step: Step) {
+    pub(super) fn set_step(&mut self, step: LearnerStep) {
         self.learner = self.learner.map(|learner| Learner { step, ..learner });
     }
 
     /// Whether the learner is sent every entry.
     pub(super) fn learner_follows(&self) -> bool {
-        matches!(self.step(), Some(Step::Following | Step::CatchingUp(_)))
+        matches!(self.step(), Some(LearnerStep::Following | LearnerStep::CatchingUp(_)))
     }
 
     /// Whether no entry may be written now.
     pub(super) fn writes_paused(&self) -> bool {
-        matches!(self.step(), Some(Step::CatchingUp(_)))
+        matches!(self.step(), Some(LearnerStep::CatchingUp(_)))
     }
 
     pub(super) fn note_progress(&mut self, now: Time, slot: usize) {
@@ -307,7 +307,7 @@ impl Views {
     /// Whether the learner was silent for too long, or did not catch up in time. `timeout` is that of members.
     pub(super) fn learner_is_late(&self, now: Time, timeout: u64) -> bool {
         let deadline = |learner: Learner| match learner.step {
-            Step::CatchingUp(until) => until,
+            LearnerStep::CatchingUp(until) => until,
             _ => learner.progress.after(LEARNER_TIMEOUT_MICROS.max(timeout)),
         };
         !self.is_changing() && self.learner.is_some_and(|learner| deadline(learner) <= now)

@@ -1,36 +1,36 @@
-//! The invariants: on what settles in the shards' logs, on what owners give and leaders are given, on what is told.
+//! Checks the invariants on settled entries, on the numbers that owners grant and leaders receive, and on stable marks.
 
 use std::collections::BTreeMap;
 
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Body, Color, Entry, Epoch, SeqNum, SessionId, Token};
 
-use crate::member::{Sessions, take_session};
+use crate::member::{Sessions, apply_session_entry};
 
 #[derive(Default)]
 pub struct Checker {
     pub tokens: BTreeMap<Token, SeqNum>,
     pub holes: usize,
     pub ends: usize,
-    /// What was acknowledged of the token's color before it was sent.
+    /// For each token, the end of its color's acknowledged numbers when it was sent.
     pub floors: BTreeMap<Token, SeqNum>,
-    /// The exclusive end of what was acknowledged.
+    /// The exclusive end of each color's acknowledged numbers.
     pub acknowledged: BTreeMap<Color, SeqNum>,
-    /// The highest that was told.
+    /// The highest tail and stable mark announced for each color.
     pub tails: BTreeMap<Color, SeqNum>,
     pub stable: BTreeMap<Color, SeqNum>,
-    /// The records, and the holes that are written down.
+    /// The numbers in the logs, each with its token, or `None` for a hole.
     numbers: BTreeMap<(Color, SeqNum), Option<Token>>,
-    /// By shard.
+    /// By shard and color: the end of the numbers, and whether an epoch end has closed them.
     logs: BTreeMap<(usize, Color), (SeqNum, bool)>,
     sessions: BTreeMap<usize, Sessions>,
     epochs: BTreeMap<(Color, Epoch), SeqNum>,
-    /// What owners gave, and what leaders were given: exclusive end by first number.
+    /// The ranges that owners granted and that leaders received, as exclusive ends by first number.
     owned: BTreeMap<Color, BTreeMap<SeqNum, SeqNum>>,
-    given: BTreeMap<Color, BTreeMap<SeqNum, SeqNum>>,
+    received: BTreeMap<Color, BTreeMap<SeqNum, SeqNum>>,
 }
 
-/// Raises what is known of a color.
+/// Raises a color's value in `map` to at least `to`.
 pub fn raise(map: &mut BTreeMap<Color, SeqNum>, color: Color, to: SeqNum) {
     let value = map.entry(color).or_default();
     *value = to.max(*value);
@@ -41,36 +41,36 @@ fn overlaps(ranges: &BTreeMap<SeqNum, SeqNum>, range: Range) -> bool {
 }
 
 impl Checker {
-    /// An owner gives these numbers to a child.
+    /// Records a range that an owner grants to a child.
     pub fn granted(&mut self, color: Color, range: Range) -> Result<(), String> {
         let owned = self.owned.entry(color).or_default();
         if overlaps(owned, range) {
-            return Err(format!("I1: the owner of {color} gives {range:?} twice"));
+            return Err(format!("I1: the owner of {color} grants {range:?} twice"));
         }
         owned.insert(range.first, range.end());
         Ok(())
     }
 
-    /// A leader is given these numbers.
-    pub fn given(&mut self, color: Color, range: Range) -> Result<(), String> {
-        let given = self.given.entry(color).or_default();
-        if overlaps(given, range) {
-            return Err(format!("a split gives {range:?} of {color} twice"));
+    /// Records a range that a leader receives.
+    pub fn received(&mut self, color: Color, range: Range) -> Result<(), String> {
+        let received = self.received.entry(color).or_default();
+        if overlaps(received, range) {
+            return Err(format!("a split grants {range:?} of {color} twice"));
         }
-        given.insert(range.first, range.end());
+        received.insert(range.first, range.end());
         let owned = self.owned.entry(color).or_default();
         match owned.range(..=range.first).next_back() {
             Some((_, end)) if *end >= range.end() => Ok(()),
-            _ => Err(format!("a split gives {range:?} of {color}, which the owner never gave in one piece")),
+            _ => Err(format!("a split grants {range:?} of {color}, which the owner never granted as one range")),
         }
     }
 
-    /// A leader tells its members that everything below is settled.
-    pub fn told_stable(&mut self, color: Color, upto: SeqNum) {
+    /// Records a stable mark that a leader sends to its members.
+    pub fn announce_stable(&mut self, color: Color, upto: SeqNum) {
         raise(&mut self.stable, color, upto);
     }
 
-    /// An entry is on all members of a shard. Returns the session that begins with it.
+    /// Checks an entry that is on all members of a shard. Returns the session that it opens, if any.
     pub fn settled(&mut self, shard: usize, entry: &Entry) -> Result<Option<SessionId>, String> {
         match &entry.body {
             Body::Assign(runs) => {
@@ -96,7 +96,7 @@ impl Checker {
             }
             Body::EpochEnd { color, end, next } => self.epoch_end(shard, *color, *end, *next)?,
             Body::OpenSession { .. } | Body::CloseSession(_) => {
-                return Ok(take_session(self.sessions.entry(shard).or_default(), entry));
+                return Ok(apply_session_entry(self.sessions.entry(shard).or_default(), entry));
             }
             Body::NewView(_) | Body::Trim { .. } | Body::Note(_) | Body::Command(_) => {}
         }
@@ -109,10 +109,10 @@ impl Checker {
             return Err(format!("I1: {number} of {color} names {other:?} and {token:?}"));
         }
         if self.epochs.get(&(color, number.epoch())).is_some_and(|end| number >= *end) {
-            return Err(format!("I6: {number} of {color} lies behind the end of its epoch"));
+            return Err(format!("I6: {number} of {color} lies beyond the end of its epoch"));
         }
         if self.stable.get(&color).is_some_and(|stable| number < *stable) {
-            return Err(format!("I6: {number} of {color} settles below a stable that was told"));
+            return Err(format!("I6: {number} of {color} settles below an announced stable mark"));
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Checker {
             first == end
         };
         if !fits {
-            return Err(format!("I6: color {color} goes on at {first} after {end} (closed: {closed})"));
+            return Err(format!("I6: color {color} continues at {first} after {end} (closed: {closed})"));
         }
         self.logs.insert((shard, color), (range.end(), false));
         Ok(())
@@ -158,7 +158,7 @@ impl Checker {
         }
     }
 
-    /// Numbers that owners gave and no log has.
+    /// The count of numbers that owners granted and no log has.
     pub fn lost(&self) -> u64 {
         let numbers = |ranges: &BTreeMap<SeqNum, SeqNum>| -> u64 {
             ranges.iter().map(|(first, end)| u64::from(end.counter() - first.counter())).sum()
@@ -166,7 +166,7 @@ impl Checker {
         self.owned.values().map(numbers).sum::<u64>() - self.numbers.len() as u64
     }
 
-    /// Records of wide colors, by color.
+    /// The count of wide colors' numbers in the logs.
     pub fn wide(&self) -> usize {
         self.numbers.keys().filter(|(color, _)| color.is_wide()).count()
     }

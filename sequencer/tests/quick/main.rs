@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
-//! Whole trees of positions, leaders and model members, under any interleaving of messages: late, lost or from
-//! processes that were replaced and do not know it, with positions claimed again at any moment. A root with one shard
-//! is the case that tests a leader most closely. Planted faults show that the checks can fail.
+//! Tests whole trees of positions, leaders and model members under any interleaving of messages: late, lost, or from
+//! processes that were replaced without knowing it. Positions are claimed again at any moment. A root with one shard
+//! tests a leader most closely. Planted bugs show that the checks can fail.
 
 mod checker;
 mod member;
@@ -13,9 +13,9 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use shape::Seed;
-use world::{Plant, Reached, World};
+use world::{Coverage, PlantedBug, World};
 
-/// A tree, and what happens next, each with two numbers to choose by.
+/// A tree and a list of events, each with two numbers that select its targets.
 type Script = (Seed, Vec<(u8, u8, u8)>);
 
 fn trees() -> impl Strategy<Value = Script> {
@@ -28,14 +28,14 @@ fn one_shard() -> impl Strategy<Value = Script> {
     prop::collection::vec(any::<(u8, u8, u8)>(), 100..1000).prop_map(|steps| (Seed::OneShard, steps))
 }
 
-fn run((seed, steps): &Script, plant: Plant) -> Result<Reached, String> {
-    let mut world = World::new(seed, plant);
+fn run((seed, steps): &Script, bug: PlantedBug) -> Result<Coverage, String> {
+    let mut world = World::new(seed, bug);
     let take = if matches!(seed, Seed::OneShard) { World::shard_step } else { World::tree_step };
     for (step, a, b) in steps {
         take(&mut world, *step, *a as usize, *b as usize)?;
     }
     world.finish()?;
-    Ok(world.reached())
+    Ok(world.coverage())
 }
 
 fn cases() -> u32 {
@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn the_rules_hold_in_any_tree_under_any_interleaving(script in trees()) {
-        if let Err(violation) = run(&script, Plant::Nothing) {
+        if let Err(violation) = run(&script, PlantedBug::Nothing) {
             prop_assert!(false, "{}", violation);
         }
     }
@@ -56,13 +56,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn the_rules_hold_in_one_shard_under_any_interleaving(script in one_shard()) {
-        if let Err(violation) = run(&script, Plant::Nothing) {
+        if let Err(violation) = run(&script, PlantedBug::Nothing) {
             prop_assert!(false, "{}", violation);
         }
     }
 }
 
-/// A new leader does not know that later appends have passed it, and has the others pull it while they are full.
+/// A new leader does not know that later appends have overtaken this one, and has the other members pull it while they
+/// are full.
 #[test]
 fn a_late_append_that_one_member_has_does_not_stall_its_session() {
     #[rustfmt::skip]
@@ -85,7 +86,7 @@ fn a_late_append_that_one_member_has_does_not_stall_its_session() {
         (1, 19, 157), (5, 119, 120), (18, 158, 217), (68, 67, 157), (64, 165, 92), (24, 143, 141), (1, 238, 41),
         (57, 37, 16), (28, 217, 69),
     ];
-    run(&(Seed::OneShard, steps), Plant::Nothing).unwrap();
+    run(&(Seed::OneShard, steps), PlantedBug::Nothing).unwrap();
 }
 
 fn sample(scripts: impl Strategy<Value = Script>, count: usize) -> impl Iterator<Item = Script> {
@@ -93,70 +94,70 @@ fn sample(scripts: impl Strategy<Value = Script>, count: usize) -> impl Iterator
     (0..count).filter_map(move |_| Some(scripts.new_tree(&mut runner).ok()?.current()))
 }
 
-/// The first violation that a planted fault leads to.
-fn found(plant: Plant) -> Option<String> {
-    sample(trees(), 2000).find_map(|script| run(&script, plant).err())
+/// The first violation that a planted bug causes.
+fn found(bug: PlantedBug) -> Option<String> {
+    sample(trees(), 2000).find_map(|script| run(&script, bug).err())
 }
 
-fn found_in_one_shard(plant: Plant) -> Option<String> {
-    sample(one_shard(), 100).find_map(|script| run(&script, plant).err())
+fn found_in_one_shard(bug: PlantedBug) -> Option<String> {
+    sample(one_shard(), 100).find_map(|script| run(&script, bug).err())
 }
 
-fn reached(scripts: impl Strategy<Value = Script>) -> Reached {
-    let mut sum = Reached::default();
-    sample(scripts, 100).for_each(|script| sum.add(&run(&script, Plant::Nothing).unwrap()));
+fn coverage(scripts: impl Strategy<Value = Script>) -> Coverage {
+    let mut sum = Coverage::default();
+    sample(scripts, 100).for_each(|script| sum.add(&run(&script, PlantedBug::Nothing).unwrap()));
     sum
 }
 
 #[test]
 fn numbering_before_all_members_have_the_record_is_found() {
-    assert!(found_in_one_shard(Plant::ForgedReports).is_some_and(|violation| violation.starts_with("I2")));
+    assert!(found_in_one_shard(PlantedBug::ForgedReports).is_some_and(|violation| violation.starts_with("I2")));
 }
 
 #[test]
 fn committing_before_all_members_have_the_entry_is_found() {
-    assert!(found_in_one_shard(Plant::ForgedAcks).is_some_and(|violation| violation.starts_with("I2")));
+    assert!(found_in_one_shard(PlantedBug::ForgedAcks).is_some_and(|violation| violation.starts_with("I2")));
 }
 
 #[test]
 fn numbering_a_token_twice_is_found() {
     // In some runs the late reports ask for more numbers than an epoch has, and the shard stalls instead.
-    let mut violations = sample(one_shard(), 100).filter_map(|script| run(&script, Plant::LateReports).err());
+    let mut violations = sample(one_shard(), 100).filter_map(|script| run(&script, PlantedBug::LateReports).err());
     assert!(violations.any(|violation| violation.starts_with("I1")));
 }
 
 #[test]
-fn grants_of_an_old_parent_taken_for_the_new_ones_are_found() {
-    // A child gives them to leaders once more, or they are written.
-    let is_it = |violation: &String| violation.starts_with('I') || violation.starts_with("a split gives");
-    assert!(found(Plant::OldParentsGrants).as_ref().is_some_and(is_it));
+fn accepting_an_old_parents_grants_is_found() {
+    // A child passes the numbers to leaders again, or they are written.
+    let is_expected = |violation: &String| violation.starts_with('I') || violation.starts_with("a split grants");
+    assert!(found(PlantedBug::OldParentsGrants).as_ref().is_some_and(is_expected));
 }
 
 #[test]
-fn what_a_replaced_child_was_granted_given_to_the_new_one_is_found() {
-    assert!(found(Plant::OldChildsGrants).is_some_and(|violation| violation.starts_with("I")));
+fn accepting_a_replaced_childs_grants_is_found() {
+    assert!(found(PlantedBug::OldChildsGrants).is_some_and(|violation| violation.starts_with("I")));
 }
 
 #[test]
 fn stable_that_does_not_wait_for_a_child_is_found() {
-    assert!(found(Plant::EarlySettle).is_some_and(|violation| violation.starts_with("I6")));
+    assert!(found(PlantedBug::EarlySettle).is_some_and(|violation| violation.starts_with("I6")));
 }
 
 #[test]
 fn a_split_that_is_off_by_one_is_found() {
-    assert!(found(Plant::SplitOffByOne).is_some_and(|violation| violation.starts_with("a split gives")));
+    assert!(found(PlantedBug::SplitOffByOne).is_some_and(|violation| violation.starts_with("a split grants")));
 }
 
 #[test]
 fn requests_answered_out_of_order_are_found() {
-    assert!(found(Plant::OutOfOrder).is_some_and(|violation| violation.contains("nothing is under way")));
+    assert!(found(PlantedBug::OutOfOrder).is_some_and(|violation| violation.contains("nothing is in flight")));
 }
 
-/// The scripts reach what they are meant to reach.
+/// The scripts cover the cases that they are meant to cover.
 #[test]
 fn runs_are_not_idle() {
-    let sum = reached(trees());
-    let Reached { numbered, wide, holes, ends, tails, merges, lost, full, replaced: [root, inner, leaf] } = sum;
+    let sum = coverage(trees());
+    let Coverage { numbered, wide, holes, ends, tails, merges, lost, full, replaced: [root, inner, leaf] } = sum;
     assert!(numbered > 3000 && wide > 1000 && ends > 200 && tails > 1000 && merges > 20, "{sum:?}");
     assert!(root > 50 && inner > 50 && leaf > 50, "{sum:?}");
     assert!(holes > 3 && lost > 50 && full > 0, "{sum:?}");
@@ -164,8 +165,8 @@ fn runs_are_not_idle() {
 
 #[test]
 fn runs_of_one_shard_are_not_idle() {
-    let sum = reached(one_shard());
-    let Reached { numbered, holes, ends, tails, full, replaced: [root, ..], .. } = sum;
+    let sum = coverage(one_shard());
+    let Coverage { numbered, holes, ends, tails, full, replaced: [root, ..], .. } = sum;
     assert!(numbered > 1000 && ends > 100 && tails > 100 && root > 200, "{sum:?}");
     assert!(full > 0, "{sum:?}");
     // No grant is lost within one process, and no session is closed while its tokens wait for one.

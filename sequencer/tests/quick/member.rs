@@ -1,4 +1,4 @@
-//! A replica as far as its leader can tell: it persists at once, and knows nothing of readers.
+//! A model of a replica as its leader sees it: it persists immediately and has no readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, Range, SealReport, Staged
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, Token};
 use uuid::Uuid;
 
-/// The open sessions by nonce: the same nonce again names the first.
+/// The open sessions by nonce. A repeated nonce names the first session.
 pub type Sessions = BTreeMap<Uuid, SessionId>;
 
-/// Takes an entry of the log in, and returns the session that begins with it.
-pub fn take_session(sessions: &mut Sessions, entry: &Entry) -> Option<SessionId> {
+/// Applies a log entry to the sessions, and returns the session that it opens, if any.
+pub fn apply_session_entry(sessions: &mut Sessions, entry: &Entry) -> Option<SessionId> {
     match &entry.body {
         Body::OpenSession { nonce } if !sessions.contains_key(nonce) => {
             let id = SessionId { epoch: entry.epoch, lsn: entry.lsn };
@@ -32,10 +32,10 @@ pub struct Member {
     pub log: Vec<Arc<Entry>>,
     pub commit: Lsn,
     pub staged: BTreeMap<Token, Staged>,
-    /// With the epoch of the leader that numbered it.
+    /// Numbered appends, each with the epoch of the leader that numbered it.
     pub numbered: BTreeMap<Token, (Staged, Epoch)>,
     pub sessions: Sessions,
-    /// The wide colors that are followed here, and the stable that was told of each.
+    /// The wide colors that this member follows, each with the stable mark that it received.
     pub wide: BTreeMap<Color, SeqNum>,
 }
 
@@ -44,23 +44,23 @@ impl Member {
         Lsn(self.log.len() as u64)
     }
 
-    /// What it holds under this token.
+    /// The staged or numbered append with this token.
     pub fn has(&self, token: Token) -> Option<Staged> {
         self.staged.get(&token).copied().or_else(|| self.numbered.get(&token).map(|(staged, _)| *staged))
     }
 
     /// Whether a later append of its session and color has a number: this one will not get one.
-    pub fn is_passed(&self, staged: &Staged) -> bool {
+    pub fn is_overtaken(&self, staged: &Staged) -> bool {
         let later = self.numbered.range(staged.token..).take_while(|(token, _)| token.session == staged.token.session);
         later.into_iter().any(|(_, (later, _))| later.color == staged.color)
     }
 
-    /// What is staged and may still get a number.
+    /// The staged appends that may still get a number.
     pub fn open(&self) -> impl Iterator<Item = (&Token, &Staged)> {
-        self.staged.iter().filter(|(_, staged)| !self.is_passed(staged))
+        self.staged.iter().filter(|(_, staged)| !self.is_overtaken(staged))
     }
 
-    /// Persists a record, and returns whether that is new.
+    /// Persists an append, and returns whether it is new.
     pub fn stage(&mut self, staged: Staged) -> bool {
         let new = self.sessions.values().any(|id| *id == staged.token.session) && self.has(staged.token).is_none();
         if new {
@@ -69,8 +69,8 @@ impl Member {
         new
     }
 
-    /// A message to the leader that it follows.
-    pub fn say(&self, message: ToLeader) -> Option<LeaderEnvelope<ToLeader>> {
+    /// Addresses a message to the leader that this member follows.
+    pub fn envelope(&self, message: ToLeader) -> Option<LeaderEnvelope<ToLeader>> {
         Some(LeaderEnvelope { leader: self.sealed?, message })
     }
 
@@ -82,9 +82,10 @@ impl Member {
             (*color, ColorEnd { stable: *stable, ..ColorEnd::narrow(*color, SeqNum::MIN, false) })
         };
         let mut colors: BTreeMap<Color, ColorEnd> = self.wide.iter().map(followed).collect();
-        let mut give = |color: Color, end: SeqNum, closed: bool, range: Option<Range>| {
+        let mut advance = |color: Color, end: SeqNum, closed: bool, range: Option<Range>| {
             let known = colors.entry(color).or_insert_with(|| ColorEnd::narrow(color, end, closed));
-            (known.end, known.closed) = (end, closed);
+            known.end = end;
+            known.closed = closed;
             if color.is_wide() {
                 known.own.extend(range.filter(|range| range.end() > known.stable));
             }
@@ -93,15 +94,15 @@ impl Member {
         for entry in committed {
             match &entry.body {
                 Body::Assign(runs) => runs.iter().for_each(|run| {
-                    give(run.color, run.end(), false, Some(Range { first: run.first, count: run.count() }));
+                    advance(run.color, run.end(), false, Some(Range { first: run.first, count: run.count() }));
                 }),
                 Body::Hole { color, first, count } => {
                     let range = Range { first: *first, count: *count };
-                    give(*color, range.end(), false, Some(range));
+                    advance(*color, range.end(), false, Some(range));
                 }
-                Body::EpochEnd { color, end, .. } => give(*color, *end, true, None),
+                Body::EpochEnd { color, end, .. } => advance(*color, *end, true, None),
                 Body::NewView(new) => view = Some(new.clone()),
-                Body::OpenSession { .. } | Body::CloseSession(_) => _ = take_session(&mut sessions, entry),
+                Body::OpenSession { .. } | Body::CloseSession(_) => _ = apply_session_entry(&mut sessions, entry),
                 Body::Trim { .. } | Body::Note(_) | Body::Command(_) => {}
             }
         }
@@ -117,7 +118,7 @@ impl Member {
         }))
     }
 
-    /// Takes the next entry of the shard log.
+    /// Applies the next entry of the shard log.
     pub fn apply(&mut self, entry: &Arc<Entry>) -> Result<(), String> {
         if entry.lsn <= self.last() {
             let own = &self.log[entry.lsn.0 as usize - 1];
@@ -137,9 +138,9 @@ impl Member {
                     self.numbered.insert(token, (staged, entry.epoch));
                 }
             }
-            Body::OpenSession { .. } => _ = take_session(&mut self.sessions, entry),
+            Body::OpenSession { .. } => _ = apply_session_entry(&mut self.sessions, entry),
             Body::CloseSession(id) => {
-                take_session(&mut self.sessions, entry);
+                apply_session_entry(&mut self.sessions, entry);
                 self.staged.retain(|token, _| token.session != *id);
             }
             _ => {}

@@ -1,5 +1,5 @@
-//! One process of the tree: the cores of one position, all of one incarnation, and what they have under way among each
-//! other. What is said between them arrives in order from each to each, and otherwise whenever it likes.
+//! One process of the tree: the cores of one position, all of one incarnation, and the messages in flight between them.
+//! Messages between two cores arrive in order, after any delay.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,9 +17,9 @@ pub struct Process {
     pub leaders: BTreeMap<usize, ShardLeader>,
     pub to_leader: BTreeMap<usize, VecDeque<FromParent>>,
     pub to_tree: BTreeMap<usize, VecDeque<ToParent>>,
-    /// The processes that it takes for its neighbours, by their position.
+    /// The processes that it believes to be its neighbours, by position.
     pub links: BTreeMap<usize, usize>,
-    /// Children that it will notice to be replaced.
+    /// Replaced neighbours that have not been reported to its sequencer yet.
     pub replaced: VecDeque<usize>,
     pub alive: bool,
 }
@@ -31,7 +31,7 @@ pub fn incarnation(position: usize, epoch: u32) -> Incarnation {
 impl Process {
     pub fn new(shape: &Shape, me: Incarnation) -> Self {
         let position = me.position.0 as usize;
-        let place = &shape.places[position];
+        let place = &shape.nodes[position];
         let positions = place.children.iter().map(|child| Child::Position(Position(*child as u32)));
         let shards = place.shards.iter().map(|shard| Child::Shard(ShardId(*shard as u32)));
         let children: Vec<Child> = positions.chain(shards).collect();
@@ -51,7 +51,7 @@ impl Process {
         }
     }
 
-    /// The same process holds the position anew: fresh cores, and the streams to others go on.
+    /// Claims the position again in the same process, with new cores and the existing links.
     pub fn lead(&mut self, fresh: Self) {
         let links = std::mem::take(&mut self.links);
         *self = Self { links, ..fresh };

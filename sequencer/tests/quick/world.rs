@@ -16,31 +16,31 @@ use crate::shape::{Seed, Shape};
 
 mod clients;
 
-/// A fault that the checks must find.
+/// A planted bug that the checks must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plant {
+pub enum PlantedBug {
     Nothing,
-    /// What an old parent granted counts as if the one that sealed last had.
+    /// An old parent's grants are accepted as if the current parent had sent them.
     OldParentsGrants,
-    /// What a child's predecessor was granted counts as if the child were.
+    /// Grants to a child's predecessor are accepted as if they were for the child.
     OldChildsGrants,
-    /// What a leader is granted counts as settled at once.
+    /// A leader's grants count as settled immediately.
     EarlySettle,
     /// A leader's part of a grant begins one number too early.
     SplitOffByOne,
     /// Grants of an owner overtake each other.
     OutOfOrder,
-    /// A leader takes one member's report for those of all.
+    /// A leader counts one member's report for all members.
     ForgedReports,
-    /// A leader takes one member's acknowledgement for those of all.
+    /// A leader counts one member's acknowledgement for all members.
     ForgedAcks,
     /// Members report tokens again whose numbers they have acknowledged.
     LateReports,
 }
 
-/// How much happened.
+/// Counts of the events that a run has covered.
 #[derive(Default, Debug)]
-pub struct Reached {
+pub struct Coverage {
     pub numbered: usize,
     pub wide: usize,
     pub holes: usize,
@@ -49,11 +49,11 @@ pub struct Reached {
     pub merges: usize,
     pub lost: u64,
     pub full: usize,
-    /// Positions claimed again: the root, inner ones, those at the bottom.
+    /// Repeated claims of the root, of inner positions and of leaves.
     pub replaced: [usize; 3],
 }
 
-impl Reached {
+impl Coverage {
     pub fn add(&mut self, other: &Self) {
         self.numbered += other.numbered;
         self.wide += other.wide;
@@ -68,7 +68,7 @@ impl Reached {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum End {
+enum Endpoint {
     Process(usize),
     Member(usize, usize),
 }
@@ -85,38 +85,38 @@ struct Shard {
     position: usize,
     members: Vec<Member>,
     settled: usize,
-    /// All that ever began, in order.
+    /// Every session that was ever opened, in order.
     sessions: Vec<SessionId>,
     appends: Vec<Staged>,
     /// Whether a member was sent another append under a known token.
-    disputed: bool,
-    /// Tokens that all members hold alike, or held.
+    has_conflict: bool,
+    /// Tokens for which all members have, or had, the same append.
     complete: BTreeMap<Token, Staged>,
-    /// How many numbers each leader has requested.
+    /// The count of numbers that each leader has requested, by color.
     ordered: BTreeMap<(Epoch, Color), u32>,
-    /// Open questions: member, color, and what the answer may not be below.
+    /// Open tail queries: the member, the color, and the lowest valid answer.
     asks: BTreeMap<u64, (usize, Color, SeqNum)>,
 }
 
 pub struct World {
-    plant: Plant,
+    bug: PlantedBug,
     shape: Shape,
     now: Time,
     epochs: u32,
     processes: Vec<Process>,
-    /// By position.
+    /// The index of each position's current process.
     current: Vec<usize>,
     shards: Vec<Shard>,
-    streams: BTreeMap<(End, End), VecDeque<Message>>,
+    streams: BTreeMap<(Endpoint, Endpoint), VecDeque<Message>>,
     checker: Checker,
-    reached: Reached,
-    names: u64,
-    /// Grants for incarnations that were gone, for a plant.
+    coverage: Coverage,
+    last_id: u64,
+    /// Stale grants, kept for the planted bugs.
     old: BTreeMap<Position, Vec<PositionEnvelope<FromParent>>>,
 }
 
 impl World {
-    pub fn new(seed: &Seed, plant: Plant) -> Self {
+    pub fn new(seed: &Seed, bug: PlantedBug) -> Self {
         let shape = Shape::new(seed);
         let shard = |at: usize| Shard {
             position: shape.shards[at].0,
@@ -124,36 +124,39 @@ impl World {
             ..Shard::default()
         };
         let mut world = Self {
-            plant,
+            bug,
             shards: (0..shape.shards.len()).map(shard).collect(),
             now: Time(0),
             epochs: 0,
             processes: Vec::new(),
-            current: vec![usize::MAX; shape.places.len()],
+            current: vec![usize::MAX; shape.nodes.len()],
             streams: BTreeMap::new(),
             checker: Checker::default(),
-            reached: Reached::default(),
-            names: 0,
+            coverage: Coverage::default(),
+            last_id: 0,
             old: BTreeMap::new(),
             shape,
         };
-        (0..world.shape.places.len()).for_each(|position| _ = world.fresh(position));
+        (0..world.shape.nodes.len()).for_each(|position| _ = world.fresh(position));
         for at in 0..world.processes.len() {
-            // One process a position, in order.
+            // There is one process for each position, in order.
             world.processes[at].links.iter_mut().for_each(|(neighbour, process)| *process = *neighbour);
             world.start(at);
         }
         world
     }
 
-    pub fn reached(mut self) -> Reached {
-        let reached = &mut self.reached;
-        (reached.numbered, reached.wide) = (self.checker.tokens.len(), self.checker.wide());
-        (reached.holes, reached.ends, reached.lost) = (self.checker.holes, self.checker.ends, self.checker.lost());
-        self.reached
+    pub fn coverage(mut self) -> Coverage {
+        let coverage = &mut self.coverage;
+        coverage.numbered = self.checker.tokens.len();
+        coverage.wide = self.checker.wide();
+        coverage.holes = self.checker.holes;
+        coverage.ends = self.checker.ends;
+        coverage.lost = self.checker.lost();
+        self.coverage
     }
 
-    /// The next event of a tree: most happen between its positions.
+    /// Runs the next event of a tree. Most events happen between its positions.
     pub fn tree_step(&mut self, step: u8, a: usize, b: usize) -> Result<(), String> {
         let position = a % self.current.len();
         match step {
@@ -174,7 +177,7 @@ impl World {
         Ok(())
     }
 
-    /// The next event of a single shard: with sessions that come and go, disputes, trims and repeated messages.
+    /// Runs the next event of a single shard, including session changes, conflicts, trims and duplicate messages.
     pub fn shard_step(&mut self, step: u8, a: usize, b: usize) -> Result<(), String> {
         match step {
             0..=39 => self.append(a, b),
@@ -196,17 +199,17 @@ impl World {
         Ok(())
     }
 
-    /// All that is under way arrives, and then nothing may be left undone.
+    /// Delivers all messages in flight, and checks that no work remains.
     pub fn finish(&mut self) -> Result<(), String> {
         for at in 0..self.processes.len() {
             self.processes[at].alive = self.current[self.processes[at].position] == at;
         }
-        // Only the stable of wide colors needs rounds of its own to come to rest.
-        let least_rounds = if self.shape.shards[0].1.iter().any(|color| color.is_wide()) { 20 } else { 0 };
+        // Only the stable marks of wide colors need extra rounds to converge.
+        let min_rounds = if self.shape.shards[0].1.iter().any(|color| color.is_wide()) { 20 } else { 0 };
         for round in 0.. {
             for at in self.current.clone() {
                 let position = self.processes[at].position;
-                let place = &self.shape.places[position];
+                let place = &self.shape.nodes[position];
                 for neighbour in place.parent.into_iter().chain(place.children.clone()).collect::<Vec<_>>() {
                     self.link(at, neighbour);
                 }
@@ -221,53 +224,57 @@ impl World {
                 }
             }
             (0..self.processes.len()).try_for_each(|at| self.tick(at, COMPLETION_DELAY_MICROS))?;
-            match self.undone() {
-                None if round >= least_rounds => return Ok(()),
-                Some(undone) if round > 60 => return Err(undone),
+            match self.unfinished_work() {
+                None if round >= min_rounds => return Ok(()),
+                Some(unfinished_work) if round > 60 => return Err(unfinished_work),
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn undone(&self) -> Option<String> {
-        let still = |what: String| Some(format!("nothing is under way, but {what}"));
-        // Those below first: others wait for them.
+    fn unfinished_work(&self) -> Option<String> {
+        let stalled = |what: String| Some(format!("nothing is in flight, but {what}"));
+        // Lower positions come first, since the others wait for them.
         for process in self.current.iter().rev().map(|at| &self.processes[*at]) {
             let status = process.sequencer.status();
             if !process.sequencer.serves() || !status.awaited.is_empty() || status.under_way > 0 {
-                return still(format!("position {} is at {status:?}, of {}", process.position, self.all()));
+                return stalled(format!(
+                    "position {} is at {status:?}, of {}",
+                    process.position,
+                    self.describe_positions()
+                ));
             }
             for (shard, leader) in &process.leaders {
                 let (status, shard) = (leader.status(), &self.shards[*shard]);
                 let staged = shard.members.iter().map(|member| member.staged.len());
-                let disputes = staged.max().filter(|_| shard.disputed).unwrap_or_default();
+                let disputes = staged.max().filter(|_| shard.has_conflict).unwrap_or_default();
                 if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > disputes {
-                    return still(format!(
+                    return stalled(format!(
                         "a leader of position {} is at {status:?}, of {}",
                         process.position,
-                        self.all()
+                        self.describe_positions()
                     ));
                 }
             }
         }
         for (at, shard) in self.shards.iter().enumerate() {
             if let Some((member, color, _)) = shard.asks.values().next() {
-                return still(format!("member {member} of shard {at} waits for the tail of {color}"));
+                return stalled(format!("member {member} of shard {at} waits for the tail of {color}"));
             }
             let differs = |other: &Member, staged: &Staged| other.has(staged.token).is_some_and(|own| own != *staged);
             let is_agreed = |staged: &Staged| !shard.members.iter().any(|other| differs(other, staged));
             for member in &shard.members {
                 if let Some((_, staged)) = member.open().find(|(_, staged)| is_agreed(staged)) {
-                    return still(format!("{} is staged and has no number", staged.token));
+                    return stalled(format!("{} is staged and has no number", staged.token));
                 }
                 if member.commit != member.last() {
-                    return still(format!("a member is at {} of {}", member.commit, member.last()));
+                    return stalled(format!("a member is at {} of {}", member.commit, member.last()));
                 }
                 for (color, stable) in &member.wide {
                     let tail = self.checker.tails.get(color).copied().unwrap_or_default();
                     if *stable != tail {
-                        return still(format!("the tail of {color} is {tail}, its stable on shard {at} {stable}"));
+                        return stalled(format!("the tail of {color} is {tail}, its stable on shard {at} {stable}"));
                     }
                 }
             }
@@ -275,7 +282,7 @@ impl World {
         None
     }
 
-    fn all(&self) -> String {
+    fn describe_positions(&self) -> String {
         let all = self.current.iter().map(|at| &self.processes[*at]);
         let all = all.map(|process| format!("{}: {:?}", process.position, process.sequencer.status()));
         all.collect::<Vec<_>>().join("\n")
@@ -283,11 +290,11 @@ impl World {
 
     // ---- processes ----
 
-    /// A process for a position, in a fresh epoch, that knows who its neighbours are.
+    /// Creates a process for a position, with a new epoch and links to the current neighbours.
     fn fresh(&mut self, position: usize) -> usize {
         self.epochs += 1;
         let mut process = Process::new(&self.shape, incarnation(position, self.epochs));
-        let place = &self.shape.places[position];
+        let place = &self.shape.nodes[position];
         for neighbour in place.parent.iter().chain(&place.children) {
             process.links.insert(*neighbour, self.current[*neighbour]);
         }
@@ -308,14 +315,14 @@ impl World {
             leader_out.push((*shard, out));
         }
         // None of these can fail a check.
-        _ = self.tree_says(at, out);
-        leader_out.into_iter().for_each(|(shard, out)| _ = self.leader_says(at, shard, out));
+        _ = self.on_tree_outputs(at, out);
+        leader_out.into_iter().for_each(|(shard, out)| _ = self.on_leader_outputs(at, shard, out));
     }
 
     fn count_replaced(&mut self, position: usize) {
-        let place = &self.shape.places[position];
+        let place = &self.shape.nodes[position];
         let level = if place.parent.is_none() { 0 } else { 1 + usize::from(place.children.is_empty()) };
-        self.reached.replaced[level] += 1;
+        self.coverage.replaced[level] += 1;
     }
 
     /// The process that holds a position claims it again.
@@ -331,7 +338,7 @@ impl World {
         Ok(())
     }
 
-    /// Another process claims a position. The one before does not know; or it is dead.
+    /// Another process claims a position. The previous holder is either unaware or dead.
     fn replace(&mut self, position: usize, b: usize) {
         self.count_replaced(position);
         let before = self.current[position];
@@ -349,7 +356,7 @@ impl World {
         }
     }
 
-    /// A process notices that a neighbour is another one.
+    /// A process notices that a neighbour was replaced.
     fn notice(&mut self, a: usize, b: usize) {
         let alive: Vec<_> = (0..self.processes.len()).filter(|at| self.processes[*at].alive).collect();
         let at = alive[alive.len() - 1 - a % alive.len()];
@@ -367,10 +374,10 @@ impl World {
         }
     }
 
-    /// Neighbours that were found to be replaced.
+    /// Reports replaced neighbours to the process's sequencer.
     fn take_replaced(&mut self, at: usize) -> Result<(), String> {
         while let Some(neighbour) = self.processes[at].replaced.pop_front() {
-            let is_parent = self.shape.places[self.processes[at].position].parent == Some(neighbour);
+            let is_parent = self.shape.nodes[self.processes[at].position].parent == Some(neighbour);
             let replaced = tree::Input::ChildReplaced(Position(neighbour as u32));
             self.tree_input(at, if is_parent { tree::Input::ParentReplaced } else { replaced })?;
         }
@@ -379,7 +386,7 @@ impl World {
 
     // ---- streams ----
 
-    fn send(&mut self, from: End, to: End, message: Message) {
+    fn send(&mut self, from: Endpoint, to: Endpoint, message: Message) {
         self.streams.entry((from, to)).or_default().push_back(message);
     }
 
@@ -389,26 +396,28 @@ impl World {
         if waiting.is_empty() { Ok(()) } else { self.deliver(waiting[a % waiting.len()]) }
     }
 
-    fn deliver(&mut self, key: (End, End)) -> Result<(), String> {
+    fn deliver(&mut self, key: (Endpoint, Endpoint)) -> Result<(), String> {
         let Some(message) = self.streams.get_mut(&key).and_then(VecDeque::pop_front) else { return Ok(()) };
         match (message, key) {
-            (_, (_, End::Process(at))) if !self.processes[at].alive => Ok(()),
-            (Message::Up(message), (End::Process(child), End::Process(at))) => {
-                // It hears of a new process before that process speaks to it as one that it knows.
+            (_, (_, Endpoint::Process(at))) if !self.processes[at].alive => Ok(()),
+            (Message::Up(message), (Endpoint::Process(child), Endpoint::Process(at))) => {
+                // A replacement is noticed before the new process's first message arrives.
                 self.take_replaced(at)?;
                 let from = Position(self.processes[child].position as u32);
                 self.tree_input(at, tree::Input::Child { from, message })
             }
-            (Message::Down(message), (_, End::Process(at))) => {
+            (Message::Down(message), (_, Endpoint::Process(at))) => {
                 self.take_replaced(at)?;
                 self.forge(at, &message)?;
                 self.tree_input(at, tree::Input::Parent(message))
             }
-            (Message::ToMember(message), (_, End::Member(shard, member))) => self.member_takes(shard, member, message),
-            (Message::ToLeader(message), (End::Member(shard, member), End::Process(at))) => {
+            (Message::ToMember(message), (_, Endpoint::Member(shard, member))) => {
+                self.deliver_to_member(shard, member, message)
+            }
+            (Message::ToLeader(message), (Endpoint::Member(shard, member), Endpoint::Process(at))) => {
                 let is_forged = matches!(
-                    (&message.message, self.plant),
-                    (ToLeader::Persisted(_), Plant::ForgedReports) | (ToLeader::Acked(_), Plant::ForgedAcks)
+                    (&message.message, self.bug),
+                    (ToLeader::Persisted(_), PlantedBug::ForgedReports) | (ToLeader::Acked(_), PlantedBug::ForgedAcks)
                 );
                 let senders = if is_forged { 0..self.shards[shard].members.len() } else { member..member + 1 };
                 senders
@@ -421,8 +430,8 @@ impl World {
 
     /// A member's next report or acknowledgement will arrive twice.
     fn repeat(&mut self, a: usize) {
-        let member = End::Member(0, a % self.shards[0].members.len());
-        if let Some(stream) = self.streams.get_mut(&(member, End::Process(self.current[0])))
+        let member = Endpoint::Member(0, a % self.shards[0].members.len());
+        if let Some(stream) = self.streams.get_mut(&(member, Endpoint::Process(self.current[0])))
             && let Some(Message::ToLeader(next)) = stream.front()
             && matches!(next.message, ToLeader::Persisted(_) | ToLeader::Acked(_))
         {
@@ -430,22 +439,23 @@ impl World {
         }
     }
 
-    /// Keeps grants that are not for this incarnation or not of its parent's, and tries whether it takes them if they
-    /// look as if they were.
+    /// Collects grants for another incarnation or from an old parent, and replays them with forged incarnations.
     fn forge(&mut self, at: usize, message: &PositionEnvelope<FromParent>) -> Result<(), String> {
         let Process { me, position, sequencer, .. } = &self.processes[at];
-        let (me, epoch, above) = (*me, sequencer.status().parent, self.shape.places[*position].parent);
+        let (me, epoch, above) = (*me, sequencer.status().parent, self.shape.nodes[*position].parent);
         let parent = epoch.zip(above).map(|(epoch, above)| incarnation(above, epoch.0));
-        let old = match self.plant {
-            Plant::OldParentsGrants => message.to == Some(me) && parent.is_some_and(|parent| message.from != parent),
-            Plant::OldChildsGrants => message.to != Some(me),
+        let old = match self.bug {
+            PlantedBug::OldParentsGrants => {
+                message.to == Some(me) && parent.is_some_and(|parent| message.from != parent)
+            }
+            PlantedBug::OldChildsGrants => message.to != Some(me),
             _ => return Ok(()),
         };
         let kept = self.old.entry(me.position).or_default();
         if old && matches!(message.message, FromParent::Grant { .. }) {
             kept.push(message.clone());
         }
-        let forge_from = parent.filter(|_| self.plant == Plant::OldParentsGrants);
+        let forge_from = parent.filter(|_| self.bug == PlantedBug::OldParentsGrants);
         for old in kept.clone() {
             let forged = PositionEnvelope { from: forge_from.unwrap_or(old.from), to: Some(me), message: old.message };
             self.tree_input(at, tree::Input::Parent(forged))?;
@@ -474,7 +484,7 @@ impl World {
     fn deliver_to_leader(&mut self, at: usize, shard: usize) -> Result<(), String> {
         let message = self.processes[at].to_leader.get_mut(&shard).and_then(VecDeque::pop_front);
         let Some(message) = message else { return Ok(()) };
-        if let (FromParent::Grant { color, first, count, .. }, Plant::EarlySettle) = (&message, self.plant) {
+        if let (FromParent::Grant { color, first, count, .. }, PlantedBug::EarlySettle) = (&message, self.bug) {
             let settled = ToParent::Settle(vec![(*color, Range { first: *first, count: *count }.end())]);
             self.processes[at].to_tree.entry(shard).or_default().push_back(settled);
         }
@@ -492,20 +502,20 @@ impl World {
             if let Some(leader) = self.processes[at].leaders.get_mut(&shard) {
                 leader.flush(&mut out);
             }
-            self.leader_says(at, shard, out)?;
+            self.on_leader_outputs(at, shard, out)?;
         }
         let mut out = Vec::new();
         self.processes[at].sequencer.flush(&mut out);
-        self.tree_says(at, out)
+        self.on_tree_outputs(at, out)
     }
 
-    /// What is said between the cores of each process arrives.
+    /// Delivers the messages between the cores of each process.
     fn run_inside(&mut self) -> Result<(), String> {
         for at in 0..self.processes.len() {
             if self.processes[at].alive {
                 self.take_replaced(at)?;
             }
-            for shard in self.shape.places[self.processes[at].position].shards.clone() {
+            for shard in self.shape.nodes[self.processes[at].position].shards.clone() {
                 let waiting = |queue: Option<usize>| queue.unwrap_or_default();
                 for _ in 0..waiting(self.processes[at].to_tree.get(&shard).map(VecDeque::len)) {
                     self.deliver_to_tree(at, shard)?;
@@ -519,7 +529,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything arrives in turn.
+    /// Delivers all messages in flight, for this many rounds.
     fn run(&mut self, rounds: usize) -> Result<(), String> {
         for _ in 0..rounds {
             let keys: Vec<_> = self.streams.iter().map(|(key, stream)| (*key, stream.len())).collect();
@@ -531,7 +541,7 @@ impl World {
         Ok(())
     }
 
-    /// Time passes, and the leaders of one process get a tick if they have asked for it.
+    /// Advances the time, and ticks those leaders of one process whose deadline has passed.
     fn tick(&mut self, a: usize, micros: u64) -> Result<(), String> {
         self.now = self.now.after(micros);
         let at = a % self.processes.len();
@@ -551,9 +561,9 @@ impl World {
         let mut out = Vec::new();
         self.processes[at].sequencer.handle(input, &mut out);
         if granted && out.len() > 1 {
-            self.reached.merges += 1;
+            self.coverage.merges += 1;
         }
-        self.tree_says(at, out)
+        self.on_tree_outputs(at, out)
     }
 
     fn leader_input(&mut self, at: usize, shard: usize, input: Input) -> Result<(), String> {
@@ -562,50 +572,50 @@ impl World {
         if let Some(leader) = self.processes[at].leaders.get_mut(&shard) {
             leader.handle(now, input, &mut out);
         }
-        self.leader_says(at, shard, out)
+        self.on_leader_outputs(at, shard, out)
     }
 
-    fn tree_says(&mut self, at: usize, out: Vec<tree::Output>) -> Result<(), String> {
+    fn on_tree_outputs(&mut self, at: usize, out: Vec<tree::Output>) -> Result<(), String> {
         let position = self.processes[at].position;
         let mut full = false;
         for output in out {
             match output {
                 tree::Output::Child { to, message } => {
-                    self.owner_says(position, &message.message)?;
-                    let to = End::Process(self.processes[at].links[&(to.0 as usize)]);
-                    let stream = self.streams.entry((End::Process(at), to)).or_default();
+                    self.check_grant(position, &message.message)?;
+                    let to = Endpoint::Process(self.processes[at].links[&(to.0 as usize)]);
+                    let stream = self.streams.entry((Endpoint::Process(at), to)).or_default();
                     stream.push_back(Message::Down(message));
-                    if self.plant == Plant::OutOfOrder && stream.len() > 1 {
+                    if self.bug == PlantedBug::OutOfOrder && stream.len() > 1 {
                         swap_grants(stream);
                     }
                 }
                 tree::Output::Shard { to, mut message } => {
-                    self.owner_says(position, &message)?;
+                    self.check_grant(position, &message)?;
                     if let FromParent::Grant { color, first, count, .. } = &mut message {
-                        if self.plant == Plant::SplitOffByOne && first.counter() > 0 {
+                        if self.bug == PlantedBug::SplitOffByOne && first.counter() > 0 {
                             *first = SeqNum::new(first.epoch(), first.counter() - 1);
                         }
-                        self.checker.given(*color, Range { first: *first, count: *count })?;
+                        self.checker.received(*color, Range { first: *first, count: *count })?;
                     }
                     self.processes[at].to_leader.entry(to.0 as usize).or_default().push_back(message);
                 }
                 tree::Output::Parent(message) => {
-                    let above = self.shape.places[position].parent.ok_or("the root speaks to a parent")?;
-                    let to = End::Process(self.processes[at].links[&above]);
-                    self.send(End::Process(at), to, Message::Up(message));
+                    let above = self.shape.nodes[position].parent.ok_or("the root sends to a parent")?;
+                    let to = Endpoint::Process(self.processes[at].links[&above]);
+                    self.send(Endpoint::Process(at), to, Message::Up(message));
                 }
                 tree::Output::Serving => {}
                 tree::Output::EpochFull => full = true,
             }
         }
         if full && self.current[position] == at {
-            self.reached.full += 1;
+            self.coverage.full += 1;
             self.claim_again(position)?;
         }
         Ok(())
     }
 
-    fn owner_says(&mut self, position: usize, message: &FromParent) -> Result<(), String> {
+    fn check_grant(&mut self, position: usize, message: &FromParent) -> Result<(), String> {
         match message {
             FromParent::Grant { color, first, count, .. } if color.owner().0 as usize == position => {
                 self.checker.granted(*color, Range { first: *first, count: *count })
@@ -614,29 +624,29 @@ impl World {
         }
     }
 
-    fn leader_says(&mut self, at: usize, shard: usize, out: Vec<Output>) -> Result<(), String> {
+    fn on_leader_outputs(&mut self, at: usize, shard: usize, out: Vec<Output>) -> Result<(), String> {
         for output in out {
             match output {
                 Output::Member { to, message } => {
                     if let ToMember::Stable { upto: colors, .. } = &message.message {
-                        colors.iter().for_each(|(color, upto)| self.checker.told_stable(*color, *upto));
+                        colors.iter().for_each(|(color, upto)| self.checker.announce_stable(*color, *upto));
                     }
                     self.shards[shard].check_entries(&message)?;
-                    let to = End::Member(shard, to.0 as usize);
-                    self.send(End::Process(at), to, Message::ToMember(message));
+                    let to = Endpoint::Member(shard, to.0 as usize);
+                    self.send(Endpoint::Process(at), to, Message::ToMember(message));
                 }
                 Output::Parent(message) => {
-                    // Late reports are to be found by the numbers that they lead to.
-                    if self.plant != Plant::LateReports {
+                    // Late reports must be detected by the numbers that they cause.
+                    if self.bug != PlantedBug::LateReports {
                         self.shards[shard].check_order(self.processes[at].me.epoch, &message)?;
                     }
                     self.processes[at].to_tree.entry(shard).or_default().push_back(message);
                 }
                 Output::Serving => {}
                 Output::ChangeView { .. } | Output::ClaimAgain => {
-                    return Err("a view that never changes is to be changed".into());
+                    return Err("a leader with a fixed view requests a view change or a new claim".into());
                 }
-                // One that was replaced finds members that have gone on with another; it is of no use any more.
+                // A replaced leader may stop, since its members follow a newer one.
                 Output::Stopped(reason) if self.current[self.shards[shard].position] == at => {
                     return Err(reason.to_string());
                 }
@@ -647,7 +657,7 @@ impl World {
     }
 }
 
-/// The last two messages change places, if both grant numbers.
+/// Swaps the last two messages if both are grants.
 fn swap_grants(stream: &mut VecDeque<Message>) {
     let is_grant = |message: &Message| {
         matches!(message, Message::Down(PositionEnvelope { message: FromParent::Grant { .. }, .. }))

@@ -9,7 +9,7 @@ use flexlog_protocol::{Body, Lsn, ReplicaId};
 use super::{Leading, Stage};
 use crate::shard::context::Context;
 use crate::shard::members::MemberSet;
-use crate::shard::views::{Step, ViewOutcome};
+use crate::shard::views::{LearnerStep, ViewOutcome};
 use crate::shard::{Output, StopReason};
 
 /// Writes are paused for a learner that lacks no more entries than this.
@@ -123,7 +123,8 @@ impl Leading {
     /// Drops a member that lacks entries which it had acknowledged. If too few would remain, a new leader has it copy
     /// them: this leader may have counted its acknowledgement towards a commit.
     fn expel(&mut self, cx: &mut Context, slot: usize, last: Lsn) {
-        let (member, commit) = (cx.views.id(slot), self.log.commit());
+        let member = cx.views.id(slot);
+        let commit = self.log.commit();
         let lost = StopReason::Lost { member, last, commit };
         cx.report_fault(if last < commit { lost } else { StopReason::Diverged { member, at: last } });
         self.log.set_acked(slot, Lsn(0));
@@ -163,14 +164,14 @@ impl Leading {
         cx.views.unsynced.remove(slot);
         self.tokens.forget_member(slot);
         self.tails.rounds.forget(slot);
-        cx.views.set_step(Step::Copying);
+        cx.views.set_step(LearnerStep::Copying);
         cx.send(slot, ToMember::Learn { from: cx.views.id(donor), behind: self.log.start_retaining() });
     }
 
     /// The learner has copied the state as of `upto`, and is sent the later entries. This also applies to a learner
     /// that already follows: a second `Learn` may have crossed its first answer.
     pub(super) fn on_learned(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
-        if cx.views.step() == Some(Step::Sealing) {
+        if cx.views.step() == Some(LearnerStep::Sealing) {
             cx.ignored.out_of_turn += 1;
             return;
         }
@@ -180,16 +181,17 @@ impl Leading {
         self.log.set_acked(slot, upto);
         cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
         self.numbering.resend_stable();
-        cx.views.set_step(Step::Following);
+        cx.views.set_step(LearnerStep::Following);
     }
 
     /// Pauses writes for a learner that lacks little, and proposes the view with it once it has every entry.
     pub(super) fn promote_learner(&mut self, cx: &mut Context) {
         let Some(slot) = cx.views.learner().filter(|_| !cx.views.is_changing()) else { return };
-        let (acked, last) = (self.log.acked(slot), self.log.last());
-        if cx.views.step() == Some(Step::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
+        let acked = self.log.acked(slot);
+        let last = self.log.last();
+        if cx.views.step() == Some(LearnerStep::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
             self.log.stop_retaining();
-            cx.views.set_step(Step::CatchingUp(cx.now.after(cx.detector.timeout)));
+            cx.views.set_step(LearnerStep::CatchingUp(cx.now.after(cx.detector.timeout)));
         }
         if cx.views.writes_paused() && self.log.is_sent() && acked == last {
             cx.propose(cx.views.with_learner(MemberSet::default()));

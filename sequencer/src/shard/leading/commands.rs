@@ -43,7 +43,7 @@ enum Verdict {
 
 impl Commands {
     pub(super) fn new(recovered: Vec<PhaseChange>) -> Self {
-        let phases = recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect();
+        let phases = recovered.into_iter().map(|change| (change.color, (change, Lsn(0)))).collect();
         Self { phases, ..Self::default() }
     }
 
@@ -115,7 +115,7 @@ impl Leading {
         }
         self.write_imports(cx);
         for (slot, command) in std::mem::take(&mut self.commands.waiting) {
-            match self.judge(&command) {
+            match self.check_command(&command) {
                 Verdict::Write => self.write(cx.now, command),
                 Verdict::Wait => self.commands.waiting.push((slot, command)),
                 Verdict::Refuse => cx.send(slot, ToMember::Refused(command)),
@@ -132,9 +132,9 @@ impl Leading {
         }) {
             let placement = self.commands.placements.remove(&token).map(|(_, placement)| placement);
             let numbers = placement
-                .filter(|it| self.numbering.may_import(color, *it))
-                .filter(|it| it.first.plus(records).is_some() && self.tokens.is_open(token.session))
-                .map(|it| Range { first: it.first, count: records });
+                .filter(|placement| self.numbering.may_import(color, *placement))
+                .filter(|placement| placement.first.plus(records).is_some() && self.tokens.is_open(token.session))
+                .map(|placement| Range { first: placement.first, count: records });
             if let Some(numbers) = numbers {
                 self.numbering.import(&mut self.log, token, color, numbers);
             } else {
@@ -145,18 +145,19 @@ impl Leading {
         self.commands.imports = imports.collect();
     }
 
-    fn judge(&mut self, command: &Command) -> Verdict {
+    fn check_command(&mut self, command: &Command) -> Verdict {
         let known = |color| self.commands.phases.get(color).map(|(change, _)| (change.phase, change.attempt));
         let is_allowed = match command {
-            Command::Enter(change) => return self.judge_change(*change),
+            Command::Enter(change) => return self.check_phase_change(*change),
             Command::SetTags { color, attempt, .. } => {
                 known(color) == Some((Phase::Importing, *attempt)) && !color.is_wide()
             }
             Command::Finish(Finish { color, attempt, own_end, end, .. }) => match known(color) {
                 Some((Phase::Importing, known)) => {
                     // An earlier leader may have left the first entry of this command, which moves the end.
-                    let due = if self.numbering.is_ended(*color) { end } else { own_end };
-                    (known, *due) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
+                    let expected_end = if self.numbering.is_ended(*color) { end } else { own_end };
+                    (known, *expected_end) == (*attempt, self.numbering.end(*color))
+                        && (color.is_wide() || own_end == end)
                 }
                 known => known == Some((Phase::Open, *attempt)),
             },
@@ -172,11 +173,12 @@ impl Leading {
         if is_allowed { Verdict::Write } else { Verdict::Refuse }
     }
 
-    fn judge_change(&mut self, wanted: PhaseChange) -> Verdict {
+    fn check_phase_change(&mut self, wanted: PhaseChange) -> Verdict {
         use Phase::{Closed, Closing, Dropped, Importing, Open};
         let color = wanted.color;
         let known = self.commands.phases.get(&color).copied();
-        let (phase, order) = known.map_or((Open, None), |(it, _)| (it.phase, Some(wanted.attempt.cmp(&it.attempt))));
+        let (phase, order) =
+            known.map_or((Open, None), |(last, _)| (last.phase, Some(wanted.attempt.cmp(&last.attempt))));
         let is_allowed = match (phase, wanted.phase) {
             _ if wanted.is_forget() => phase == Dropped,
             (Importing | Closed | Dropped, Dropped) => true,

@@ -1,4 +1,4 @@
-//! What the leader writes for commands and imported appends, and what it refuses.
+//! Tests of the entries that the leader writes for commands and imported appends, and of its refusals.
 
 use flexlog_protocol::transfer::Phase::{Closed, Closing, Dropped, Importing, Open};
 use flexlog_protocol::transfer::{Command, Finish, HOLD_MICROS, Phase, PhaseChange, Placement, Scope};
@@ -14,7 +14,7 @@ fn finish(color: Color, attempt: u64, own_end: SeqNum, end: SeqNum) -> Command {
 }
 
 impl Rig {
-    /// Serves a log that has `color` in a phase of attempt 5, with its numbers up to `end`.
+    /// A serving leader whose log has `color` in `phase` of attempt 5, with numbers up to `end`.
     fn with(color: Color, phase: Phase, end: SeqNum) -> Self {
         let (phases, colors) =
             (vec![PhaseChange { color, attempt: 5, phase }], vec![ColorEnd::narrow(color, end, false)]);
@@ -23,13 +23,13 @@ impl Rig {
 
     fn recovered(report: &SealReport) -> Self {
         let mut rig = Self::sealing();
-        [A, B, C].into_iter().for_each(|member| _ = rig.say(member, ToLeader::Sealed(Box::new(report.clone()))));
+        [A, B, C].into_iter().for_each(|member| _ = rig.receive(member, ToLeader::Sealed(Box::new(report.clone()))));
         rig.written();
         rig.seal(3);
         rig
     }
 
-    /// What it writes now. All members acknowledge that.
+    /// Flushes, has all members acknowledge, and returns the bodies of the new entries.
     fn written(&mut self) -> Vec<Body> {
         let bodies = self.flush().into_iter().filter_map(|output| match output {
             Output::Member { to: A, message: LeaderEnvelope { message: ToMember::Entries { entries, .. }, .. } } => {
@@ -43,20 +43,20 @@ impl Rig {
     }
 
     fn command(&mut self, command: Command) -> Vec<Body> {
-        self.say(A, ToLeader::Command(command));
+        self.receive(A, ToLeader::Command(command));
         self.written()
     }
 
     fn refuses(&mut self, command: Command) -> bool {
-        self.say(A, ToLeader::Command(command.clone()));
+        self.receive(A, ToLeader::Command(command.clone()));
         let is_refused = self.flush().contains(&to(A, ToMember::Refused(command)));
         self.ack_all(self.leader.status().last.0);
         is_refused
     }
 
     fn import(&mut self, color: Color, seq: u64, after: SeqNum, first: SeqNum) -> Vec<Body> {
-        self.say(A, ToLeader::Placed { token: token(seq), color, placement: Placement { after, first } });
-        self.all_have(&[staged(color, seq, 1)]);
+        self.receive(A, ToLeader::Placed { token: token(seq), color, placement: Placement { after, first } });
+        self.stage_on_all(&[staged(color, seq, 1)]);
         self.written()
     }
 }
@@ -101,10 +101,10 @@ fn a_change_of_phase_needs_the_phase_before_it_and_no_later_attempt() {
 }
 
 #[test]
-fn a_color_is_closed_or_dropped_only_when_what_was_staged_has_its_number() {
+fn a_color_is_closed_or_dropped_only_after_its_staged_appends_are_numbered() {
     for phase in [Closed, Dropped] {
         let mut rig = Rig::with(RED, Closing, n(3, 0));
-        rig.all_have(&[staged(RED, 1, 1)]);
+        rig.stage_on_all(&[staged(RED, 1, 1)]);
         assert_eq!(rig.command(enter(RED, 5, phase)), []);
         rig.input(grant(1, RED, n(3, 0), 1, None));
         assert_eq!(rig.written(), [numbered(RED, 1, n(3, 0))]);
@@ -121,19 +121,19 @@ fn a_color_is_dropped_before_it_is_trimmed() {
 #[test]
 fn an_append_that_comes_while_a_color_is_closed_is_numbered_when_it_opens() {
     let mut rig = Rig::with(RED, Closed, n(2, 4));
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     assert!(!rig.flush().contains(&order(1, RED, 1)));
-    rig.say(A, ToLeader::Command(enter(RED, 5, Open)));
+    rig.receive(A, ToLeader::Command(enter(RED, 5, Open)));
     assert!(rig.flush().contains(&order(1, RED, 1)));
 }
 
 #[test]
 fn a_closed_color_has_no_tail() {
     let mut rig = Rig::with(RED, Closed, n(2, 4));
-    rig.say(A, ToLeader::TailAsk { ask: 7, color: RED });
+    rig.receive(A, ToLeader::TailAsk { ask: 7, color: RED });
     rig.flush();
     rig.input(Input::Parent(FromParent::Tails { round: 1, tails: vec![(RED, n(9, 0), Some(n(2, 4)))] }));
-    assert_eq!([A, B, C].map(|member| rig.say(member, ToLeader::Confirmed { round: 1 })).concat(), []);
+    assert_eq!([A, B, C].map(|member| rig.receive(member, ToLeader::Confirmed { round: 1 })).concat(), []);
     assert_eq!(rig.written(), []);
 }
 
@@ -143,19 +143,19 @@ fn the_stable_of_a_closed_color_stays_at_its_end_until_it_opens() {
     let stable = |upto| to(A, ToMember::Stable { upto: vec![(WIDE, upto)], commit: Lsn(11) });
     rig.input(Input::Parent(FromParent::Stable(vec![(WIDE, n(9, 0))])));
     assert!(rig.flush().contains(&stable(n(2, 4))));
-    rig.say(A, ToLeader::Command(enter(WIDE, 5, Open)));
+    rig.receive(A, ToLeader::Command(enter(WIDE, 5, Open)));
     assert!(rig.flush().contains(&stable(n(9, 0))));
 }
 
 #[test]
-fn an_imported_append_goes_on_where_its_color_ends() {
+fn an_imported_append_continues_at_its_colors_end() {
     let mut rig = Rig::with(RED, Importing, n(2, 4));
     assert_eq!(rig.import(RED, 1, n(2, 5), n(2, 5)), [], "the one before it is missing");
     assert_eq!(rig.import(RED, 2, n(2, 4), n(2, 3)), []);
     assert_eq!(rig.import(RED, 3, n(2, 4), n(2, 6)), [lost(4, 2), numbered(RED, 3, n(2, 6))]);
 }
 
-/// The log of an import whose leader got no further than the end of an epoch.
+/// A leader that recovers an import whose last entry is an epoch end.
 fn ended(color: Color, end: SeqNum) -> Rig {
     Rig::recovered(&SealReport {
         phases: vec![PhaseChange { color, attempt: 5, phase: Importing }],
@@ -172,7 +172,7 @@ fn nothing_is_imported_into_an_epoch_that_has_ended() {
 }
 
 #[test]
-fn a_finish_that_was_cut_short_can_be_repeated() {
+fn an_interrupted_finish_can_be_repeated() {
     let mut rig = ended(WIDE, n(1, 9));
     assert_eq!(rig.import(WIDE, 1, n(1, 9), n(1, 9)), []);
     assert!(rig.refuses(finish(WIDE, 5, n(1, 4), n(1, 8))));
@@ -180,13 +180,13 @@ fn a_finish_that_was_cut_short_can_be_repeated() {
 }
 
 #[test]
-fn a_hold_keeps_numbers_back_until_its_snapshot_or_its_time() {
+fn a_hold_delays_numbering_until_its_snapshot_or_deadline() {
     let snapshot = |id| Command::Snapshot { id, scope: Scope::All, is_held: true };
     let mut rig = Rig::serving();
     assert!(!rig.refuses(Command::Hold(1)) && rig.refuses(Command::Hold(2)) && rig.refuses(snapshot(2)));
-    rig.all_have(&[staged(RED, 1, 1)]);
+    rig.stage_on_all(&[staged(RED, 1, 1)]);
     assert!(!rig.flush().contains(&order(1, RED, 1)));
-    rig.say(A, ToLeader::Command(snapshot(1)));
+    rig.receive(A, ToLeader::Command(snapshot(1)));
     assert!(rig.flush().contains(&order(1, RED, 1)));
     assert!(!rig.refuses(Command::Hold(3)));
     rig.now = rig.now.after(HOLD_MICROS);
@@ -198,7 +198,7 @@ fn a_hold_keeps_numbers_back_until_its_snapshot_or_its_time() {
 fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
     let forget = Command::Enter(PhaseChange::forget(RED));
     let mut writer = Rig::with(RED, Dropped, n(2, 4));
-    writer.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    writer.receive(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     assert_eq!(writer.command(forget.clone()), [Body::Command(forget.clone())]);
 
     // Only one member has not learned that the entry is committed.
@@ -206,7 +206,7 @@ fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
     let ahead = SealReport { last: behind.last, commit: Lsn(11), ..report(&[], &[]) };
     let mut successor = Rig::sealing();
     for (member, report) in [(A, ahead.clone()), (B, behind), (C, ahead)] {
-        successor.say(member, ToLeader::Sealed(Box::new(report)));
+        successor.receive(member, ToLeader::Sealed(Box::new(report)));
     }
     successor.written();
     successor.seal(3);
@@ -214,7 +214,7 @@ fn appends_to_a_forgotten_color_are_neither_awaited_nor_numbered() {
     for mut rig in [writer, successor] {
         rig.flush();
         assert_eq!(rig.leader.status().pending, 0);
-        rig.all_have(&[staged(RED, 1, 1), staged(BLUE, 2, 1)]);
+        rig.stage_on_all(&[staged(RED, 1, 1), staged(BLUE, 2, 1)]);
         assert_eq!(rig.flush(), [order(1, BLUE, 1)]);
     }
 }

@@ -1,4 +1,4 @@
-//! The members of the shards, and the clients that append and ask there.
+//! The members of the shards, and the clients that append to them and query tails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeader, ToMember, 
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, ShardId, Token};
 use uuid::Uuid;
 
-use super::{End, Message, Plant, Shard, World};
+use super::{Endpoint, Message, PlantedBug, Shard, World};
 use crate::checker::raise;
 use crate::member::Member;
 
 impl Shard {
-    /// One of the latest two, which are the likeliest to be open.
+    /// One of the two latest sessions, which are the most likely to be open.
     fn session(&self, which: usize) -> Option<SessionId> {
         self.sessions.iter().rev().take(1 + which % 2).next_back().copied()
     }
 
-    /// I2, by name: a token that a leader numbers is on every member, and alike.
+    /// I2, by token: every member has the same append for each token that a leader numbers.
     pub(super) fn check_entries(&self, sent: &LeaderEnvelope<ToMember>) -> Result<(), String> {
         let ToMember::Entries { entries, .. } = &sent.message else { return Ok(()) };
         for entry in entries.iter().filter(|entry| entry.epoch == sent.leader.epoch) {
@@ -53,8 +53,8 @@ impl World {
     pub(super) fn append(&mut self, a: usize, b: usize) {
         let at = a % self.shards.len();
         let Some(session) = self.shards[at].session(a / 2) else { return };
-        self.names += 1;
-        let token = Token { shard: ShardId(at as u32), session, seq: self.names };
+        self.last_id += 1;
+        let token = Token { shard: ShardId(at as u32), session, seq: self.last_id };
         let colors = &self.shape.shards[at].1;
         let color = colors[b % colors.len()];
         let staged = Staged { token, color, records: 1 + b as u32 / 16 % 3, digest: 0 };
@@ -66,13 +66,13 @@ impl World {
             .for_each(|member| self.stage(at, member, staged));
     }
 
-    /// A copy of a recent append comes late. With a digest other than 0 it is not the same.
+    /// A copy of a recent append arrives late. A digest other than 0 makes it a conflict.
     pub(super) fn send_again(&mut self, a: usize, age: usize, digest: u64) {
         let at = a % self.shards.len();
-        let Shard { appends, members, disputed, .. } = &mut self.shards[at];
+        let Shard { appends, members, has_conflict, .. } = &mut self.shards[at];
         if !appends.is_empty() {
             let (member, recent) = (a / 16 % members.len(), appends[appends.len() - 1 - age % appends.len()]);
-            *disputed |= digest != 0;
+            *has_conflict |= digest != 0;
             self.stage(at, member, Staged { digest, ..recent });
         }
     }
@@ -81,7 +81,7 @@ impl World {
         self.ask_first_shard(a, ToLeader::OpenSession { nonce: Uuid::from_u128(b as u128 % 8) });
     }
 
-    /// A client is done with a session, though its appends may be under way.
+    /// A client closes a session, although its appends may be in flight.
     pub(super) fn close_session(&mut self, a: usize, b: usize) {
         if let Some(session) = self.shards[0].session(b) {
             self.ask_first_shard(a, ToLeader::CloseSession { session });
@@ -106,7 +106,8 @@ impl World {
         let members = self.shards.iter().flat_map(|shard| &shard.members);
         let open: BTreeMap<_, _> = members.flat_map(Member::open).collect();
         let records: u32 = open.values().map(|staged| staged.records).sum();
-        // As at a real member, no bound keeps out what another one has: the leader may wait for it.
+        // As at a real member, the limit does not apply to an append that another member has: the leader may wait for
+        // it.
         let is_held = self.shards[at].members.iter().any(|other| other.has(staged.token).is_some());
         if records + staged.records > self.shape.open_records && !is_held {
             return;
@@ -121,22 +122,22 @@ impl World {
         }
     }
 
-    /// A member that cares for a wide color asks for its tail first, so that it is told its stable.
+    /// A member that uses a wide color first queries its tail, which subscribes it to the stable mark.
     fn follow(&mut self, at: usize, member: usize, color: Color) {
         if color.is_wide() && !self.shards[at].members[member].wide.contains_key(&color) {
             self.shards[at].members[member].wide.insert(color, SeqNum::MIN);
-            self.names += 1;
-            self.shards[at].asks.insert(self.names, (member, color, SeqNum::MIN));
-            self.ask(at, member, ToLeader::TailAsk { ask: self.names, color });
+            self.last_id += 1;
+            self.shards[at].asks.insert(self.last_id, (member, color, SeqNum::MIN));
+            self.ask(at, member, ToLeader::TailAsk { ask: self.last_id, color });
         }
     }
 
     fn ask(&mut self, at: usize, member: usize, message: ToLeader) {
-        let Some(message) = self.shards[at].members[member].say(message) else { return };
-        // The process that it is sealed to, or the one that has the position by now.
+        let Some(message) = self.shards[at].members[member].envelope(message) else { return };
+        // The process that the member is sealed to, or else the position's current holder.
         let holder = self.processes.iter().position(|process| process.me == message.leader);
         let to = holder.unwrap_or(self.current[self.shards[at].position]);
-        self.send(End::Member(at, member), End::Process(to), Message::ToLeader(message));
+        self.send(Endpoint::Member(at, member), Endpoint::Process(to), Message::ToLeader(message));
     }
 
     pub(super) fn ask_tail(&mut self, a: usize, b: usize) {
@@ -145,16 +146,16 @@ impl World {
         let colors = &self.shape.shards[at].1;
         let color = colors[b % colors.len()];
         self.follow(at, member, color);
-        self.names += 1;
+        self.last_id += 1;
         let known = |map: &BTreeMap<Color, SeqNum>| map.get(&color).copied().unwrap_or_default();
         let least = known(&self.checker.acknowledged).max(known(&self.checker.tails));
-        self.shards[at].asks.insert(self.names, (member, color, least));
-        self.ask(at, member, ToLeader::TailAsk { ask: self.names, color });
+        self.shards[at].asks.insert(self.last_id, (member, color, least));
+        self.ask(at, member, ToLeader::TailAsk { ask: self.last_id, color });
     }
 
     // ---- members ----
 
-    pub(super) fn member_takes(
+    pub(super) fn deliver_to_member(
         &mut self,
         at: usize,
         place: usize,
@@ -187,7 +188,7 @@ impl World {
                 }
                 let member = &mut self.shards[at].members[place];
                 member.commit = commit.max(member.commit);
-                if self.plant == Plant::LateReports {
+                if self.bug == PlantedBug::LateReports {
                     let numbered = member.numbered.values().map(|(staged, _)| *staged).collect();
                     self.ask(at, place, ToLeader::Persisted(numbered));
                 }
@@ -211,24 +212,24 @@ impl World {
             ToMember::Confirm { round } => self.ask(at, place, ToLeader::Confirmed { round }),
             ToMember::Tail { ask, tail, .. } => {
                 let asked = self.shards[at].asks.remove(&ask).filter(|(member, ..)| *member == place);
-                let (_, color, least) = asked.ok_or("an answer to no question")?;
+                let (_, color, least) = asked.ok_or("a tail arrives without a query")?;
                 if tail < least {
-                    return Err(format!("the tail of {color} is {tail}, was {least} before the question"));
+                    return Err(format!("the tail of {color} is {tail}, was {least} before the query"));
                 }
                 raise(&mut self.checker.tails, color, tail);
-                self.reached.tails += 1;
+                self.coverage.tails += 1;
             }
             ToMember::Seal
             | ToMember::Conflict { .. }
             | ToMember::SessionRefused { .. }
             | ToMember::Refused(_)
-            // Only to replicas that are no members: here all are, for good.
+            // `Learn` is sent only to non-members, and here every replica is always a member.
             | ToMember::Learn { .. } => {}
         }
         Ok(())
     }
 
-    /// Reports to a new leader; what was asked of the one before is asked again.
+    /// Reports to a new leader, and repeats the queries that the previous one did not answer.
     fn seal(&mut self, at: usize, place: usize, leader: Incarnation) {
         let report = self.shards[at].members[place].seal(leader);
         self.ask(at, place, report);
@@ -240,7 +241,7 @@ impl World {
         asks.into_iter().for_each(|(ask, color)| self.ask(at, place, ToLeader::TailAsk { ask, color }));
     }
 
-    /// What all members have is settled, and its clients have their answers.
+    /// Settles the entries that all members have, and acknowledges their appends.
     fn applied(&mut self, at: usize) -> Result<(), String> {
         let shard = &mut self.shards[at];
         let on_all = shard.members.iter().map(Member::last).min().unwrap_or(Lsn(0)).0 as usize;
@@ -261,7 +262,7 @@ impl World {
     }
 }
 
-/// The numbers of a color that an entry gives away.
+/// The ranges of a color that an entry uses up.
 fn numbers(entry: &Entry, of: Color) -> Vec<Range> {
     match &entry.body {
         Body::Assign(runs) => runs
