@@ -1,4 +1,4 @@
-//! The clients that append: how they get a session, which of their appends are staged, and how they learn their numbers.
+//! Appending clients: opens their sessions, stages their appends and acknowledges them with their numbers.
 
 use std::sync::Arc;
 
@@ -23,23 +23,23 @@ use crate::tags::{Outcome, Tags};
 /// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
-    /// Where the answers to a session's appends go.
+    /// The connection that receives each session's answers.
     connections: FxHashMap<SessionId, ConnId>,
     /// Clients that wait for a session.
     opening: FxHashMap<Uuid, Vec<Caller>>,
     /// Appends that were refused while their session was not known here.
     early_refusals: FxHashMap<SessionId, Refusals>,
     pub(crate) forgotten: Forgotten,
-    /// What room the members' stores have.
+    /// The free space in the members' stores.
     pub(crate) room: Room,
     pub(crate) max_staged_bytes: u64,
 }
 
-/// The appends of a request that have their numbers already.
+/// The retried appends of a request, which already have numbers.
 #[derive(Default)]
 pub(crate) struct Retries {
     settled: Vec<Assign>,
-    /// With the entry that numbers each, which is persisted here.
+    /// Uncommitted runs, each with the lsn of its entry, which is persisted here.
     unsettled: Vec<(Lsn, Assign)>,
 }
 
@@ -56,14 +56,14 @@ impl Retries {
     }
 }
 
-/// The numbers given by entries that became durable together: one answer for each client and view.
+/// The numbers assigned by entries that became durable together, batched into one answer per client and view.
 #[derive(Default)]
 pub(crate) struct Acknowledgements(Vec<(ConnId, View, Vec<Assign>)>);
 
 impl Acknowledgements {
-    /// The entry at `lsn` is persisted here, with its records.
+    /// Adds the entry at `lsn`, which is persisted here with its records.
     pub(crate) fn add(&mut self, lsn: Lsn, appenders: &Appenders, state: &State) {
-        let runs = state.log.open_at(lsn).map(|entry| runs_of(entry)).unwrap_or_default();
+        let runs = state.log.uncommitted_at(lsn).map(|entry| runs_of(entry)).unwrap_or_default();
         let Some(view) = runs.first().and_then(|_| state.log.view_at(lsn)) else { return };
         for run in runs {
             let Some(to) = appenders.connections.get(&run.token.session) else { continue };
@@ -142,7 +142,8 @@ impl Appenders {
         callers
     }
 
-    /// A session is closed. Its `dropped` appends crossed with the entry: unless refused, they would wait until their deadline.
+    /// Handles a closed session. Its `dropped` appends raced with the closing entry, and would wait until their
+    /// deadline unless they are refused.
     pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[Token], io: &mut Io) {
         dropped.iter().for_each(|token| self.refuse(*token, AppendRefusal::SessionExpired, io));
         self.connections.remove(&id);
@@ -156,7 +157,8 @@ impl Appenders {
         });
     }
 
-    /// Stages the new appends of a request, and refuses those that cannot be. Returns `None` if its session is not open here.
+    /// Stages the new appends of a request, and refuses those that cannot be. Returns `None` if its session is not open
+    /// here.
     pub(crate) fn append(
         &mut self,
         from: ConnId,
@@ -171,12 +173,12 @@ impl Appenders {
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             session.adopt_refusals(refusals);
         }
-        // What was sent over a connection that the client has left may arrive after what it sent over the next one.
+        // A request on the client's old connection may arrive after one on its new connection.
         let newest = self.connections.entry(request.session).or_insert(from);
         *newest = from.max(*newest);
         session.forget_below(request.low);
         let (mut retries, mut admitted, is_stopped) = (Retries::default(), Vec::new(), io.is_stopped());
-        // Looked up once, and only where appends come late.
+        // Computed at most once, and only if an append arrives out of order.
         let mut numbered = None;
         for append in &request.appends {
             let token = append.token();
@@ -194,7 +196,7 @@ impl Appenders {
                 _ if is_late => refuse(AppendRefusal::TooOld),
                 Lookup::TooOld => refuse(AppendRefusal::TooOld),
                 Lookup::WindowFull => refuse(AppendRefusal::WindowFull),
-                // The digest of what was numbered before a restart is not known any more.
+                // The digest of an append that was numbered before a restart is unknown (0).
                 Lookup::Known(slot) if slot.digest != 0 && slot.digest != append.digest() => {
                     refuse(AppendRefusal::Conflict);
                 }
@@ -206,7 +208,7 @@ impl Appenders {
                         retries.unsettled.push((lsn, run));
                     }
                 }
-                // One that was on its way when the store failed will not arrive either.
+                // A write that was in flight when the store failed will never become durable.
                 Lookup::Free | Lookup::Known(Slot { state: SlotState::Staging, .. }) if is_stopped => {
                     refuse(AppendRefusal::StorageFailed);
                 }
@@ -244,7 +246,7 @@ impl Appenders {
             }
             Phase::Open => {}
             Phase::Importing if append.guard().and_then(Placement::of).is_some() => {}
-            // An import may be finished without this replica knowing: it is behind, or has lost the end of its log.
+            // An import may have finished without this replica knowing, if it lags or has lost the end of its log.
             Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
                 return Err(session.refuse(color, seq, AppendRefusal::Busy));
             }
@@ -258,7 +260,7 @@ impl Appenders {
         }
         let bytes = usage.bytes + u64::from(slot.bytes);
         let is_busy = usage.tokens >= limits::MAX_STAGED_TOKENS || bytes > self.max_staged_bytes;
-        if let Some(why) = self.lack_of_room().or(is_busy.then_some(AppendRefusal::Busy)) {
+        if let Some(why) = self.space_refusal().or(is_busy.then_some(AppendRefusal::Busy)) {
             return Err(session.refuse(color, seq, why));
         }
         session.stage(seq, slot, marks);
@@ -266,7 +268,7 @@ impl Appenders {
         Ok(())
     }
 
-    fn lack_of_room(&self) -> Option<AppendRefusal> {
+    fn space_refusal(&self) -> Option<AppendRefusal> {
         match self.room {
             Room::Enough => None,
             Room::Soon => Some(AppendRefusal::Busy),
@@ -274,9 +276,10 @@ impl Appenders {
         }
     }
 
-    /// Refuses a request whose session may become known here, and remembers that: later appends must not overtake these.
+    /// Refuses a request whose session may become known here, and remembers that: later appends must not overtake
+    /// these.
     pub(crate) fn refuse_early(&mut self, from: ConnId, request: &AppendRequest, io: &mut Io) {
-        // More clients than there may be sessions: most of them are gone.
+        // There are more entries than the session limit, so most belong to clients that have gone.
         if self.early_refusals.len() >= limits::MAX_SESSIONS && !self.early_refusals.contains_key(&request.session) {
             self.early_refusals.clear();
         }
@@ -287,7 +290,7 @@ impl Appenders {
         }
     }
 
-    /// Refuses an append that was taken, if its client is connected.
+    /// Refuses an append that had been admitted, if its client is connected.
     pub(crate) fn refuse(&self, token: Token, why: AppendRefusal, io: &mut Io) {
         if let Some(to) = self.connections.get(&token.session) {
             io.refuse(*to, token, why);
@@ -295,12 +298,12 @@ impl Appenders {
     }
 
     pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut SessionTable, io: &mut Io) {
-        // The write counts as done, but there is nothing to report about it. It is one of the last.
+        // The write counts as completed, but must not be reported. It is near the end of the queue.
         if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
             *write = Write::Other;
         }
         // The session's later appends are refused for the same reason.
-        let why = self.lack_of_room().unwrap_or(AppendRefusal::Full);
+        let why = self.space_refusal().unwrap_or(AppendRefusal::Full);
         sessions.unstage(token, why);
         self.refuse(token, why, io);
     }
@@ -312,8 +315,8 @@ impl Appenders {
         }
     }
 
-    /// A new view is in force. What was answered under an older one is settled now, and a member of that one may be gone
-    /// without having answered: so clients are told all numbers that they may still wait for.
+    /// Resends all settled numbers that clients may still wait for, once a new view has committed. Appends of older
+    /// views are settled now, and a member of such a view may have left without answering.
     pub(crate) fn acknowledge_all_settled(&self, view: &View, state: &State, io: &mut Io) {
         for (id, to) in &self.connections {
             let Some(session) = state.sessions.open.get(id) else { continue };

@@ -1,9 +1,10 @@
-//! How a replica gets what it lacks from another one.
+//! Catch-up: copying missing state and records from another replica.
 //!
-//! A [`learner`] asks a [`donor`] how far both logs are the same, truncates what differs, and copies what the donor has settled
-//! beyond that: a snapshot of its state as of a committed entry, and the records whose numbers it covers. All of it is
-//! settled, so a copy that is broken off leaves nothing wrong behind. Once it is durable the learner tells its leader, which
-//! sends the entries from there on. A learner answers no client until a view that it is in has committed.
+//! A [`learner`] asks a [`donor`] for the common prefix of their logs, truncates its own log to it, and copies what the
+//! donor has settled after it: a snapshot of the donor's state as of a committed entry, and the records that the
+//! snapshot covers. All of that is settled, so an interrupted copy leaves no wrong data. Once the copy is durable, the
+//! learner tells its leader, which sends the following entries. A learner serves no client until a view that includes
+//! it has committed.
 //!
 //! An entry counts as persisted only together with its records: a replica that lacks them [`pull`]s them first.
 

@@ -1,7 +1,7 @@
-//! A member's state as bytes, as of the last committed entry.
+//! The checkpoint format: a member's state as of the last committed entry.
 //!
-//! What is above commit stays out: it is in the entries that follow, and may be truncated. Staged records stay out too:
-//! the store tells them itself.
+//! Uncommitted changes are omitted: they are in the following entries, and may be truncated. Staged records are omitted
+//! too, since the store recovers them itself.
 
 use bytes::Bytes;
 use flexlog_protocol::media::LogEnd;
@@ -37,17 +37,17 @@ struct StateBytes {
     sessions: Vec<SessionBytes>,
     #[prost(message, repeated, tag = "5")]
     colors: Vec<ColorBytes>,
-    /// The last lsn of each leader epoch, as far back as is remembered: the epoch, the lsn.
+    /// The last lsn of each remembered leader epoch, as flattened pairs of epoch and lsn.
     #[prost(uint64, repeated, tag = "6")]
     runs: Vec<u64>,
     /// The tags that have a last number.
     #[prost(message, repeated, tag = "7")]
     tags: Vec<TagBytes>,
-    /// Up to where records are gone under a tag.
+    /// The trim points of tags.
     #[prost(message, repeated, tag = "8")]
     tag_trims: Vec<TagBytes>,
     #[prost(message, repeated, tag = "9")]
-    waiting: Vec<WaitsBytes>,
+    waiting: Vec<PendingRangeBytes>,
     #[prost(message, repeated, tag = "10")]
     decisions: Vec<DecisionBytes>,
     /// For each color that has had a change of phase, the command that would repeat it.
@@ -57,7 +57,7 @@ struct StateBytes {
 
 /// Records that wait for a decision.
 #[derive(Clone, PartialEq, Message)]
-struct WaitsBytes {
+struct PendingRangeBytes {
     #[prost(uint64, tag = "1")]
     color: u64,
     #[prost(fixed64, tag = "2")]
@@ -95,13 +95,14 @@ struct ConditionBytes {
     number: Option<u64>,
     #[prost(bool, tag = "3")]
     void: bool,
-    /// What it met, if it did not hold.
+    /// The actual value, if the condition failed.
     #[prost(fixed64, optional, tag = "4")]
     met: Option<u64>,
-    /// The decision that it waits for, or waited for; then the others are absent.
+    /// The decision that the append depends on. If it is set, the other condition fields are absent.
     #[prost(bytes = "vec", optional, tag = "5")]
     decision: Option<Vec<u8>>,
-    /// What counts in place of tag and number. The tag is empty then, so that the first release reads the outcome.
+    /// An extended guard, which replaces `tag` and `number`. The tag is then empty, so that the first release can read
+    /// the outcome.
     #[prost(bytes = "vec", optional, tag = "6")]
     extended: Option<Vec<u8>>,
 }
@@ -126,7 +127,7 @@ struct SessionBytes {
     base: u64,
     #[prost(message, repeated, tag = "5")]
     answers: Vec<AnswerBytes>,
-    /// Of the append that was numbered last, if any: seq, color, last number.
+    /// The seq, color and last number of the most recently numbered append, if any.
     #[prost(uint64, repeated, tag = "6")]
     latest: Vec<u64>,
 }
@@ -164,7 +165,7 @@ struct ColorBytes {
     holes: Vec<u64>,
     #[prost(uint32, repeated, tag = "6")]
     hole_counts: Vec<u32>,
-    /// Of a wide color, which has no spans: known ends of epochs, and the epoch after each.
+    /// For a wide color, which has no spans: the known epoch ends. `nexts` has the epoch after each.
     #[prost(fixed64, repeated, tag = "7")]
     ends: Vec<u64>,
     #[prost(uint32, repeated, tag = "8")]
@@ -174,14 +175,14 @@ struct ColorBytes {
     end: Option<u64>,
     #[prost(bool, tag = "10")]
     closed: bool,
-    /// The shard's numbers of it at or above stable, and how many from each on.
+    /// The first number of each of the shard's ranges at or above stable. `own_counts` has their lengths.
     #[prost(fixed64, repeated, tag = "11")]
     own: Vec<u64>,
     #[prost(uint32, repeated, tag = "12")]
     own_counts: Vec<u32>,
 }
 
-/// The state as of the log's commit.
+/// Encodes the state as of the log's commit.
 pub(crate) fn encode(state: &State) -> Bytes {
     let State { log, sessions, colors, tags, undecided, decisions, phases } = state;
     let commit = log.commit();
@@ -189,9 +190,9 @@ pub(crate) fn encode(state: &State) -> Bytes {
         .view()
         .map(|view| ViewBytes { number: view.number.0, members: view.members.iter().map(|member| member.0).collect() });
     let mut sessions: Vec<SessionBytes> =
-        sessions.committed(commit).into_iter().map(|(id, session)| session_bytes(id, session, commit)).collect();
+        sessions.committed(commit).into_iter().map(|(id, session)| encode_session(id, session, commit)).collect();
     sessions.sort_unstable_by_key(|session| session.lsn);
-    let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| color_bytes(color, state)).collect();
+    let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| encode_color(color, state)).collect();
     colors.sort_unstable_by_key(|color| color.color);
     let runs = log.committed_runs().into_iter().flat_map(|(epoch, last)| [u64::from(epoch.0), last.0]).collect();
     let tag = |(color, tag, last): (Color, Tag, SeqNum)| TagBytes {
@@ -201,7 +202,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
     };
     let tag_trims = tags.trim_points().into_iter().map(tag).collect();
     let tags = tags.committed().into_iter().map(tag).collect();
-    let waits = |(color, first, count, decision): (Color, SeqNum, u32, Token)| WaitsBytes {
+    let pending = |(color, first, count, decision): (Color, SeqNum, u32, Token)| PendingRangeBytes {
         color: color.0,
         first: first.to_raw(),
         count,
@@ -217,7 +218,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
         runs,
         tags,
         tag_trims,
-        waiting: undecided.list().map(waits).collect(),
+        waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
     }
@@ -225,7 +226,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
     .into()
 }
 
-fn session_bytes(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes {
+fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes {
     let answers = session.settled(commit).map(|(seq, first, lsn, slot)| AnswerBytes {
         seq,
         color: slot.color.0,
@@ -233,7 +234,7 @@ fn session_bytes(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes 
         digest: slot.digest,
         first: first.to_raw(),
         lsn: lsn.0,
-        condition: session.marked(seq).and_then(condition_bytes),
+        condition: session.marked(seq).and_then(encode_condition),
     });
     SessionBytes {
         epoch: id.epoch.0,
@@ -245,7 +246,7 @@ fn session_bytes(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes 
     }
 }
 
-fn condition_bytes(marked: &Marked) -> Option<ConditionBytes> {
+fn encode_condition(marked: &Marked) -> Option<ConditionBytes> {
     let (void, met) = match marked.outcome {
         Some(Outcome::Void(met)) => (true, met.map(SeqNum::to_raw)),
         _ => (false, None),
@@ -263,7 +264,7 @@ fn condition_bytes(marked: &Marked) -> Option<ConditionBytes> {
     })
 }
 
-fn condition_of(bytes: ConditionBytes) -> Result<(Guard, Outcome), RestoreError> {
+fn decode_condition(bytes: ConditionBytes) -> Result<(Guard, Outcome), RestoreError> {
     let outcome = if bytes.void { Outcome::Void(bytes.met.map(SeqNum::from_raw)) } else { Outcome::Counts };
     if let Some(guard) = bytes.extended {
         let guard = Extended::decode(&guard).ok_or(RestoreError("a list of conditions is damaged".into()))?;
@@ -275,19 +276,19 @@ fn condition_of(bytes: ConditionBytes) -> Result<(Guard, Outcome), RestoreError>
             let decision = bytes.decision.as_deref().and_then(Token::from_bytes);
             Condition::Decided(decision.ok_or(RestoreError("a condition names no decision".into()))?)
         }
-        (Some(tag), last) => Condition::Tag { tag: tag_of(tag)?, last },
+        (Some(tag), last) => Condition::Tag { tag: decode_tag(tag)?, last },
         (None, Some(number)) => Condition::Tail(number),
-        (None, None) => return Err(RestoreError("a condition is of no kind that there is".into())),
+        (None, None) => return Err(RestoreError("a condition has an unknown kind".into())),
     };
     Ok((Guard::One(condition), outcome))
 }
 
-/// In memory of its own: it stays long after the rest of the state is gone.
-fn tag_of(bytes: Bytes) -> Result<Tag, RestoreError> {
+/// Copies the tag, so that it does not keep the whole checkpoint buffer alive.
+fn decode_tag(bytes: Bytes) -> Result<Tag, RestoreError> {
     Tag::new(Bytes::copy_from_slice(&bytes)).map_err(|error| RestoreError(error.to_string()))
 }
 
-fn color_bytes(color: Color, state: &ColorState) -> ColorBytes {
+fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
     let (holes, hole_counts) = state.settled().holes.iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
     let (stable, trim) = (state.stable().to_raw(), state.trim_point().map(SeqNum::to_raw));
     let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
@@ -305,7 +306,7 @@ fn color_bytes(color: Color, state: &ColorState) -> ColorBytes {
     }
 }
 
-fn color_of(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
+fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
     let (spans, rest) = bytes.spans.as_chunks::<3>();
     let paired = bytes.holes.len() == bytes.hole_counts.len()
         && bytes.ends.len() == bytes.nexts.len()
@@ -325,7 +326,7 @@ fn color_of(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
     Ok(ColorState::Narrow(Narrow { spans: spans.collect(), settled }))
 }
 
-/// The state that was written for `upto`.
+/// Decodes the checkpoint that was written at `upto`.
 pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
     let state = StateBytes::decode(bytes).map_err(|error| RestoreError(error.to_string()))?;
     if state.version != VERSION {
@@ -343,7 +344,7 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
             let state = SlotState::Assigned(SeqNum::from_raw(answer.first), Lsn(answer.lsn));
             let (color, records, digest) = (Color(answer.color), answer.records, answer.digest);
             session.put(answer.seq, Slot { color, records, digest, bytes: 0, state });
-            if let Some((condition, outcome)) = answer.condition.map(condition_of).transpose()? {
+            if let Some((condition, outcome)) = answer.condition.map(decode_condition).transpose()? {
                 session.mark(answer.seq, Marks { condition: Some(condition), tags: Vec::new() });
                 session.set_outcome(answer.seq, Some(outcome));
             }
@@ -353,20 +354,22 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
     let mut colors = Colors::default();
     for bytes in state.colors {
         let color = Color(bytes.color);
-        *colors.entry(color) = color_of(bytes)?;
+        *colors.entry(color) = decode_color(bytes)?;
     }
     let view = state.view.map(|view| View {
         number: ViewNumber(view.number),
         members: view.members.into_iter().map(ReplicaId).collect(),
     });
-    let tag = |bytes: TagBytes| Ok((Color(bytes.color), tag_of(bytes.tag)?, SeqNum::from_raw(bytes.last)));
+    let tag = |bytes: TagBytes| Ok((Color(bytes.color), decode_tag(bytes.tag)?, SeqNum::from_raw(bytes.last)));
     let tag_list = |list: Vec<TagBytes>| list.into_iter().map(tag).collect::<Result<Vec<_>, RestoreError>>();
     let tags = Tags::restore(tag_list(state.tags)?, tag_list(state.tag_trims)?);
-    let decision = |bytes: &[u8]| Token::from_bytes(bytes).ok_or(RestoreError("a decision has no name".into()));
-    let waits = |waits: WaitsBytes| {
-        Ok((Color(waits.color), SeqNum::from_raw(waits.first), waits.count, decision(&waits.decision)?))
+    let decision =
+        |bytes: &[u8]| Token::from_bytes(bytes).ok_or(RestoreError("the token of a decision is invalid".into()));
+    let pending = |pending: PendingRangeBytes| {
+        Ok((Color(pending.color), SeqNum::from_raw(pending.first), pending.count, decision(&pending.decision)?))
     };
-    let undecided = Undecided::restore(state.waiting.into_iter().map(waits).collect::<Result<Vec<_>, RestoreError>>()?);
+    let undecided =
+        Undecided::restore(state.waiting.into_iter().map(pending).collect::<Result<Vec<_>, RestoreError>>()?);
     let decided = |bytes: DecisionBytes| Ok((decision(&bytes.decision)?, bytes.commit));
     let decisions = Decisions(state.decisions.into_iter().map(decided).collect::<Result<_, RestoreError>>()?);
     let (pairs, odd) = state.runs.as_chunks::<2>();
@@ -387,7 +390,7 @@ mod tests {
     use flexlog_protocol::Position;
 
     #[test]
-    fn a_wide_color_is_restored_as_it_was() {
+    fn a_wide_color_round_trips() {
         let n = |epoch, counter| SeqNum::new(Epoch(epoch), counter);
         let color = Color::new(Position(3), true, 7).unwrap();
         let mut state = ColorState::new(color);
@@ -398,7 +401,7 @@ mod tests {
         let ColorState::Wide(wide) = &mut state else { panic!("it is wide") };
         wide.settle(n(1, 4));
         wide.trim(n(1, 2));
-        let Ok(ColorState::Wide(found)) = color_of(color_bytes(color, &state)) else { panic!("it is wide") };
+        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state)) else { panic!("it is wide") };
         assert_eq!(
             (found.settled.stable, found.settled.trim, found.last),
             (n(1, 4), Some(n(1, 2)), Some((n(3, 6), false)))
@@ -409,7 +412,7 @@ mod tests {
         );
         assert_eq!(found.settled.holes.iter().collect::<Vec<_>>(), [(&n(1, 8), &2)]);
         assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
-        let cut = ColorBytes { nexts: vec![], ..color_bytes(color, &state) };
-        assert!(color_of(cut).is_err());
+        let incomplete = ColorBytes { nexts: vec![], ..encode_color(color, &state) };
+        assert!(decode_color(incomplete).is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! What a member knows of each color: which numbers are settled, which of them name records, and what was trimmed.
+//! The state of each color: its settled numbers, which of them have records, and its trim point.
 //!
-//! A color that is on one shard ([`narrow`]) is known from this shard's log alone. Of one that is on several ([`wide`]) the
-//! log has a part, and the leader tells how far all of it is settled. Nothing changes either but committed entries, in the
-//! order of the shard log, and that word of the leader, which stands behind the entries that it covers.
+//! The state of a color on one shard ([`narrow`]) follows from this shard's log alone. For a color on several shards
+//! ([`wide`]), the log has only a part, and the leader supplies the stable mark. The state changes only through
+//! committed entries, in log order, and through stable marks, which apply after the entries that they cover.
 
 mod narrow;
 mod wide;
@@ -19,58 +19,56 @@ pub(crate) use wide::Wide;
 /// The status of a sequence number of a color, as this replica knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NumberStatus {
-    /// At or below the trim point, which is this.
+    /// At or below the given trim point.
     Trimmed(SeqNum),
-    /// It names a record, and the record is here.
+    /// The number has a record on this replica.
     Record,
-    /// It is settled; whether its record is here, the store knows.
+    /// The number is settled. Only the store knows whether its record is on this shard.
     Settled,
-    /// It names none and never will.
+    /// The number has no record and never will.
     Hole,
     /// At or above stable: not known here yet.
     Beyond,
 }
 
-/// An entry does not go on where the color's numbers ended: the shard log is not what its rules promise.
+/// An entry does not continue the color's numbers, so the shard log violates its invariants.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum OutOfOrder {
-    #[error("the numbers from {first} on do not follow on {end}, where the color's numbers end")]
+    #[error("the numbers from {first} on do not continue from {end}, where the color's numbers end")]
     NotNext { first: SeqNum, end: SeqNum },
-    #[error(
-        "the numbers from {first} on are given already, or settled on all shards, or behind the end of their epoch"
-    )]
+    #[error("the numbers from {first} on are already assigned, settled on all shards, or past the end of their epoch")]
     NotFree { first: SeqNum },
-    #[error("an epoch cannot end at {end}: the log has numbers behind that, or another end of it")]
-    OtherEnd { end: SeqNum },
+    #[error("an epoch cannot end at {end}: the log has later numbers in it, or a different end for it")]
+    ConflictingEnd { end: SeqNum },
 }
 
-/// The number before this one in the order of all numbers.
+/// The predecessor of `n`, saturating at the minimum.
 pub(crate) fn before(n: SeqNum) -> SeqNum {
     n.below().unwrap_or(SeqNum::MIN)
 }
 
-/// Adds `count` numbers from `first` on to ranges that are kept by their first numbers. Neighbours become one.
-fn insert_joined(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) {
-    let behind = first.plus(count).and_then(|end| ranges.remove(&end)).unwrap_or(0);
+/// Inserts a range into a map from first number to length, merging adjacent ranges.
+fn insert_merged(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) {
+    let following_length = first.plus(count).and_then(|end| ranges.remove(&end)).unwrap_or(0);
     match ranges.range_mut(..first).next_back() {
-        Some((before, so_many)) if before.plus(*so_many) == Some(first) => *so_many += count + behind,
-        _ => _ = ranges.insert(first, count + behind),
+        Some((before, length)) if before.plus(*length) == Some(first) => *length += count + following_length,
+        _ => _ = ranges.insert(first, count + following_length),
     }
 }
 
-/// What is known of a color of either width.
+/// The state that narrow and wide colors have in common.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Settled {
     /// Everything below is settled, on whichever shard.
     pub(crate) stable: SeqNum,
-    /// Everything at or below is gone.
+    /// The inclusive trim point.
     pub(crate) trim: Option<SeqNum>,
-    /// Numbers of this log that name no record: first number and count, apart. What is trimmed may be missing.
+    /// This log's holes, as disjoint ranges by first number and length. Trimmed ones may be missing.
     pub(crate) holes: BTreeMap<SeqNum, u32>,
 }
 
 impl Settled {
-    /// What `n` is, if it does not lie between the trim point and stable.
+    /// The status of `n`, unless it lies between the trim point and stable.
     fn outside(&self, n: SeqNum) -> Option<NumberStatus> {
         self.trim
             .filter(|trim| n <= *trim)
@@ -86,7 +84,7 @@ impl Settled {
     }
 }
 
-/// One color.
+/// The state of one color.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ColorState {
     /// On this shard alone.
@@ -96,12 +94,12 @@ pub(crate) enum ColorState {
 }
 
 impl ColorState {
-    /// One that nothing is known of.
+    /// The initial state of `color`.
     pub(crate) fn new(color: Color) -> Self {
         if color.is_wide() { Self::Wide(Wide::default()) } else { Self::Narrow(Narrow::default()) }
     }
 
-    /// What is known where it is on this shard alone.
+    /// The state, if the color is narrow.
     pub(crate) fn narrow(&self) -> Option<&Narrow> {
         if let Self::Narrow(state) = self { Some(state) } else { None }
     }
@@ -119,7 +117,7 @@ impl ColorState {
         self.settled().trim
     }
 
-    /// What `n` is.
+    /// The status of `n`.
     pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
         match self {
             Self::Narrow(state) => state.status_of(n),
@@ -127,7 +125,7 @@ impl ColorState {
         }
     }
 
-    /// Whether `n` is committed here as one that names nothing, be all before it settled on other shards or not.
+    /// Whether `n` is a committed hole here, even if lower numbers are unsettled on other shards.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
         match self {
             Self::Narrow(state) => state.status_of(n) == NumberStatus::Hole,
@@ -143,7 +141,7 @@ impl ColorState {
         }
     }
 
-    /// `count` numbers from `first` on are given to records.
+    /// Assigns `count` numbers, starting at `first`, to records.
     pub(crate) fn assign(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         match self {
             Self::Narrow(state) => state.assign(first, count),
@@ -151,7 +149,7 @@ impl ColorState {
         }
     }
 
-    /// `count` numbers from `first` on name no record.
+    /// Marks `count` numbers, starting at `first`, as a hole.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         match self {
             Self::Narrow(state) => state.hole(first, count),
@@ -159,7 +157,7 @@ impl ColorState {
         }
     }
 
-    /// The epoch of `end` has no number from `end` on, and the color goes on in `next`.
+    /// Closes an epoch at the exclusive `end`. The color continues in `next`.
     pub(crate) fn end_epoch(&mut self, end: SeqNum, next: Epoch) -> Result<(), OutOfOrder> {
         match self {
             Self::Narrow(state) => state.end_epoch(end, next),
@@ -167,7 +165,7 @@ impl ColorState {
         }
     }
 
-    /// Everything at or below `upto` is gone. Returns whether that is news.
+    /// Trims up to and including `upto`. Returns whether the trim point moved.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
         match self {
             Self::Narrow(state) => state.trim(upto),
@@ -180,7 +178,7 @@ impl ColorState {
 #[derive(Debug, Default)]
 pub(crate) struct Colors {
     all: FxHashMap<Color, ColorState>,
-    /// An upper bound of their holes, if one is known. They are counted when it comes to the limit.
+    /// An upper bound on the number of holes, if known. They are recounted when it reaches the limit.
     max_holes: Option<usize>,
 }
 
@@ -213,23 +211,23 @@ impl Colors {
         self.iter().filter_map(|(color, state)| Some((color, state.trim_point()?)))
     }
 
-    /// Up to so many holes are new.
+    /// Raises the upper bound on holes by `new`.
     pub(crate) fn count_holes(&mut self, new: usize) {
         self.max_holes = self.max_holes.map(|holes| holes + new);
     }
 
-    /// Whether an append may turn out to be void: its hole stays until it is trimmed.
+    /// Whether there is space for another void append, whose hole stays until it is trimmed.
     pub(crate) fn has_room_for_holes(&mut self) -> bool {
         self.max_holes.take_if(|holes| *holes >= limits::MAX_HOLES);
         let count = || self.all.values().map(|color| color.settled().holes.len()).sum();
         *self.max_holes.get_or_insert_with(count) < limits::MAX_HOLES
     }
 
-    /// What a new leader has to know of them, sorted.
+    /// The ends of all colors for a seal report, sorted by color.
     pub(crate) fn ends(&self) -> Vec<ColorEnd> {
         let end_of = |(color, state): (Color, &ColorState)| {
             let ((end, closed), stable) = (state.end().unwrap_or((SeqNum::MIN, false)), state.stable());
-            // A wide color without numbers was watched: the new leader goes on with that.
+            // A wide color without numbers was being watched, and the new leader must keep watching it.
             if let ColorState::Wide(state) = state {
                 return Some(ColorEnd { color, end, closed, stable, own: state.own().collect() });
             }

@@ -1,13 +1,13 @@
-//! Records of several colors that count together, or not at all (I8).
+//! Atomic appends: records of several colors that commit together or not at all (I8).
 //!
-//! Each of them is appended on condition of one decision. It is settled like any record, and *pending*: no read and no
-//! subscription gets it or passes it by until its color has noted what was decided. The decision is noted in the log of the
-//! shard that its name says, and what is noted there first stands. A reader that would wait for longer than
-//! [`PENDING_MICROS`] is told of the decision instead, and may have it noted that the records do not count: so none
-//! waits for a client that is gone. How a client goes about it is in `docs/internals/streams.md`.
+//! Each part is conditional on one decision. It is settled like any record, but *pending*: no read or subscription
+//! returns or skips it until its color has recorded the outcome. The decision is recorded in the log of the shard that
+//! its token names, and the first outcome there is final. A reader that would wait longer than [`PENDING_MICROS`] is
+//! told which decision it waits for, and may propose an abort, so that nobody waits for a client that has gone.
+//! `docs/internals/streams.md` describes the client's side.
 //!
-//! A decision that they do not count is forgotten with the session that it is named by: of one whose session is closed it
-//! stands that they do not. That they do is kept until a client says that all colors have noted it.
+//! An abort is forgotten with the session in its token, since unknown decisions of a closed session count as aborted. A
+//! commit is kept until a client confirms that all colors have recorded it.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +15,26 @@ use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
 
-/// How long a reader waits for a decision before it is told that it does, in microseconds: 1 s.
+/// How long a reader waits for a decision before it gets a `Pending` answer, in microseconds: 1 s.
 const PENDING_MICROS: u64 = 1_000_000;
 
 /// Records that wait for a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Waits {
+struct PendingRange {
     count: u32,
     decision: Token,
-    /// When a reader could first meet them here, once that is known.
+    /// When the records first became reachable for readers here; set by the next tick.
     since: Option<Time>,
-    /// That was so long ago that readers are told.
-    is_late: bool,
+    /// [`PENDING_MICROS`] have passed, so readers get a `Pending` answer.
+    is_overdue: bool,
 }
 
 /// All records that wait for a decision.
 #[derive(Debug, Default)]
 pub(crate) struct Undecided {
     /// By color and first number.
-    all: BTreeMap<(Color, SeqNum), Waits>,
-    /// Some is so new that it is not known since when it waits.
+    all: BTreeMap<(Color, SeqNum), PendingRange>,
+    /// Some range has no start time yet.
     has_new: bool,
 }
 
@@ -46,18 +46,21 @@ impl Undecided {
     }
 
     pub(crate) fn list(&self) -> impl Iterator<Item = (Color, SeqNum, u32, Token)> {
-        self.all.iter().map(|((color, first), waits)| (*color, *first, waits.count, waits.decision))
+        self.all
+            .iter()
+            .map(|((color, first), pending_range)| (*color, *first, pending_range.count, pending_range.decision))
     }
 
-    /// What waits in one color, ascending.
+    /// The pending ranges of a color, ascending.
     pub(crate) fn of(&self, color: Color) -> impl Iterator<Item = (Range, Token)> {
         let of_color = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX));
-        of_color.map(|(&(_, first), waits)| (Range { first, count: waits.count }, waits.decision))
+        of_color
+            .map(|(&(_, first), pending_range)| (Range { first, count: pending_range.count }, pending_range.decision))
     }
 
-    /// `count` numbers of `color` from `first` on wait.
+    /// Marks `count` numbers of `color`, starting at `first`, as pending.
     pub(crate) fn add(&mut self, color: Color, first: SeqNum, count: u32, decision: Token) {
-        self.all.insert((color, first), Waits { count, decision, since: None, is_late: false });
+        self.all.insert((color, first), PendingRange { count, decision, since: None, is_overdue: false });
         self.has_new = true;
     }
 
@@ -65,68 +68,69 @@ impl Undecided {
         self.has_new
     }
 
-    /// The first number of `color` that waits, what for, and whether readers are told by now.
+    /// The first pending number of `color`, its decision, and whether it is overdue.
     pub(crate) fn first(&self, color: Color) -> Option<(SeqNum, Token, bool)> {
-        let ((_, first), waits) = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX)).next()?;
-        Some((*first, waits.decision, waits.is_late))
+        let ((_, first), pending_range) = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX)).next()?;
+        Some((*first, pending_range.decision, pending_range.is_overdue))
     }
 
-    /// What a number waits for.
+    /// The decision that a number waits for.
     pub(crate) fn decision_of(&self, color: Color, number: SeqNum) -> Option<Token> {
-        let ((_, first), waits) = self.all.range((color, SeqNum::MIN)..=(color, number)).next_back()?;
-        first.plus(waits.count).is_none_or(|end| number < end).then_some(waits.decision)
+        let ((_, first), pending_range) = self.all.range((color, SeqNum::MIN)..=(color, number)).next_back()?;
+        first.plus(pending_range.count).is_none_or(|end| number < end).then_some(pending_range.decision)
     }
 
-    /// The colors that have something that waits for this decision.
+    /// The colors with records that wait for this decision.
     pub(crate) fn colors_of(&self, decision: Token) -> Vec<Color> {
-        let waiting = self.all.iter().filter(|(_, waits)| waits.decision == decision);
+        let waiting = self.all.iter().filter(|(_, pending_range)| pending_range.decision == decision);
         let mut colors: Vec<Color> = waiting.map(|((color, _), _)| *color).collect();
         colors.dedup();
         colors
     }
 
-    /// What of `color` waits for this decision does not any more. Returns the numbers: first, and how many.
+    /// Removes the ranges of `color` that wait for this decision. Returns the first number and length of each.
     pub(crate) fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
         let of_color = (color, SeqNum::MIN)..=(color, SeqNum::MAX);
-        let resolved = self.all.extract_if(of_color, |_, waits| waits.decision == decision);
-        resolved.map(|((_, first), waits)| (first, waits.count)).collect()
+        let resolved = self.all.extract_if(of_color, |_, pending_range| pending_range.decision == decision);
+        resolved.map(|((_, first), pending_range)| (first, pending_range.count)).collect()
     }
 
-    /// The numbers of `color` at or below `upto` are trimmed.
+    /// Drops the pending numbers of `color` at or below `upto`.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
-        let gone: Vec<_> = self.all.extract_if((color, SeqNum::MIN)..=(color, upto), |_, _| true).collect();
-        for ((_, first), waits) in gone {
+        let trimmed: Vec<_> = self.all.extract_if((color, SeqNum::MIN)..=(color, upto), |_, _| true).collect();
+        for ((_, first), pending_range) in trimmed {
             // A trim may cut an append in two.
-            let rest = first.plus(waits.count).map_or(0, |end| end.to_raw().saturating_sub(upto.above().to_raw()));
-            if rest > 0 && rest < u64::from(waits.count) {
-                self.all.insert((color, upto.above()), Waits { count: rest as u32, ..waits });
+            let rest =
+                first.plus(pending_range.count).map_or(0, |end| end.to_raw().saturating_sub(upto.above().to_raw()));
+            if rest > 0 && rest < u64::from(pending_range.count) {
+                self.all.insert((color, upto.above()), PendingRange { count: rest as u32, ..pending_range });
             }
         }
     }
 
-    /// What is new waits from now on. Returns the colors whose readers are to be told from now on.
+    /// Starts the timers of new ranges. Returns the colors with a range that has just become overdue.
     pub(crate) fn tick(&mut self, now: Time) -> Vec<Color> {
         self.has_new = false;
-        let mut late = Vec::new();
-        for ((color, _), waits) in &mut self.all {
-            let since = *waits.since.get_or_insert(now);
-            if !waits.is_late && since.after(PENDING_MICROS) <= now {
-                waits.is_late = true;
-                late.push(*color);
+        let mut overdue = Vec::new();
+        for ((color, _), pending_range) in &mut self.all {
+            let since = *pending_range.since.get_or_insert(now);
+            if !pending_range.is_overdue && since.after(PENDING_MICROS) <= now {
+                pending_range.is_overdue = true;
+                overdue.push(*color);
             }
         }
-        late.dedup();
-        late
+        overdue.dedup();
+        overdue
     }
 
-    /// When [`Undecided::tick`] has something to say.
+    /// When the next range becomes overdue in [`Undecided::tick`].
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        let waiting = self.all.values().filter(|waits| !waits.is_late);
-        waiting.filter_map(|waits| Some(waits.since?.after(PENDING_MICROS))).min()
+        let waiting = self.all.values().filter(|pending_range| !pending_range.is_overdue);
+        waiting.filter_map(|pending_range| Some(pending_range.since?.after(PENDING_MICROS))).min()
     }
 }
 
-/// What was decided, by decision.
+/// The outcome of each decision: `true` for commit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decisions(pub(crate) BTreeMap<Token, bool>);
 
@@ -135,25 +139,25 @@ impl Decisions {
         self.0.iter().map(|(decision, commit)| (*decision, *commit))
     }
 
-    /// Whether the shard keeps its most decisions with this outcome. Aborts are no reason to refuse a commit.
+    /// Whether the limit on decisions with this outcome is reached. Aborts are no reason to refuse a commit.
     pub(crate) fn is_full(&self, commit: bool) -> bool {
-        self.0.len() >= MAX_DECISIONS && self.0.values().filter(|stands| **stands == commit).count() >= MAX_DECISIONS
+        self.0.len() >= MAX_DECISIONS && self.0.values().filter(|outcome| **outcome == commit).count() >= MAX_DECISIONS
     }
 
-    /// It is noted whether the records count. Returns what stands. `is_open`: the session that the decision is named by is.
+    /// Records an outcome unless there is one, and returns the final outcome. `is_open` says whether the decision's
+    /// session is open.
     pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
         if is_open { *self.0.entry(decision).or_insert(commit) } else { self.0.get(&decision) == Some(&true) }
     }
 
-    /// All colors have noted that the records count. That they do not is not forgotten while their client may still say that
-    /// they do.
+    /// Forgets a commit that all colors have recorded. An abort is kept while its client may still try to commit.
     pub(crate) fn forget(&mut self, decision: Token) {
         if self.0.get(&decision) == Some(&true) {
             self.0.remove(&decision);
         }
     }
 
-    /// A session is closed.
+    /// Forgets the aborts of a closed session.
     pub(crate) fn close(&mut self, session: SessionId) {
         self.0.retain(|decision, commit| decision.session != session || *commit);
     }
@@ -175,18 +179,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_decided_first_stands() {
+    fn the_first_outcome_is_final() {
         let mut decisions = Decisions::default();
         assert!(decisions.decide(decision(2, 1), true, true));
         assert!(decisions.decide(decision(2, 1), false, true));
         assert!(!decisions.decide(decision(2, 2), false, true));
         assert!(!decisions.decide(decision(2, 2), true, true));
         decisions.forget(decision(2, 2));
-        assert!(!decisions.decide(decision(2, 2), true, true), "its client may come late");
+        assert!(!decisions.decide(decision(2, 2), true, true), "an abort outlasts a late commit");
         decisions.close(decision(2, 0).session);
-        assert!(decisions.decide(decision(2, 1), false, false), "that they count is kept");
+        assert!(decisions.decide(decision(2, 1), false, false), "a commit is kept");
         assert_eq!(decisions.list().collect::<Vec<_>>(), [(decision(2, 1), true)]);
-        assert!(!decisions.decide(decision(2, 3), true, false), "of a closed session nothing counts any more");
+        assert!(!decisions.decide(decision(2, 3), true, false), "a closed session cannot commit");
         assert!(!decisions.decide(decision(2, 2), true, false));
         decisions.forget(decision(2, 1));
         assert_eq!(decisions.list().count(), 0);
@@ -211,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn readers_are_told_after_a_second() {
+    fn pending_records_are_overdue_after_a_second() {
         let mut pending = Undecided::default();
         pending.add(COLOR, n(3), 2, decision(2, 1));
         assert_eq!((pending.next_deadline(), pending.tick(Time(5))), (None, vec![]));
-        let late = Time(5).after(PENDING_MICROS);
-        assert_eq!(pending.next_deadline(), Some(late));
-        assert_eq!((pending.tick(late), pending.first(COLOR)), (vec![COLOR], Some((n(3), decision(2, 1), true))));
-        assert_eq!((pending.tick(late), pending.next_deadline()), (vec![], None), "once");
+        let overdue = Time(5).after(PENDING_MICROS);
+        assert_eq!(pending.next_deadline(), Some(overdue));
+        assert_eq!((pending.tick(overdue), pending.first(COLOR)), (vec![COLOR], Some((n(3), decision(2, 1), true))));
+        assert_eq!((pending.tick(overdue), pending.next_deadline()), (vec![], None), "once");
     }
 }

@@ -1,8 +1,8 @@
-//! The clients that want to know when their appends are staged, which is a round trip before they have numbers.
+//! Reports to clients that their appends are staged, a round trip before they have numbers.
 //!
-//! A report says only what holds here; what follows once all members have sent one is the client's business (I14). No report is
-//! owed, since the number says more: one that cannot be sent at its moment is not sent later. None is sent once its color
-//! closes: the leader may have heard of the append too late to number it.
+//! A report only states this member's state; the client draws the conclusion once all members have reported (I14).
+//! Reports are optional, since the number supersedes them, so one that cannot be sent at once is dropped. None is sent
+//! once its color is closing: the leader may have learned of the append too late to number it.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::phases::Phases;
 use crate::session::{Lookup, Slot, SlotState};
 use crate::state::State;
 
-/// The appends that were asked about and are not staged yet, by session: a window of seqs at most, and who asked last.
+/// Queried appends that are not staged yet, by session: the newest connection that asked, and at most a window of seqs.
 #[derive(Debug, Default)]
 pub(crate) struct StagedQueries(FxHashMap<SessionId, (ConnId, BTreeSet<u64>)>);
 
@@ -26,8 +26,8 @@ impl StagedQueries {
         self.0.is_empty()
     }
 
-    /// Returns the seqs that are staged already, and remembers those that may be later: a query can overtake appends that wait
-    /// for room.
+    /// Returns the seqs that are staged already, and remembers those that may be later: a query can overtake appends
+    /// that wait for room.
     pub(crate) fn ask(&mut self, from: ConnId, query: StagedQuery, state: &State) -> Vec<u64> {
         let Some(session) = state.sessions.open.get(&query.session) else { return Vec::new() };
         let (conn, mut awaited) = self.0.remove(&query.session).unwrap_or((from, BTreeSet::new()));
@@ -72,7 +72,7 @@ impl StagedQueries {
     }
 }
 
-/// Tells a client that these appends are staged here. Without a view to speak for it says nothing.
+/// Tells a client that these appends are staged here. Sends nothing if `view` is `None`.
 pub(crate) fn report(to: ConnId, session: SessionId, seqs: Vec<u64>, view: Option<&View>, io: &mut Io) {
     if let Some(view) = view.filter(|_| !seqs.is_empty()) {
         let report = StagedReport { shard: io.shard, session, seqs, members: vec![io.id], view: view.clone() };

@@ -1,7 +1,8 @@
 //! Clients that wait for a command, and the snapshots that they read from.
 //!
-//! While there is a snapshot of a color, the store is not told of that color's trims, so it keeps every record of the image.
-//! Readers go by the state, and see the trims all the same. A restart loses the snapshots, and tells the store all trims again.
+//! While a color has a snapshot, its trims are withheld from the store, which thus keeps every record of the image.
+//! Readers use the replicated state, so they still see the trims. A restart loses the snapshots and sends all trims to
+//! the store again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,13 +22,13 @@ use crate::state::State;
 const MAX_SNAPSHOTS: usize = 8;
 const MAX_COMMANDS: usize = 1024;
 const MAX_READS: usize = 16;
-/// Of so many holds the ids are remembered.
+/// The number of hold ids that are remembered.
 const RECENT_HOLDS: usize = 256;
 /// Bytes of an image in one answer.
-const PIECE_BYTES: usize = 512 << 10;
+const IMAGE_CHUNK_BYTES: usize = 512 << 10;
 const READ_LIMIT: Limit = (4096, 256 << 10);
 /// How long a command may take, in microseconds.
-const COMMAND_MICROS: u64 = 10_000_000;
+const COMMAND_TIMEOUT_MICROS: u64 = 10_000_000;
 
 #[derive(Debug)]
 struct Snapshot {
@@ -39,20 +40,20 @@ struct Snapshot {
 /// The clients that wait for a transfer command, and the snapshots that they read.
 #[derive(Debug, Default)]
 pub(crate) struct Exports {
-    /// With their deadlines, oldest first.
+    /// Commands in progress, with their callers and deadlines, oldest first.
     waiting: Vec<(Command, Caller, Time)>,
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
-    /// With the snapshot and the exclusive end of each.
+    /// Reads in progress, each with its snapshot id and exclusive end.
     reads: Vec<(FetchId, Caller, u64, SeqNum)>,
     /// The ids of the last holds that were committed, the newest last.
     holds: VecDeque<u64>,
-    /// Trims that the store is yet to hear of: of a color, or of a tag in it.
+    /// Trims of a color or a tag that are withheld from the store.
     deferred: BTreeMap<(Color, Option<Tag>), SeqNum>,
-    /// How many snapshots there were when those were last looked through.
-    deferred_for: usize,
+    /// The number of snapshots when `deferred` was last scanned.
+    snapshots_at_last_scan: usize,
 }
 
-fn gone(io: &Io) -> Failure {
+fn snapshot_expired(io: &Io) -> Failure {
     Failure::Unreadable(format!("replica {} does not have that snapshot any more: take another one", io.id))
 }
 
@@ -67,32 +68,32 @@ impl Exports {
             }
             Ask::Image { id, .. } | Ask::Records { id, .. } => id,
         };
-        let Some(snapshot) = self.snapshots.get_mut(&(conn, id)) else { return io.fail(caller, gone(io)) };
+        let Some(snapshot) = self.snapshots.get_mut(&(conn, id)) else { return io.fail(caller, snapshot_expired(io)) };
         snapshot.expires = io.now.after(SNAPSHOT_IDLE_MICROS);
         match ask {
             Ask::Image { offset, .. } => {
                 let rest = snapshot.image.slice(snapshot.image.len().min(offset as usize)..);
-                let value = Some(rest.slice(..rest.len().min(PIECE_BYTES)));
+                let value = Some(rest.slice(..rest.len().min(IMAGE_CHUNK_BYTES)));
                 io.answer(conn, Answer::Aux { id: request, value });
             }
             Ask::Records { color, from, upto, .. } if snapshot.keeps(color) => {
                 self.read(caller, id, color, from..upto, io)
             }
-            _ => io.fail(caller, gone(io)),
+            _ => io.fail(caller, snapshot_expired(io)),
         }
     }
 
     fn request(&mut self, caller: Caller, command: Command, io: &mut Io) {
         let is_snapshot = |command: &Command| matches!(command, Command::Snapshot { .. });
-        let coming = self.waiting.iter().filter(|(command, ..)| is_snapshot(command)).count();
-        if is_snapshot(&command) && self.snapshots.len() + coming >= MAX_SNAPSHOTS {
+        let requested_snapshots = self.waiting.iter().filter(|(command, ..)| is_snapshot(command)).count();
+        if is_snapshot(&command) && self.snapshots.len() + requested_snapshots >= MAX_SNAPSHOTS {
             return io.fail(caller, Failure::TooMany("snapshots: wait for other backups and moves to end".into()));
         }
         if self.waiting.len() >= MAX_COMMANDS {
             return io.fail(caller, Failure::TooMany("commands that wait".into()));
         }
         io.send_leader(ToLeader::Command(command.clone()));
-        self.waiting.push((command, caller, io.now.after(COMMAND_MICROS)));
+        self.waiting.push((command, caller, io.now.after(COMMAND_TIMEOUT_MICROS)));
     }
 
     fn read(&mut self, caller: Caller, id: u64, color: Color, numbers: Range<SeqNum>, io: &mut Io) {
@@ -108,12 +109,12 @@ impl Exports {
         self.reads.iter().any(|(known, ..)| *known == fetch)
     }
 
-    /// Answers a read. Returns the damage that it met.
+    /// Answers a read. Returns the damage that it found, if any.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
         let (_, caller, id, upto) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
         match read {
-            // Trims that came while it was read may have been carried out.
-            Ok(_) if !self.snapshots.contains_key(&(caller.0, id)) => io.fail(caller, gone(io)),
+            // The snapshot was released during the read, so the store may have applied its deferred trims.
+            Ok(_) if !self.snapshots.contains_key(&(caller.0, id)) => io.fail(caller, snapshot_expired(io)),
             Ok(records) => {
                 let upto = records.last().map_or(upto, |(last, _)| last.above());
                 io.answer(caller.0, Answer::Delivered { id: caller.1, records, upto });
@@ -138,14 +139,15 @@ impl Exports {
         self.waiting.iter().for_each(|(command, ..)| _ = io.send_leader(ToLeader::Command(command.clone())));
     }
 
-    /// A command is committed, and `state` is as of its entry; or the leader refuses it.
+    /// Answers the callers of a command. `state` is the state as of its committed entry, or `None` if the leader
+    /// refused it.
     pub(crate) fn on_outcome(&mut self, command: &Command, mut state: Option<&State>, io: &mut Io) {
         match *command {
             Command::Hold(id) if state.is_some() => {
                 self.holds.drain(..self.holds.len().saturating_sub(RECENT_HOLDS - 1));
                 self.holds.push_back(id);
             }
-            // A late repetition holds the shard anew, and it may have gone on in between.
+            // A late duplicate holds the shard again, and the shard may have advanced between the two holds.
             Command::Snapshot { id, is_held: true, .. } => {
                 state = state.filter(|_| self.holds.iter().filter(|held| **held == id).count() == 1);
             }
@@ -153,7 +155,7 @@ impl Exports {
         }
         for (_, (conn, request), _) in self.waiting.extract_if(.., |(known, ..)| known == command) {
             if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
-                // A repetition must not change an image that is half read.
+                // A duplicate must not replace a partly read image.
                 let expires = io.now.after(SNAPSHOT_IDLE_MICROS);
                 let new = || Snapshot { scope, image: image(state, scope).to_bytes(), expires };
                 self.snapshots.entry((conn, id)).or_insert_with(new);
@@ -164,8 +166,8 @@ impl Exports {
 
     /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots are gone.
     pub(crate) fn defer_trims(&mut self, out: &mut Vec<Output>, from: usize) {
-        let Self { snapshots, deferred, deferred_for, .. } = self;
-        if snapshots.is_empty() && *deferred_for == 0 {
+        let Self { snapshots, deferred, snapshots_at_last_scan, .. } = self;
+        if snapshots.is_empty() && *snapshots_at_last_scan == 0 {
             return;
         }
         let is_kept = |color: Color| snapshots.values().any(|snapshot| snapshot.keeps(color));
@@ -179,7 +181,7 @@ impl Exports {
             true
         };
         out.extract_if(from.., is_deferred).for_each(drop);
-        if std::mem::replace(deferred_for, snapshots.len()) != snapshots.len() {
+        if std::mem::replace(snapshots_at_last_scan, snapshots.len()) != snapshots.len() {
             out.extend(deferred.extract_if(.., |(color, _), _| !is_kept(*color)).map(
                 |((color, tag), upto)| match tag {
                     None => Output::Trim { color, upto },
@@ -220,7 +222,7 @@ impl Snapshot {
     }
 }
 
-/// The state as of its commit.
+/// Builds the image of `scope` as of the commit.
 fn image(state: &State, scope: Scope) -> Image {
     let of = |(color, known): (Color, &ColorState)| {
         let (end, stable) = (known.end().map_or(SeqNum::MIN, |(end, _)| end), known.stable());

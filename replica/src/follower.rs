@@ -1,4 +1,4 @@
-//! What a replica remembers of its leaders, beside the [`Seal`].
+//! A replica's state about its leaders, in addition to the [`Seal`].
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use crate::{Validity, ensure};
 /// A replica's state as a follower of the shard leader.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
-    /// The leader that it reported to last, or may have before it was started.
+    /// The last leader that the replica reported to, or may have reported to before a restart.
     pub(crate) reported_to: Option<Incarnation>,
     /// The newest leader whose seal it rejected.
     pub(crate) rejected: Option<Incarnation>,
-    /// Since its last report or copy it was sent the entries that follow on that. Before, they may answer an earlier report.
+    /// Entries that continue the last report or copy have arrived. Until then, entries may answer an earlier report.
     pub(crate) is_synced: bool,
-    /// Since it was started it was sent entries, or their commit: a leader has accepted its report.
+    /// Entries or a commit have arrived since startup, so a leader has accepted the report.
     pub(crate) is_accepted: bool,
     /// The end of the log at the seal, or the highest commit that the leader has announced since.
     leader_commit: Lsn,
-    /// Stable of wide colors as the leader announced it, until `leader_commit` is committed here.
+    /// Announced stable marks of wide colors, held until `leader_commit` is committed here.
     pending_stable: BTreeMap<Color, SeqNum>,
 }
 
@@ -45,7 +45,7 @@ impl Follower {
         }
     }
 
-    /// Forgets what the leader announced, and takes no stable before `lsn` is committed.
+    /// Discards the leader's announcements, and applies no stable mark until `lsn` is committed.
     pub(crate) fn await_commit(&mut self, lsn: Lsn) {
         self.leader_commit = lsn;
         self.pending_stable.clear();

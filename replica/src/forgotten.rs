@@ -1,7 +1,8 @@
 //! The colors that the shard has forgotten most recently.
 //!
 //! To the replicated state, a forgotten color looks like a new one. Servers refuse it, but an append may have passed
-//! their check before, and would bring the color back. This list is in no checkpoint: such appends end with the process.
+//! their check before, and would bring the color back. This list is in no checkpoint: such appends end with the
+//! process.
 
 use flexlog_protocol::Color;
 use rustc_hash::FxHashSet;

@@ -1,4 +1,4 @@
-//! The replica's outputs to clients, peers, the leader and the store, and what is outstanding of them.
+//! The replica's outputs to clients, peers, the leader and the store, and its outstanding writes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,15 +19,15 @@ const MAX_WATCHED: usize = 4096;
 
 /// A client's request, as the address of its answer.
 pub(crate) type Caller = (ConnId, RequestId);
-/// Where a read stops: after so many records, or so many bytes.
+/// The maximum records and bytes of a read.
 pub(crate) type Limit = (usize, usize);
 
-/// Where a replica stands with the newest leader that asked for a seal. Older ones are ignored (I9).
+/// The state of the newest leader's seal. Older leaders are ignored (I9).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Seal {
     #[default]
     Unsealed,
-    /// The fence is on its way to the store, or was recovered from it. The leader has no report of this process.
+    /// The fence is being written, or was recovered from the store. The leader has no report from this process.
     Sealing(Incarnation),
     /// The fence is durable and reported.
     Following(Incarnation),
@@ -54,11 +54,11 @@ pub(crate) enum Write {
     Fence(Incarnation),
     Copy,
     Checkpoint(Lsn),
-    /// Nothing follows from its being durable.
+    /// A write that needs no action once it is durable.
     Other,
 }
 
-/// What every part needs to take a step.
+/// The context that every component needs for a step.
 #[derive(Debug, Default)]
 pub(crate) struct Io {
     pub(crate) id: ReplicaId,
@@ -69,10 +69,10 @@ pub(crate) struct Io {
     pub(crate) seal: Seal,
     /// Wide colors that the leader was asked to watch, and whose stable it has not sent yet.
     pub(crate) watched: FxHashSet<Color>,
-    /// Oldest first; the first of them is number `durable + 1`.
+    /// Outstanding writes, oldest first. The first is number `durable + 1`.
     pub(crate) writes: VecDeque<Write>,
     durable: u64,
-    /// Why it takes no more writes. It keeps its role and its leader, and goes on serving what is settled.
+    /// The reason why writes have stopped. The replica keeps its role and leader, and still serves settled records.
     stopped: Option<String>,
     last_fetch: u64,
     last_copy: u64,
@@ -95,7 +95,7 @@ impl Io {
         self.answer(to, Answer::AppendRefused { token, member: self.id, why });
     }
 
-    /// What a replica that is no member answers.
+    /// The failure that a replica outside the view returns.
     pub(crate) fn catching_up(&self) -> Failure {
         Failure::NotReady(format!("replica {} catches up with its shard", self.id))
     }
@@ -176,7 +176,8 @@ impl Io {
     }
 
     pub(crate) fn start_ids_after(&mut self, id: u64) {
-        (self.last_copy, self.last_fetch) = (id, id);
+        self.last_copy = id;
+        self.last_fetch = id;
     }
 
     pub(crate) fn stop(&mut self, why: String) {

@@ -1,18 +1,18 @@
 //! A member of a shard, as a pure state machine: its outputs are a function of its inputs.
 //!
-//! [`Replica`] stages the records that clients send, tells the shard leader when they are persisted, keeps the shard log
-//! that the leader writes, and answers readers from what is committed. It has no clock, socket, thread or file: it is told
-//! the time, and it asks for storage with [`Output::Persist`] and [`Output::Fetch`]. The engine performs these in order and
-//! reports back, at once on persistent memory or later on a disk.
+//! [`Replica`] stages the records that clients send, tells the shard leader when they are persisted, keeps the shard
+//! log that the leader writes, and answers readers from what is committed. It has no clock, socket, thread or file: it
+//! is told the time, and it asks for storage with [`Output::Persist`] and [`Output::Fetch`]. The engine performs these
+//! in order and reports back, at once on persistent memory or later on a disk.
 //!
 //! The modules, all private. Each uses only those in the rows below it, or to its right:
 //!
 //! | layer | modules |
 //! |---|---|
 //! | dispatch, roles, and steps that span several parts | `machine` |
-//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` (learner, donor, pull) |
+//! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
-//! | outputs, and what is outstanding of them | `io` |
+//! | outputs and outstanding writes | `io` |
 //! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `message` |
 
 mod appenders;

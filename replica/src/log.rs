@@ -1,4 +1,4 @@
-//! The member's copy of the shard log: what it was sent, what is persisted of that, and what is committed.
+//! The member's copy of the shard log, with its received, persisted and committed positions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ pub(crate) enum LogError {
     #[error("the shard log goes from {last} to {next}: entries are missing")]
     Gap { last: Lsn, next: Lsn },
     #[error("entry {lsn} was written in epoch {epoch}, after one of epoch {last}")]
-    EpochBack { lsn: Lsn, epoch: Epoch, last: Epoch },
+    EpochRegressed { lsn: Lsn, epoch: Epoch, last: Epoch },
 }
 
-/// A shard log, of which only what is not committed stays in memory.
+/// A shard log. Only uncommitted entries stay in memory.
 #[derive(Debug, Default)]
 pub(crate) struct ShardLog {
     last: (Epoch, Lsn),
@@ -27,15 +27,15 @@ pub(crate) struct ShardLog {
     commit_epoch: Epoch,
     /// The entries above commit.
     open: VecDeque<Arc<Entry>>,
-    /// How many of them are trims, of a color or of a tag.
-    open_trims: usize,
+    /// The number of color and tag trims among the uncommitted entries.
+    uncommitted_trims: usize,
     /// The view in force at commit.
     view: Option<View>,
     /// The last lsn of each leader epoch, ascending, up to `last`.
     runs: Vec<LogEnd>,
 }
 
-/// The most epochs that are remembered; a log is compared by them with another's.
+/// The maximum number of remembered epochs. Logs are compared by their epochs.
 const MAX_RUNS: usize = 1024;
 
 impl ShardLog {
@@ -48,14 +48,14 @@ impl ShardLog {
         &self.runs
     }
 
-    /// The same up to commit.
+    /// The last lsn of each leader epoch, up to the commit.
     pub(crate) fn committed_runs(&self) -> Vec<LogEnd> {
-        cut(&self.runs, self.commit)
+        runs_upto(&self.runs, self.commit)
     }
 
-    /// The last committed lsn that a log with these runs has in common with this one. Each epoch has one leader, so where
-    /// both have an entry of an epoch they have the same ones up to there.
-    pub(crate) fn same_upto(&self, theirs: &[LogEnd]) -> Lsn {
+    /// The end of the committed prefix that this log shares with a log of these runs. Each epoch has one leader, so two
+    /// logs that share an entry of an epoch are identical up to it.
+    pub(crate) fn common_prefix_end(&self, theirs: &[LogEnd]) -> Lsn {
         let mine = self.committed_runs();
         let common = |(epoch, last): &LogEnd| {
             let (_, here) = mine.iter().find(|(own, _)| own == epoch)?;
@@ -66,13 +66,13 @@ impl ShardLog {
 
     /// Removes the entries above `upto`, which is not below commit, and returns them.
     pub(crate) fn truncate(&mut self, upto: Lsn) -> Vec<Arc<Entry>> {
-        let stay = self.open.partition_point(|entry| entry.lsn <= upto);
-        let gone: Vec<_> = self.open.drain(stay..).collect();
-        self.runs = cut(&self.runs, upto);
+        let kept_count = self.open.partition_point(|entry| entry.lsn <= upto);
+        let removed: Vec<_> = self.open.drain(kept_count..).collect();
+        self.runs = runs_upto(&self.runs, upto);
         self.last = self.open.back().map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn));
         self.persisted = self.persisted.min(self.last.1);
-        self.open_trims = self.open.iter().filter(|entry| is_trim(&entry.body)).count();
-        gone
+        self.uncommitted_trims = self.open.iter().filter(|entry| is_trim(&entry.body)).count();
+        removed
     }
 
     /// The epoch and lsn of the last entry.
@@ -90,7 +90,7 @@ impl ShardLog {
         if self.persisted >= self.last.1 {
             return self.last;
         }
-        self.open_at(self.persisted).map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn))
+        self.uncommitted_at(self.persisted).map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn))
     }
 
     /// Everything up to here is durable on every member of the view in force.
@@ -108,34 +108,34 @@ impl ShardLog {
     }
 
     /// The entry at `lsn`, which is above commit.
-    pub(crate) fn open_at(&self, lsn: Lsn) -> Option<&Arc<Entry>> {
+    pub(crate) fn uncommitted_at(&self, lsn: Lsn) -> Option<&Arc<Entry>> {
         let at = lsn.0.checked_sub(self.commit.0 + 1)?;
         self.open.get(usize::try_from(at).ok()?)
     }
 
     /// The highest trim of `color` above commit.
-    pub(crate) fn open_trim(&self, color: Color) -> Option<SeqNum> {
-        self.max_open_trim(|body| match body {
+    pub(crate) fn uncommitted_trim(&self, color: Color) -> Option<SeqNum> {
+        self.max_uncommitted_trim(|body| match body {
             Body::Trim { color: trimmed, upto } if *trimmed == color => Some(*upto),
             _ => None,
         })
     }
 
-    /// The same for all of its tags.
-    pub(crate) fn open_tag_trim(&self, color: Color) -> Option<SeqNum> {
-        self.max_open_trim(|body| match body {
+    /// The highest trim of any tag of `color` above commit.
+    pub(crate) fn uncommitted_tag_trim(&self, color: Color) -> Option<SeqNum> {
+        self.max_uncommitted_trim(|body| match body {
             Body::Note(Note::TrimTag { color: trimmed, upto, .. }) if *trimmed == color => Some(*upto),
             _ => None,
         })
     }
 
-    fn max_open_trim(&self, upto: impl Fn(&Body) -> Option<SeqNum>) -> Option<SeqNum> {
-        if self.open_trims == 0 { None } else { self.open.iter().filter_map(|entry| upto(&entry.body)).max() }
+    fn max_uncommitted_trim(&self, upto: impl Fn(&Body) -> Option<SeqNum>) -> Option<SeqNum> {
+        if self.uncommitted_trims == 0 { None } else { self.open.iter().filter_map(|entry| upto(&entry.body)).max() }
     }
 
     /// Whether a trim of this number is above commit.
     pub(crate) fn will_trim(&self, color: Color, number: SeqNum) -> bool {
-        Some(number) <= self.open_trim(color)
+        Some(number) <= self.uncommitted_trim(color)
     }
 
     /// The view in force at commit.
@@ -152,7 +152,7 @@ impl ShardLog {
         self.view_at(self.last.1)
     }
 
-    /// Takes the next entry. Returns false for one that is there already.
+    /// Appends the next entry. Returns false for a duplicate.
     pub(crate) fn append(&mut self, entry: &Arc<Entry>) -> Result<bool, LogError> {
         let (epoch, last) = self.last;
         if entry.lsn <= last {
@@ -162,7 +162,7 @@ impl ShardLog {
             return Err(LogError::Gap { last, next: entry.lsn });
         }
         if entry.epoch < epoch {
-            return Err(LogError::EpochBack { lsn: entry.lsn, epoch: entry.epoch, last: epoch });
+            return Err(LogError::EpochRegressed { lsn: entry.lsn, epoch: entry.epoch, last: epoch });
         }
         self.last = (entry.epoch, entry.lsn);
         match self.runs.last_mut() {
@@ -173,7 +173,7 @@ impl ShardLog {
             self.runs.remove(0);
         }
         self.open.push_back(Arc::clone(entry));
-        self.open_trims += usize::from(is_trim(&entry.body));
+        self.uncommitted_trims += usize::from(is_trim(&entry.body));
         Ok(true)
     }
 
@@ -181,14 +181,14 @@ impl ShardLog {
         self.persisted = self.persisted.max(lsn);
     }
 
-    /// The next entry at or below `upto`, now committed.
+    /// Commits and returns the next entry, if it is at or below `upto`.
     pub(crate) fn commit_next(&mut self, upto: Lsn) -> Option<Arc<Entry>> {
         let entry = self.open.pop_front_if(|entry| entry.lsn <= upto)?;
         self.commit = entry.lsn;
         self.commit_epoch = entry.epoch;
         match &entry.body {
             Body::NewView(view) => self.view = Some(view.clone()),
-            body if is_trim(body) => self.open_trims -= 1,
+            body if is_trim(body) => self.uncommitted_trims -= 1,
             _ => {}
         }
         Some(entry)
@@ -210,7 +210,7 @@ fn is_trim(body: &Body) -> bool {
 }
 
 /// The runs of a log that ends at `upto`.
-fn cut(runs: &[LogEnd], upto: Lsn) -> Vec<LogEnd> {
+fn runs_upto(runs: &[LogEnd], upto: Lsn) -> Vec<LogEnd> {
     let mut kept = Vec::new();
     let mut before = Lsn(0);
     for (epoch, last) in runs {
@@ -233,23 +233,25 @@ mod tests {
     }
 
     #[test]
-    fn entries_follow_one_another() {
+    fn entries_must_be_consecutive() {
         let mut log = ShardLog::default();
         assert_eq!(log.append(&entry(1, 1)), Ok(true));
-        assert_eq!(log.append(&entry(1, 1)), Ok(false), "a repeated entry is passed over");
+        assert_eq!(log.append(&entry(1, 1)), Ok(false), "a duplicate entry is ignored");
         assert_eq!(log.append(&entry(1, 3)), Err(LogError::Gap { last: Lsn(1), next: Lsn(3) }));
         assert_eq!(log.append(&entry(3, 2)), Ok(true));
-        assert!(matches!(log.append(&entry(2, 3)), Err(LogError::EpochBack { .. })));
+        assert!(matches!(log.append(&entry(2, 3)), Err(LogError::EpochRegressed { .. })));
     }
 
     #[test]
-    fn a_trim_is_open_until_it_is_committed() {
+    fn a_trim_is_pending_until_it_is_committed() {
         let mut log = ShardLog::default();
         for (lsn, color, counter) in [(1, 1, 5), (2, 2, 9), (3, 1, 3)] {
             let body = Body::Trim { color: Color(color), upto: SeqNum::new(Epoch(1), counter) };
             log.append(&Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(1), body })).unwrap();
         }
-        let open = |log: &ShardLog| (log.open_trim(Color(1)), log.open_trim(Color(2)), log.open_trim(Color(3)));
+        let open = |log: &ShardLog| {
+            (log.uncommitted_trim(Color(1)), log.uncommitted_trim(Color(2)), log.uncommitted_trim(Color(3)))
+        };
         assert_eq!(open(&log), (Some(SeqNum::new(Epoch(1), 5)), Some(SeqNum::new(Epoch(1), 9)), None));
         while log.commit_next(Lsn(2)).is_some() {}
         assert_eq!(open(&log), (Some(SeqNum::new(Epoch(1), 3)), None, None));
@@ -271,14 +273,14 @@ mod tests {
         assert_eq!(log.view_at(Lsn(2)).map(|view| view.number), Some(ViewNumber(2)));
     }
     #[test]
-    fn logs_are_the_same_as_far_as_their_epochs_are() {
+    fn the_common_prefix_of_two_logs_follows_from_their_epochs() {
         let mut log = ShardLog::default();
         for (epoch, lsn) in [(1, 1), (1, 2), (1, 3), (3, 4), (3, 5)] {
             log.append(&entry(epoch, lsn)).unwrap();
         }
         log.persisted_upto(Lsn(5));
         assert_eq!(log.runs(), [(Epoch(1), Lsn(3)), (Epoch(3), Lsn(5))]);
-        assert_eq!(log.same_upto(&[(Epoch(1), Lsn(2))]), Lsn(0), "nothing is committed");
+        assert_eq!(log.common_prefix_end(&[(Epoch(1), Lsn(2))]), Lsn(0), "nothing is committed");
         while log.commit_next(Lsn(4)).is_some() {}
         for (theirs, same) in [
             (vec![], 0),
@@ -289,7 +291,7 @@ mod tests {
             (vec![(2, 4)], 0),
         ] {
             let theirs: Vec<LogEnd> = theirs.into_iter().map(|(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
-            assert_eq!(log.same_upto(&theirs), Lsn(same), "{theirs:?}");
+            assert_eq!(log.common_prefix_end(&theirs), Lsn(same), "{theirs:?}");
         }
         assert_eq!(log.truncate(Lsn(4)).iter().map(|entry| entry.lsn.0).collect::<Vec<_>>(), [5]);
         assert_eq!(

@@ -34,7 +34,7 @@ use crate::state::{Origin, State, runs_of};
 use crate::{checkpoint, ensure};
 use role::Role;
 
-/// One opening of a store has so many ids, as a power of two: more than it can use.
+/// Each opening of a store has 2^`ID_BITS` request ids, more than it can use.
 const ID_BITS: u32 = 40;
 
 /// One member of one shard.
@@ -54,7 +54,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A member that starts from what its store holds. Returns what it has to tell the store first.
+    /// Restores a member from its store's contents. Also returns the first outputs for the store.
     ///
     /// # Errors
     /// When the store's contents are not a replica's.
@@ -76,36 +76,35 @@ impl Replica {
         };
         let Self { state, io, .. } = &mut replica;
         io.out.extend(state.colors.trim_points().map(|(color, upto)| Output::Trim { color, upto }));
-        state.announce_gone(io);
+        state.announce_removed(io);
         for entry in entries {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
         state.log.persisted_upto(state.log.last().1);
         let orphans = staged.into_iter().filter(|staged| !state.recover_staged(*staged, &mut marks));
         io.drop_staged(orphans.map(|staged| staged.token).collect());
-        // The store may have given up what these entries trim, and recovered appends that they drop. So they are
-        // applied again.
+        // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
+        // them again.
         replica.apply_upto(committed);
-        // One that went down as a learner is as much outside as before.
+        // A replica that stopped as a learner is still outside the view.
         let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
         let out = std::mem::take(&mut replica.io.out);
         Ok((replica, out))
     }
 
-    /// The same member, holding at most so many bytes of clients' appends staged, or [`limits::MAX_STAGED_BYTES`] if that
-    /// is less.
+    /// Limits the bytes of staged client appends to `bytes`, or to [`limits::MAX_STAGED_BYTES`] if that is less.
     ///
-    /// Members may hold different appends when their stores are full, and each must still have room for those of all
-    /// others: so this is at most the size of the store divided by twice the number of members.
+    /// Members may hold different appends when their stores are full, and each still needs space for those of all
+    /// others. So the limit should be at most the store's size divided by twice the number of members.
     #[must_use]
     pub fn with_staged_limit(mut self, bytes: u64) -> Self {
         self.appenders.max_staged_bytes = bytes.min(limits::MAX_STAGED_BYTES);
         self
     }
 
-    /// The same member, whose store was opened `opened` times. The ids of its requests follow from that: an answer that was
-    /// meant for the process before must not be taken for one to this process.
+    /// Derives request ids from `opened`, the number of times that the store was opened, so that an answer to an
+    /// earlier process is never mistaken for an answer to this one.
     #[must_use]
     pub fn opened(mut self, opened: u64) -> Self {
         self.readers.queries.start_ids_after(opened << ID_BITS);
@@ -113,7 +112,7 @@ impl Replica {
         self
     }
 
-    /// Does what `input` calls for; what is to be done outside goes to the end of `out`, in order.
+    /// Handles `input`, and appends the resulting outputs to `out`, in order.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);
@@ -128,8 +127,8 @@ impl Replica {
         debug_assert_eq!(self.validate(), Ok(()));
     }
 
-    /// Checks what must hold after each step, whatever the inputs were. It takes constant time; debug builds call it at the end
-    /// of [`Replica::handle`].
+    /// Checks what must hold after each step, whatever the inputs were. It takes constant time; debug builds call it at
+    /// the end of [`Replica::handle`].
     ///
     /// # Errors
     /// The rule that is broken: a bug in this crate.
@@ -180,7 +179,7 @@ impl Replica {
             Input::Room(room) => self.appenders.room = room,
             Input::StageRefused(token) => self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io),
             Input::CopyRefused => self.on_copy_refused(),
-            // The checkpoint that ends a copy must be there: the log goes on behind it.
+            // The checkpoint that ends a copy is required, since the log continues from it.
             Input::CheckpointRefused if self.role.copied_upto().is_some() => self.io.stop(
                 "its store has no room for the state that it copied: give the replica a larger area, and start it again"
                     .into(),
@@ -205,7 +204,8 @@ impl Replica {
     }
 
     fn repair(&mut self) -> RepairHandler<'_> {
-        let (is_member, is_led) = (self.role.is_member(), self.is_led());
+        let is_member = self.role.is_member();
+        let is_led = self.is_led();
         let Self { repairs, readers, donor, state, io, .. } = self;
         RepairHandler { repairs, readers, donor, state, io, is_member, is_led }
     }
@@ -317,8 +317,8 @@ impl Replica {
         }
     }
 
-    /// Whether a request's session may be open though it is unknown here. The store may have come back without the end of
-    /// its log, or the shard may have continued without this replica, which is not told of that.
+    /// Whether a request's session may be open though it is unknown here. The store may have come back without the end
+    /// of its log, or the shard may have continued without this replica, which is not told of that.
     fn may_lack_session(&self, AppendRequest { shard, session, .. }: &AppendRequest) -> bool {
         let is_newer = (session.epoch, session.lsn) > (self.state.log.commit_epoch(), self.commit());
         !self.is_led() || is_newer && *shard == self.io.shard
@@ -326,13 +326,15 @@ impl Replica {
 
     fn on_staged_query(&mut self, from: ConnId, query: StagedQuery) {
         if query.shard == self.io.shard {
-            let (session, is_current) = (query.session, self.is_current_member());
+            let session = query.session;
+            let is_current = self.is_current_member();
             let staged = self.staged_queries.ask(from, query, &self.state);
             durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
         }
     }
 
-    /// Whether it is a working member of its committed view, and has heard of no other: only then it reports what is staged.
+    /// Whether the replica is a working member of its committed view and knows no newer view. Only then does it report
+    /// staged appends.
     fn is_current_member(&self) -> bool {
         self.role.is_member() && self.is_led() && !self.io.is_stopped() && self.view() == self.state.log.view()
     }
@@ -401,12 +403,14 @@ impl Replica {
                 request.answer(None, &mut self.io);
                 self.repair().on_read_damaged(damage, None);
             }
-            // What cannot be read counts as missing and is written: a number that is there stays as it is, and is repaired.
+            // An unreadable record counts as missing and is written. If the store has its number, it keeps the old
+            // record, which is repaired later.
             (None, result) => self.learn(|learner, io| learner.on_fetched(fetch, &result.unwrap_or_default(), io)),
         }
     }
 
-    /// The asker tries again, or elsewhere. Nothing is repaired, and no peer is told that this copy is damaged.
+    /// Fails a fetch, so that its requester retries here or elsewhere. No repair starts, and no peer is told that this
+    /// copy is damaged.
     fn on_unavailable(&mut self, fetch: FetchId, why: String) {
         if let Some(read) = self.readers.finish_fetch(fetch) {
             self.reads().fail(&read, Failure::NotReady(why));
@@ -439,7 +443,7 @@ impl Replica {
         self.readers.notes.expire(&mut self.io);
     }
 
-    /// When to be told [`Input::Tick`], if nothing else happens before.
+    /// The time of the next [`Input::Tick`], unless another input changes it first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
@@ -453,7 +457,7 @@ impl Replica {
         deadlines.into_iter().flatten().min()
     }
 
-    /// The member in numbers.
+    /// The member's positions and counters.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let State { log, sessions, colors, tags, .. } = &self.state;
@@ -476,9 +480,9 @@ impl Replica {
         self.state.log.newest_view()
     }
 
-    /// The colors that its log has numbers of, committed or not, in no order; some may come twice.
+    /// The colors with numbers in the log, committed or not. They are unordered and may repeat.
     pub fn numbered_colors(&self) -> impl Iterator<Item = Color> {
-        // Not those that it was only asked about. Of a wide one that cannot be told.
+        // Omit colors that were only queried. For a wide color that cannot be determined.
         let numbered = self.state.colors.iter().filter(|(_, state)| {
             state.narrow().is_none_or(|narrow| !narrow.spans.is_empty() || narrow.settled.trim.is_some())
         });
@@ -508,19 +512,19 @@ impl Replica {
         self.state.colors.iter().map(|(color, _)| color)
     }
 
-    /// Whether it has heard of a color.
+    /// Whether the replica has state for `color`.
     #[must_use]
     pub fn knows(&self, color: Color) -> bool {
         self.state.colors.get(color).is_some()
     }
 
-    /// What its shard does with a color, as far as that is committed.
+    /// The committed phase of `color` on this shard.
     #[must_use]
     pub fn phase(&self, color: Color) -> Phase {
         self.state.phases.committed(color)
     }
 
-    /// The newest fetch: tells what was read before a repair from what was read after it.
+    /// The id of the newest fetch, which distinguishes reads before a repair from reads after it.
     #[must_use]
     pub fn newest_fetch(&self) -> FetchId {
         self.io.newest_fetch()
@@ -532,33 +536,33 @@ impl Replica {
         self.state.log.commit()
     }
 
-    /// Whether an entry of its current leader is known to be committed: then what was recovered is, too. A replica that was
-    /// restarted may lack the end of its log until the leader has accepted its report.
+    /// Whether an entry of the current leader is known to be committed, and hence all recovered entries too. A
+    /// restarted replica may lack the end of its log until the leader has accepted its report.
     #[must_use]
     pub fn is_led(&self) -> bool {
         let epoch = self.io.seal.leader().map(|leader| leader.epoch);
         self.follower.is_accepted && epoch == Some(self.state.log.commit_epoch())
     }
 
-    /// Whether it serves no client, because it is in no view as far as it knows.
+    /// Whether the replica serves no clients, because it knows of no view that includes it.
     #[must_use]
     pub fn is_outside(&self) -> bool {
         !self.role.is_member() || self.state.log.view().is_none()
     }
 
-    /// Whether it copies what it lacks from a member.
+    /// Whether the replica is catching up from a donor.
     #[must_use]
     pub fn is_learning(&self) -> bool {
         self.role.learner().is_some()
     }
 
-    /// Whether entries wait for records. Where the store has no room for those, a checkpoint may make some.
+    /// Whether entries are blocked on missing records. If the store lacks space for them, a checkpoint may free some.
     #[must_use]
     pub fn is_waiting_for_records(&self) -> bool {
         self.puller.is_blocked()
     }
 
-    /// Whether so many appends wait for their numbers that it would refuse a record of the largest size.
+    /// Whether the staged appends are so near their limit that a record of the maximum size would be refused.
     #[must_use]
     pub fn is_at_staged_limit(&self) -> bool {
         let usage = &self.state.sessions.usage;
@@ -566,27 +570,27 @@ impl Replica {
             || usage.bytes > self.appenders.max_staged_bytes.saturating_sub(limits::MAX_RECORD_BYTES as u64)
     }
 
-    /// Whether it writes a checkpoint when one is wanted.
+    /// Whether [`Input::CheckpointWanted`] would write a checkpoint.
     #[must_use]
     pub fn may_write_checkpoint(&self) -> bool {
-        // A learner may have nothing but what it has copied, and that is in no state yet.
+        // A learner may have only copied records, which no state covers yet.
         let has_state = if self.is_learning() { self.role.copied_upto().is_none() } else { self.commit() > Lsn(0) };
         has_state && !self.io.is_stopped()
     }
 
-    /// Whether so much is to be repaired that no more should be looked for now.
+    /// Whether the repair backlog is so large that scrubbing should pause.
     #[must_use]
     pub fn has_much_to_repair(&self) -> bool {
         self.repairs.is_busy()
     }
 
-    /// How much is damaged for which [`Output::Damaged`] was not emitted yet.
+    /// The number of damaged ranges for which [`Output::Damaged`] has not been emitted yet.
     #[must_use]
     pub fn untold_damage(&self) -> u64 {
         self.repairs.unreported() as u64
     }
 
-    /// The shard that it is a member of.
+    /// The replica's shard.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.io.shard
@@ -598,7 +602,7 @@ impl Replica {
         self.state.sessions.open.get(&session).map(|session| session.nonce)
     }
 
-    /// Those of all open sessions.
+    /// The nonces of all open sessions.
     pub fn nonces(&self) -> impl Iterator<Item = uuid::Uuid> {
         self.state.sessions.open.values().map(|session| session.nonce)
     }
@@ -609,13 +613,13 @@ impl Replica {
         self.state.colors.stable(color)
     }
 
-    /// No committed number of `color` in this shard is above this one. `None`: there is none.
+    /// An upper bound on the committed numbers of `color` in this shard, or `None` if there are none.
     #[must_use]
     pub fn last_number(&self, color: Color) -> Option<SeqNum> {
         self.state.colors.get(color)?.end()?.0.below()
     }
 
-    /// Everything of `color` at or below this number is gone.
+    /// The inclusive trim point of `color`.
     #[must_use]
     pub fn trim_point(&self, color: Color) -> Option<SeqNum> {
         self.state.colors.trim_point(color)
@@ -641,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_state_is_caught() {
+    fn validation_detects_invalid_states() {
         assert_caught("commit <= persisted <= last", |it| it.state.log.persisted_upto(Lsn(1)));
         assert_caught("the leader has a report", |it| it.io.seal = Seal::Following(LEADER));
         assert_caught("the seal never goes back", |it| it.follower = Follower::new(Some(LEADER)));

@@ -1,4 +1,4 @@
-//! What a member is told, and what it wants done.
+//! The inputs and outputs of a replica.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use flexlog_protocol::{
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ConnId(pub u64);
 
-/// Names a fetch.
+/// The id of a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct FetchId(pub(crate) u64);
 
 /// A read of the store. If it finds no record, there is none in its whole range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fetch {
-    /// Names it in [`Input::Fetched`].
+    /// The id that [`Input::Fetched`] repeats.
     pub id: FetchId,
-    /// Which records, and how many; but for the tag, which a query can only borrow.
+    /// The range and limits. The tag is separate, because a query can only borrow it.
     pub query: Query<'static>,
     /// Only records with this tag.
     pub tag: Option<Tag>,
@@ -37,7 +37,7 @@ pub(crate) type Records = Vec<(SeqNum, Record)>;
 /// Why a replica copies records from another one. It travels in the id `copy` of a [`PeerMessage`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyPurpose {
-    /// An entry waits for an append that the other knows by its numbers alone. The id is 0.
+    /// An entry waits for an append that the peer knows only by its numbers. The id is 0.
     Pull,
     /// A learner catches up. The id is a serial number from 1 on.
     CatchUp,
@@ -70,13 +70,13 @@ impl CopyPurpose {
 /// Numbers whose records cannot be read as they were written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// The log.
+    /// The color.
     pub color: Color,
     /// The first number that may be affected.
     pub number: SeqNum,
-    /// Exclusive: no number from here on is. The same as `number` where it is not known which are.
+    /// The exclusive end of the affected numbers. Equal to `number` if they are unknown.
     pub end: SeqNum,
-    /// What is wrong, and where.
+    /// A description of the damage and its location.
     pub why: String,
 }
 
@@ -90,89 +90,90 @@ impl From<ReadError> for Damage {
     }
 }
 
-/// What a member is told.
+/// An event that a replica handles.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A client asks for something; appends and what the node itself answers aside.
+    /// A client's request, other than appends and requests that the node answers itself.
     Request {
         /// The client.
         from: ConnId,
-        /// What it asks.
+        /// The request.
         request: Request,
     },
     /// A client appends.
     Append {
         /// The client.
         from: ConnId,
-        /// What it appends.
+        /// The appends.
         request: Arc<AppendRequest>,
     },
-    /// A client is gone.
+    /// A client has disconnected.
     Disconnected(ConnId),
-    /// A client does not take what it is sent: nothing more is read for it for now.
+    /// A client's send queue is full, so reads for it pause.
     Full(ConnId),
-    /// It has taken what there was.
+    /// A client's send queue has drained, so reads for it resume.
     Taken(ConnId),
-    /// The shard leader speaks.
+    /// A message from the shard leader.
     Leader(LeaderEnvelope<ToMember>),
-    /// The process at this position is another one than before, or does not have all that was said to it.
+    /// The process at this position was replaced, or messages to it were lost.
     LeaderReplaced(Position),
-    /// Another member speaks.
+    /// A message from another member.
     Peer {
         /// The member.
         from: ReplicaId,
-        /// What it says.
+        /// The message.
         message: PeerMessage,
     },
     /// The first `upto` of all [`Output::Persist`] since the start are durable.
     Durable {
-        /// How many.
+        /// The number of durable writes.
         upto: u64,
     },
-    /// The process of another replica is another one than before, or something that was said to it is lost.
+    /// Another replica's process was replaced, or messages to it were lost.
     PeerReplaced(ReplicaId),
-    /// What room the members' stores have for appends. New ones are refused while that is not [`Room::Enough`]: as
-    /// [`Busy`](flexlog_protocol::api::AppendRefusal::Busy) where there will be, else as
+    /// The free space in the members' stores. Unless it is [`Room::Enough`], new appends are refused: as
+    /// [`Busy`](flexlog_protocol::api::AppendRefusal::Busy) if space will become free, otherwise as
     /// [`Full`](flexlog_protocol::api::AppendRefusal::Full).
     Room(Room),
-    /// The store had no room for this append: nothing of it is there. Its [`Output::Persist`] counts as done.
+    /// The store had no space for this append and wrote none of it. Its [`Output::Persist`] counts as done.
     StageRefused(Token),
-    /// The store had no room for a [`Persist::Copy`]: nothing of it is there, and it counts as done.
+    /// The store had no space for a [`Persist::Copy`] and wrote none of it. The write counts as done.
     CopyRefused,
-    /// The store had no room for a [`Persist::Checkpoint`]: it is not there, and counts as done.
+    /// The store had no space for a [`Persist::Checkpoint`] and did not write it. The write counts as done.
     CheckpointRefused,
     /// Acknowledgements and commits are about to wait for other messages, unless a tail is asked for.
     CommitsDelayed,
-    /// A checkpoint would be of use.
+    /// The store would benefit from a checkpoint.
     CheckpointWanted,
-    /// The store failed and takes nothing any more.
+    /// The store has failed and accepts no more writes.
     StoreFailed(String),
-    /// The shard goes on without this member, which will not hear of it: others serve its readers.
+    /// The shard continues without this member, and its leader will not say so. Other members serve its readers.
     LeftOut,
-    /// A color was deleted: its readers are told. The node lets no more come.
+    /// A color was deleted, so its readers fail. The node admits no new ones.
     ColorDeleted(Color),
-    /// What an [`Output::Fetch`] found; the records in order, or why one cannot be read.
+    /// The result of an [`Output::Fetch`].
     Fetched {
-        /// Which.
+        /// The id of the fetch.
         fetch: FetchId,
-        /// What.
+        /// The records in order, or the damage that prevented the read.
         result: Result<Vec<(SeqNum, Record)>, Damage>,
     },
-    /// What an [`Output::Fetch`] asked for cannot be had now, and is not known to be damaged.
+    /// The records of an [`Output::Fetch`] are temporarily unavailable, but not known to be damaged.
     Unavailable {
-        /// Which.
+        /// The id of the fetch.
         fetch: FetchId,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// A scrub found this damaged.
+    /// A scrub found damage.
     Damaged {
-        /// What.
+        /// The damaged range.
         damage: Damage,
-        /// What [`Replica::newest_fetch`](crate::Replica::newest_fetch) was when that read began: it may have been repaired since.
+        /// [`Replica::newest_fetch`](crate::Replica::newest_fetch) when the scrub's read began. The damage may have
+        /// been repaired since.
         since: FetchId,
     },
-    /// The time has come that [`Replica::next_deadline`](crate::Replica::next_deadline) named.
+    /// The time of [`Replica::next_deadline`](crate::Replica::next_deadline) has been reached.
     Tick,
 }
 
@@ -187,30 +188,30 @@ pub enum Persist {
     Fence(Incarnation),
     /// Records that are settled elsewhere, with the numbers from `first` on.
     Copy {
-        /// The log.
+        /// The color.
         color: Color,
         /// The first number.
         first: SeqNum,
         /// The records, in order.
         records: Vec<Record>,
     },
-    /// A record that is damaged here, as another member has it.
+    /// Another member's intact copy of a record that is damaged here.
     Repair {
-        /// The log.
+        /// The color.
         color: Color,
         /// Its number.
         number: SeqNum,
-        /// What it is.
+        /// The intact record.
         record: Record,
     },
-    /// These entries, all that are above `upto`, are truncated.
+    /// Truncates all entries above `upto`.
     Truncate {
         /// The last entry that stays.
         upto: Lsn,
-        /// What goes, in order.
+        /// The removed entries, in order.
         entries: Vec<Arc<Entry>>,
     },
-    /// Everything up to this entry is committed: after a restart the member knows it.
+    /// Records that the log is committed up to this entry, so that the member knows it after a restart.
     Commit(Lsn),
     /// The member's state as of this entry.
     Checkpoint {
@@ -221,10 +222,10 @@ pub enum Persist {
     },
 }
 
-/// What a member wants done.
+/// An action that the engine performs for a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Write this, after what was said before.
+    /// A write, ordered after all earlier ones.
     Persist(Persist),
     /// Read records.
     Fetch(Fetch),
@@ -235,61 +236,62 @@ pub enum Output {
         /// The member that pulls it.
         to: ReplicaId,
     },
-    /// Forget these numbers. What says that this was committed is among the writes that were asked for before.
+    /// Trim a color. The write that records the trim's commit has already been requested.
     Trim {
-        /// The log.
+        /// The color.
         color: Color,
-        /// Inclusive.
+        /// The inclusive trim point.
         upto: SeqNum,
     },
-    /// Records are gone under a tag; see `LogStore::trim_tag`.
+    /// Trim a tag; see `LogStore::trim_tag`.
     TrimTag {
-        /// The log.
+        /// The color.
         color: Color,
         /// The sub-stream.
         tag: Tag,
-        /// Inclusive.
+        /// The inclusive trim point.
         upto: SeqNum,
     },
-    /// Numbers name nothing; see `LogStore::void`.
+    /// Mark numbers as holes; see `LogStore::void`.
     Void {
-        /// The log.
+        /// The color.
         color: Color,
-        /// The first of them.
+        /// The first number.
         first: SeqNum,
-        /// How many, all of one epoch.
+        /// The count of numbers, all in one epoch.
         count: u32,
     },
     /// Forget these staged appends.
     DropStaged(Vec<Token>),
-    /// To a client that has asked for it. It is no [`Answer`] yet, so that those of several members can be merged.
+    /// A report for a client that queried its staged appends. It is not yet an [`Answer`], so that the reports of
+    /// several members can be merged.
     Staged {
         /// The client.
         to: ConnId,
-        /// What is staged here.
+        /// The appends that are staged here.
         report: StagedReport,
     },
-    /// To the shard leader.
+    /// A message to the shard leader.
     ToLeader(LeaderEnvelope<ToLeader>),
-    /// To another member.
+    /// A message to another member.
     ToPeer {
         /// The member.
         to: ReplicaId,
-        /// What to say.
+        /// The message.
         message: PeerMessage,
     },
-    /// To a client.
+    /// An answer to a client.
     Answer {
         /// The client.
         to: ConnId,
-        /// What to say.
+        /// The answer.
         answer: Answer,
     },
-    /// A record is damaged here; another member is asked for it. Said once, however many want to read it.
+    /// A record is damaged here, and another member is asked for it. Emitted once, however many readers want it.
     Damaged(Damage),
-    /// The same, and no other member has it.
+    /// A record is damaged here, and no other member has an intact copy.
     Lost(Damage),
-    /// The member cannot go on, and takes nothing any more. Reads of what is settled go on.
+    /// The member has stopped accepting writes. It still serves settled records.
     Stopped(String),
 }
 
@@ -298,14 +300,14 @@ pub enum Output {
 #[error("the store does not hold a replica's state: {0}. It may be of another version; restore it from another member")]
 pub struct RestoreError(pub(crate) String);
 
-/// A member in numbers.
+/// A member's positions and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The last entry of its log.
     pub last: Lsn,
     /// The last entry it knows committed.
     pub commit: Lsn,
-    /// The view in force there.
+    /// The view in force at the commit.
     pub view: ViewNumber,
     /// The epoch of the leader that it follows; 0 without one.
     pub epoch: Epoch,
@@ -315,9 +317,9 @@ pub struct Summary {
     pub colors: u64,
     /// Tokens staged.
     pub staged: u64,
-    /// Places for tags that are taken.
+    /// Occupied tag slots.
     pub tags: u64,
-    /// Why it takes nothing any more.
+    /// The reason why it stopped accepting writes, if it has.
     pub stopped: Option<String>,
 }
 
@@ -326,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_purpose_of_a_copy_has_its_bits_on_the_wire() {
+    fn the_copy_id_encodes_the_purpose() {
         for (purpose, id) in [(CopyPurpose::Pull, 0), (CopyPurpose::CatchUp, 5), (CopyPurpose::Repair, (1 << 63) + 5)] {
             assert_eq!((purpose.id(5), CopyPurpose::of(id)), (id, purpose));
         }

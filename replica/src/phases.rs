@@ -1,4 +1,5 @@
-//! The phases of colors that are imported, moved away or dropped. The leader has judged each change; a member only keeps them.
+//! The phases of colors that are imported, moved away or dropped. The leader validates each change; a member only
+//! records it.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +10,32 @@ use flexlog_protocol::{Color, Lsn};
 #[derive(Debug, Default)]
 pub(crate) struct Phases {
     committed: BTreeMap<Color, PhaseChange>,
-    /// Of entries that may be truncated, in the order of the log.
-    open: Vec<(Lsn, PhaseChange)>,
+    /// The changes of uncommitted entries, in log order.
+    uncommitted: Vec<(Lsn, PhaseChange)>,
 }
 
 impl Phases {
     pub(crate) fn restore(committed: impl IntoIterator<Item = PhaseChange>) -> Self {
-        Self { committed: committed.into_iter().map(|change| (change.color, change)).collect(), open: Vec::new() }
+        Self {
+            committed: committed.into_iter().map(|change| (change.color, change)).collect(),
+            uncommitted: Vec::new(),
+        }
     }
 
-    /// The committed ones, by color.
+    /// The committed changes, sorted by color.
     pub(crate) fn list(&self) -> Vec<PhaseChange> {
         self.committed.values().copied().collect()
     }
 
-    /// As of the commit.
+    /// The phase of `color` as of the commit.
     pub(crate) fn committed(&self, color: Color) -> Phase {
         self.committed.get(&color).map_or(Phase::Open, |change| change.phase)
     }
 
-    /// As of the last entry.
+    /// The phase of `color` as of the last entry.
     pub(crate) fn newest(&self, color: Color) -> Phase {
-        let open = self.open.iter().rfind(|(_, change)| change.color == color);
-        open.map_or_else(|| self.committed(color), |(_, change)| change.phase)
+        let uncommitted = self.uncommitted.iter().rfind(|(_, change)| change.color == color);
+        uncommitted.map_or_else(|| self.committed(color), |(_, change)| change.phase)
     }
 
     /// Whether a color is open as of the last entry.
@@ -40,15 +44,15 @@ impl Phases {
     }
 
     pub(crate) fn append(&mut self, lsn: Lsn, change: PhaseChange) {
-        self.open.push((lsn, change));
+        self.uncommitted.push((lsn, change));
     }
 
     pub(crate) fn truncate(&mut self, upto: Lsn) {
-        self.open.retain(|(lsn, _)| *lsn <= upto);
+        self.uncommitted.retain(|(lsn, _)| *lsn <= upto);
     }
 
     pub(crate) fn commit(&mut self, upto: Lsn) {
-        for (_, change) in self.open.extract_if(.., |(lsn, _)| *lsn <= upto) {
+        for (_, change) in self.uncommitted.extract_if(.., |(lsn, _)| *lsn <= upto) {
             if change.is_forget() {
                 self.committed.remove(&change.color);
             } else {

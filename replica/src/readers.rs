@@ -1,6 +1,6 @@
 //! The clients that read: queries (reads, tails, trims), subscriptions, and requests for notes.
 //!
-//! [`ReadHandler`] serves them from a state that it cannot change. No answer rests on a number that is not settled (I3).
+//! [`ReadHandler`] serves them from read-only state. No answer depends on an unsettled number (I3).
 
 mod by_color;
 mod lookup;
@@ -26,16 +26,16 @@ use stats::Tallies;
 use subscriptions::{DELIVERY_LIMIT, Subscriptions};
 use turns::{Turn, Turns};
 
-/// What records are read for.
+/// The client request that a fetch serves.
 #[derive(Debug)]
 pub(crate) enum ClientFetch {
-    /// The record of this number is the answer. `is_retry`: another one was, and was trimmed meanwhile.
+    /// The record with this number is the answer. `is_retry` is set if an earlier candidate was trimmed meanwhile.
     Record {
         query: Query,
         number: SeqNum,
         is_retry: bool,
     },
-    /// The answer follows from what the store has below `upto`.
+    /// The answer depends on the store's records below `upto`.
     Search {
         query: Query,
         upto: SeqNum,
@@ -55,7 +55,7 @@ impl ClientFetch {
     }
 }
 
-/// All that readers wait for.
+/// All outstanding requests of readers.
 #[derive(Debug, Default)]
 pub(crate) struct Readers {
     pub(crate) queries: Queries,
@@ -71,12 +71,12 @@ impl Readers {
         self.queries.next_deadline().into_iter().chain(self.notes.next_deadline()).min()
     }
 
-    /// Whether a reader waits for news of `color`.
-    pub(crate) fn wait_for(&self, color: Color) -> bool {
+    /// Whether any reader waits on `color`.
+    pub(crate) fn are_waiting_on(&self, color: Color) -> bool {
         self.queries.by_color.has(color) || self.subscriptions.by_color.has(color)
     }
 
-    /// The colors that readers wait for news of, in no order.
+    /// The colors that readers wait on, in no order.
     pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
         self.queries.by_color.colors().chain(self.subscriptions.by_color.colors())
     }
@@ -122,7 +122,7 @@ impl Readers {
         self.fetches.remove(&fetch).inspect(|read| self.turns.end(read.caller().0))
     }
 
-    /// The tag that a read goes by.
+    /// The tag that a read filters by.
     pub(crate) fn tag_of(&mut self, read: &ClientFetch) -> Option<Tag> {
         match read {
             ClientFetch::Record { .. } => None,
@@ -150,10 +150,10 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// What a read found, here or on another member.
+    /// Handles the records that a read found, locally or on another member.
     pub(crate) fn on_found(&mut self, read: ClientFetch, records: Records) {
         match read {
-            // What the store has left of it says nothing.
+            // The remaining records of a dropped color are meaningless.
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } if self.is_dropped(query.color) => {
                 self.serve(query);
             }
@@ -166,7 +166,8 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// A read met damage. Returns it if it needs a repair: not where the records are trimmed or about to be.
+    /// Handles a read that found damage. Returns the read if it needs a repair, which it does not if the records are
+    /// trimmed or about to be.
     pub(crate) fn on_damaged(&mut self, read: ClientFetch, damage: &Damage) -> Option<ClientFetch> {
         let state = self.state;
         match read {
@@ -191,7 +192,7 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Goes on with a read beyond `gap`, which has no record.
+    /// Continues a read after `gap`, which has no records.
     pub(crate) fn skip(&mut self, read: ClientFetch, gap: Range<SeqNum>) {
         let tag = self.readers.tag_of(&read);
         let (color, upto, limit) = match read {
@@ -218,7 +219,7 @@ impl ReadHandler<'_> {
         self.io.fail(read.caller(), why);
     }
 
-    /// Fails the subscriptions to a color, and the queries that wait for news of it.
+    /// Fails all subscriptions and waiting queries of a color.
     pub(crate) fn end_all(&mut self, color: Color, why: &Failure) {
         for caller in self.readers.subscriptions.by_color.get(color) {
             self.readers.unsubscribe(caller);

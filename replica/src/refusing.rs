@@ -1,8 +1,8 @@
-//! What a store refused for want of room, until its member has heard of it.
+//! Appends that the store refused for lack of space, until the replica has been notified.
 //!
-//! A member has its store stage appends one after the other, and hears later that there was no room for one. A smaller one
-//! behind it may well have found some: it would be staged in the place of the first. So the engine asks here
-//! before each append, and refuses too what stands behind one that was refused.
+//! A replica stages appends one after another, and learns only later that one did not fit. A smaller, later append
+//! might fit, and would overtake it. So the engine checks here before each append, and also refuses those that follow a
+//! refused one.
 
 use flexlog_protocol::{Append, Color, SessionId};
 use rustc_hash::FxHashSet;
@@ -10,29 +10,29 @@ use rustc_hash::FxHashSet;
 /// The appends that the store refused for lack of space, until the replica has been told of them.
 #[derive(Debug, Default)]
 pub struct Refusing {
-    behind: FxHashSet<(SessionId, Color)>,
-    /// How many refusals the member has not heard of.
-    untold: u64,
+    blocked: FxHashSet<(SessionId, Color)>,
+    /// The number of refusals that the replica has not been notified of.
+    unreported: u64,
 }
 
 impl Refusing {
-    /// Whether an append before this one, of its session and to its color, was refused just now.
+    /// Whether an earlier append of the same session and color was just refused.
     #[must_use]
     pub fn stands_before(&self, append: &Append) -> bool {
-        self.untold > 0 && self.behind.contains(&(append.token().session, append.color()))
+        self.unreported > 0 && self.blocked.contains(&(append.token().session, append.color()))
     }
 
-    /// An append was refused: [`Input::StageRefused`](crate::Input::StageRefused) is on its way.
+    /// Records a refusal whose [`Input::StageRefused`](crate::Input::StageRefused) is in flight.
     pub fn refused(&mut self, append: &Append) {
-        self.untold += 1;
-        self.behind.insert((append.token().session, append.color()));
+        self.unreported += 1;
+        self.blocked.insert((append.token().session, append.color()));
     }
 
-    /// The member has heard of the oldest refusal.
+    /// Records that the replica has been notified of the oldest refusal.
     pub fn told(&mut self) {
-        self.untold = self.untold.saturating_sub(1);
-        if self.untold == 0 {
-            self.behind.clear();
+        self.unreported = self.unreported.saturating_sub(1);
+        if self.unreported == 0 {
+            self.blocked.clear();
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Records that are damaged here: another member of the view is asked for each, and what it sends is served, and written.
+//! Repairs damaged records: each is requested from another member of the view, then served and rewritten.
 //!
-//! Reads that met such a record wait meanwhile, for a bounded time. Members are asked one after the other. Only when each of
-//! them has said that it has no intact copy is the record lost, and that is reported with its color and number; as long as one
-//! did not answer, readers are told to try again. A member answers only for numbers that it knows to be settled, and not to be
-//! trimmed, so that what it lacks is not there. Where its own copy is damaged it says so at once, and starts no repair for
-//! that: so no two members wait for each other, or ask each other without end. Its own readers and scrubs find the damage.
+//! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
+//! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
+//! has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
+//! untrimmed, so a record that it lacks does not exist. If its own copy is damaged, it says so at once and starts no
+//! repair, so that members never wait for each other or ask each other endlessly. Its own readers and scrubs will find
+//! that damage.
 //!
-//! Damage that a scrub found and that cannot be repaired now is deferred, and tried again after a pause: it was found before
-//! this member knows what is settled, while it is in no view, or while others are away. So it is reported once, however early.
-//! Damage that a reader met is forgotten with the reader, and found again later.
+//! Damage that a scrub found is deferred and retried after a pause if it cannot be repaired yet: the member may not
+//! know what is settled, may be in no view, or may not reach the others. It is thus reported once, however early it is
+//! found. Damage that a reader found is forgotten with the reader, and found again later.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -26,16 +27,16 @@ use crate::state::State;
 use crate::{Validity, ensure};
 
 /// How long a member may take to answer, in microseconds: 1 s.
-const REPLY_MICROS: u64 = 1_000_000;
-/// After that time the silent members are asked again, in microseconds: 1 s.
+const REPLY_TIMEOUT_MICROS: u64 = 1_000_000;
+/// The delay before silent members are asked again, in microseconds: 1 s.
 const RETRY_MICROS: u64 = 1_000_000;
 /// How long a read waits for the record, in microseconds: 5 s.
-const WAIT_MICROS: u64 = 5_000_000;
-/// How often the members are asked in a row while no read waits.
-const ROUNDS: u32 = 3;
-/// After this time deferred damage is tried again, in microseconds: 1 s at first, twice as long each time up to 32 s.
+const READ_TIMEOUT_MICROS: u64 = 5_000_000;
+/// The number of consecutive rounds of requests while no read waits.
+const MAX_IDLE_ROUNDS: u32 = 3;
+/// The backoff for deferred damage, in microseconds: it starts at 1 s and doubles up to 32 s.
 const FIRST_PAUSE_MICROS: u64 = 1_000_000;
-const LAST_PAUSE_MICROS: u64 = 32_000_000;
+const MAX_PAUSE_MICROS: u64 = 32_000_000;
 /// The most repairs at once, and the most reads that wait for them.
 const MAX_REPAIRS: usize = 1024;
 const MAX_WAITING: usize = 4096;
@@ -47,7 +48,7 @@ pub(crate) enum Read {
     Peer(CopyRequest),
 }
 
-/// A repair under way.
+/// A repair in progress.
 #[derive(Debug)]
 struct Repair {
     copy: u64,
@@ -56,14 +57,14 @@ struct Repair {
     asked: Option<ReplicaId>,
     /// Members without an intact copy.
     lacking: Vec<ReplicaId>,
-    /// Members that did not answer in this round, or cannot say now.
+    /// Members that did not answer in this round, or cannot answer yet.
     silent: Vec<ReplicaId>,
     rounds: u32,
-    /// No read depends on it: it is deferred rather than forgotten.
-    is_kept: bool,
+    /// The repair was requested without a read, so it is deferred rather than forgotten when it times out.
+    is_deferrable: bool,
     /// When the next member is asked.
     retry_at: Time,
-    /// With their deadlines.
+    /// The reads that wait for the repair, with their deadlines.
     waiting: Vec<(Time, Read)>,
 }
 
@@ -104,8 +105,8 @@ impl Repairs {
         self.deferred.iter().filter(|(_, reported)| *reported == Reported::No).count()
     }
 
-    /// Whether damage was repaired after the fetch that found it began. The others may have lost the record meanwhile, so they
-    /// are not asked again.
+    /// Whether damage was repaired after the fetch that found it began. The others may have lost the record meanwhile,
+    /// so they are not asked again.
     pub(crate) fn is_repaired_since(&self, fetch: FetchId, damage: &Damage) -> bool {
         let covers = |number| number == damage.number || (damage.number..damage.end).contains(&number);
         self.repaired.iter().any(|&(color, number, at)| color == damage.color && covers(number) && fetch.0 <= at.0)
@@ -124,7 +125,8 @@ impl Repairs {
     fn defer(&mut self, now: Time, damage: Damage, reported: Reported) {
         self.deferred.push((damage, reported));
         if self.retry_at.is_none() {
-            (self.retry_at, self.pause) = (Some(now.after(FIRST_PAUSE_MICROS)), FIRST_PAUSE_MICROS);
+            self.retry_at = Some(now.after(FIRST_PAUSE_MICROS));
+            self.pause = FIRST_PAUSE_MICROS;
         }
     }
 }
@@ -142,7 +144,7 @@ pub(crate) struct RepairHandler<'a> {
 }
 
 impl RepairHandler<'_> {
-    /// Hands the result of a fetch to its read, by way of a repair if need be.
+    /// Passes the result of a fetch to its read, after a repair if one is needed.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Read, result: Result<Records, Damage>) {
         let damage = match result {
             Ok(records) => return self.deliver(read, records),
@@ -165,11 +167,11 @@ impl RepairHandler<'_> {
         }
     }
 
-    /// Repairs damage that a read met, and then goes on with the read if it waits.
+    /// Repairs damage that a read found, and then continues the read, if any.
     pub(crate) fn on_read_damaged(&mut self, damage: Damage, read: Option<Read>) {
         // It stays deferred: the reader may be gone before it is repaired.
-        let starts = self.knows_settled(&damage);
-        let known = self.repairs.deferred.iter_mut().find(|(known, _)| starts && same_numbers(known, &damage));
+        let can_start = self.knows_settled(&damage);
+        let known = self.repairs.deferred.iter_mut().find(|(known, _)| can_start && same_numbers(known, &damage));
         let reported = known.map_or(Reported::No, |(_, reported)| std::mem::replace(reported, Reported::Yes));
         self.start(damage, read, reported);
     }
@@ -182,7 +184,8 @@ impl RepairHandler<'_> {
     }
 
     fn start_or_defer(&mut self, mut damage: Damage, mut reported: Reported) {
-        let (color, end, mut has_started) = (damage.color, damage.end, false);
+        let Damage { color, end, .. } = damage;
+        let mut has_started = false;
         let stable = self.state.colors.stable(color);
         while self.knows_settled(&damage) && self.repairs.running.len() < MAX_REPAIRS {
             let Some(narrow) = self.state.colors.get(color).and_then(ColorState::narrow) else {
@@ -192,27 +195,29 @@ impl RepairHandler<'_> {
                 }
                 return;
             };
-            // Each record is asked for by itself.
+            // Each record is requested separately.
             if damage.number < end {
                 let Some(first) = narrow.next_record(damage.number).filter(|n| *n < end.min(stable)) else { return };
                 damage.number = first;
             }
             self.start(damage.clone(), None, reported);
-            (damage.number, reported, has_started) = (damage.number.above(), Reported::No, true);
+            damage.number = damage.number.above();
+            reported = Reported::No;
+            has_started = true;
             if damage.number >= end {
                 return;
             }
         }
         self.io.watch(&self.state.colors, color);
-        // What was given a number since is not what was damaged.
+        // Records that were numbered since cannot be the damaged ones.
         let is_done = has_started && self.repairs.running.len() < MAX_REPAIRS;
         if !is_done && self.repairs.deferred.len() < MAX_REPAIRS {
             self.repairs.defer(self.io.now, damage, reported);
         }
     }
 
-    /// Whether this member can ask others for it, or see that there is nothing to ask for: once it is led it knows of all that
-    /// was settled before.
+    /// Whether this member can request the damaged records, or can tell that there are none. Once it is led, it knows
+    /// everything that was settled earlier.
     fn knows_settled(&self, damage: &Damage) -> bool {
         self.is_trimmed(damage.color, damage.number.max(damage.end))
             || self.is_led && self.is_member && self.state.colors.stable(damage.color) > damage.number
@@ -229,41 +234,54 @@ impl RepairHandler<'_> {
             return self.retry_after_trim(read);
         }
         let range = colors.get(color).and_then(|state| match state {
-            // It is known which numbers name records.
+            // In a narrow color, the numbers that have records are known.
             ColorState::Narrow(state) => state.next_record(number).map(|first| (first, first.above())),
             ColorState::Wide(_) => Some((number, end)),
         });
         self.io.watch(colors, color);
         let settled = range.map(|(first, upto)| (first, upto.min(colors.stable(color))));
         let Some((first, upto)) = settled.filter(|(first, upto)| first < upto) else {
-            // What is not settled must not be written under a number.
+            // An unsettled record must not be written under a number.
             return self.fail(read, &Failure::Unreadable(damage.why));
         };
         if number < end && first >= end {
-            // The damage is to no record.
+            // The damaged range has no record.
             return read.into_iter().for_each(|read| self.skip(read, number..end));
         }
         if !self.is_member {
             return self.fail(read, &self.io.catching_up());
         }
-        let (damage, running) = (Damage { number: first, end: upto, ..damage }, &mut self.repairs.running);
+        let damage = Damage { number: first, end: upto, ..damage };
+        let running = &mut self.repairs.running;
         let waiting: usize = running.iter().map(|repair| repair.waiting.len()).sum();
         let known = running.iter().position(|repair| same_numbers(&repair.damage, &damage));
         if read.is_some() && waiting >= MAX_WAITING || known.is_none() && running.len() >= MAX_REPAIRS {
-            let why = format!("replica {} has too many damaged records to mend at once", self.io.id);
+            let why = format!("replica {} has too many damaged records to repair at once", self.io.id);
             return self.fail(read, &Failure::NotReady(why));
         }
-        let (is_kept, retry_at) = (read.is_none(), self.io.now);
-        let waiting = Vec::from_iter(read.map(|read| (self.io.now.after(WAIT_MICROS), read)));
+        let is_deferrable = read.is_none();
+        let retry_at = self.io.now;
+        let waiting = Vec::from_iter(read.map(|read| (self.io.now.after(READ_TIMEOUT_MICROS), read)));
         if let Some(at) = known {
-            running[at].is_kept |= is_kept;
+            running[at].is_deferrable |= is_deferrable;
             return running[at].waiting.extend(waiting);
         }
         if reported == Reported::No {
             self.io.out.push(Output::Damaged(damage.clone()));
         }
-        let (copy, lacking, silent) = (self.io.next_copy(CopyPurpose::Repair), Vec::new(), Vec::new());
-        running.push(Repair { copy, damage, asked: None, lacking, silent, rounds: 0, is_kept, retry_at, waiting });
+        let copy = self.io.next_copy(CopyPurpose::Repair);
+        let (lacking, silent) = (Vec::new(), Vec::new());
+        running.push(Repair {
+            copy,
+            damage,
+            asked: None,
+            lacking,
+            silent,
+            rounds: 0,
+            is_deferrable,
+            retry_at,
+            waiting,
+        });
         self.ask_next_member(copy);
     }
 
@@ -274,16 +292,18 @@ impl RepairHandler<'_> {
             let repair = self.repairs.running.remove(at);
             return self.retry_after_trim(repair.waiting.into_iter().map(|(_, read)| read));
         }
-        let (repair, now) = (&mut self.repairs.running[at], self.io.now);
+        let repair = &mut self.repairs.running[at];
+        let now = self.io.now;
         let mut members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
         repair.asked =
             members.find(|id| *id != self.io.id && !repair.lacking.contains(id) && !repair.silent.contains(id));
         if let Some(peer) = repair.asked {
-            repair.retry_at = now.after(REPLY_MICROS);
+            repair.retry_at = now.after(REPLY_TIMEOUT_MICROS);
             return self.io.send_peer(peer, PeerMessage::CopyRead { copy, color, from: number, upto: end });
         }
         if repair.silent.is_empty() {
-            let (Repair { damage, waiting, .. }, shard) = (self.repairs.running.remove(at), self.io.shard);
+            let Repair { damage, waiting, .. } = self.repairs.running.remove(at);
+            let shard = self.io.shard;
             let why =
                 format!("{}; and no other member of shard {shard} has the record {color}/{number} whole", damage.why);
             self.io.out.push(Output::Lost(Damage { why: why.clone(), ..damage }));
@@ -292,27 +312,27 @@ impl RepairHandler<'_> {
         repair.silent.clear();
         repair.rounds += 1;
         repair.retry_at = now.after(RETRY_MICROS);
-        if repair.waiting.is_empty() && repair.rounds >= ROUNDS {
+        if repair.waiting.is_empty() && repair.rounds >= MAX_IDLE_ROUNDS {
             let repair = self.repairs.running.remove(at);
-            if repair.is_kept {
+            if repair.is_deferrable {
                 self.repairs.defer(now, repair.damage, Reported::Yes);
             }
         }
     }
 
-    /// A member has sent what there is of the damaged numbers.
+    /// Handles a member's records for the damaged range.
     pub(crate) fn on_copied(&mut self, from: ReplicaId, copy: u64, records: &Records) {
         let Some(at) = self.repairs.position(copy) else { return };
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
-        // Of a narrow color one record was asked for. If it is trimmed under its tags others may have given it up; they may know
-        // that before it is committed here.
-        let is_gone = !color.is_wide() && records.is_empty() && Some(number) <= self.state.tags.may_lack_upto(color);
-        let fits = records.iter().all(|(found, _)| (number..end).contains(found));
-        if is_gone {
+        // For a narrow color, one record was requested. If it is trimmed under its tags, others may have discarded it,
+        // even before that trim is committed here.
+        let is_removed = !color.is_wide() && records.is_empty() && Some(number) <= self.state.tags.may_lack_upto(color);
+        let is_in_range = records.iter().all(|(found, _)| (number..end).contains(found));
+        if is_removed {
             self.io.out.push(Output::Void { color, first: number, count: 1 });
-        } else if !(fits && (color.is_wide() || records.len() == 1)) {
-            let will_be_gone = records.is_empty() && Some(number) <= self.state.log.open_tag_trim(color);
-            return self.on_refused(from, copy, !will_be_gone);
+        } else if !(is_in_range && (color.is_wide() || records.len() == 1)) {
+            let will_be_removed = records.is_empty() && Some(number) <= self.state.log.uncommitted_tag_trim(color);
+            return self.on_refused(from, copy, !will_be_removed);
         }
         let repair = self.repairs.running.remove(at);
         self.repairs.deferred.retain(|(other, _)| (other.color, other.number) != (color, number) || other.end > end);
@@ -326,7 +346,7 @@ impl RepairHandler<'_> {
         self.io.next_fetch();
         self.repairs.repaired.drain(..self.repairs.repaired.len().saturating_sub(MAX_REPAIRS));
         for (_, read) in repair.waiting {
-            // Not read again by tag: whether that finds a rewritten record is the store's affair.
+            // Filter here instead of rereading by tag, since the store need not find a rewritten record by its tag.
             let tag = if let Read::Client(read) = &read { self.readers.tag_of(read) } else { None };
             let mut found = records.clone();
             found.retain(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag)));
@@ -334,7 +354,7 @@ impl RepairHandler<'_> {
         }
     }
 
-    /// A member has no intact copy (`is_lacking`), or cannot say.
+    /// Handles a refusal: the member has no intact copy (`is_lacking`), or cannot answer yet.
     pub(crate) fn on_refused(&mut self, from: ReplicaId, copy: u64, is_lacking: bool) {
         let Some(repair) = self.repairs.running.iter_mut().find(|repair| repair.copy == copy) else { return };
         if is_lacking && !repair.lacking.contains(&from) {
@@ -346,7 +366,7 @@ impl RepairHandler<'_> {
         }
     }
 
-    /// Time has passed, or what was sent to `replaced` is lost.
+    /// Handles expired timers, and the loss of messages to `replaced`.
     pub(crate) fn tick(&mut self, replaced: Option<ReplicaId>) {
         let (now, me) = (self.io.now, self.io.id);
         let (mut expired, mut due) = (Vec::new(), Vec::new());
@@ -367,20 +387,21 @@ impl RepairHandler<'_> {
         }
         due.into_iter().for_each(|copy| self.ask_next_member(copy));
         if self.repairs.retry_at.take_if(|at| *at <= now).is_some() {
-            let pause = (self.repairs.pause * 2).clamp(FIRST_PAUSE_MICROS, LAST_PAUSE_MICROS);
+            let pause = (self.repairs.pause * 2).clamp(FIRST_PAUSE_MICROS, MAX_PAUSE_MICROS);
             for (damage, reported) in std::mem::take(&mut self.repairs.deferred) {
                 self.start_or_defer(damage, reported);
             }
             if self.repairs.retry_at.is_some() {
-                (self.repairs.retry_at, self.repairs.pause) = (Some(now.after(pause)), pause);
+                self.repairs.retry_at = Some(now.after(pause));
+                self.repairs.pause = pause;
             }
         }
     }
 
-    /// The replica is no member any more.
+    /// Ends all running repairs, because the replica has left the view.
     pub(crate) fn abort_all(&mut self) {
         for repair in std::mem::take(&mut self.repairs.running) {
-            if repair.is_kept {
+            if repair.is_deferrable {
                 self.repairs.retry_at.get_or_insert(repair.retry_at);
                 self.repairs.deferred.push((repair.damage, Reported::Yes));
             }
@@ -399,7 +420,7 @@ impl RepairHandler<'_> {
         }
     }
 
-    /// Goes on with a read beyond `gap`, which has no record.
+    /// Continues a read after `gap`, which has no records.
     fn skip(&mut self, read: Read, gap: Range<SeqNum>) {
         match read {
             Read::Client(read) => self.reads().skip(read, gap),

@@ -1,11 +1,11 @@
 //! A client's session at this member: which of its appends are open, staged or numbered, and which are forgotten.
 //!
-//! A ring of at most [`TOKEN_WINDOW`] slots by seq. The client sends with each append the smallest seq it still cares
-//! about; answers below are forgotten and tokens below are never staged again. What was staged below and is not
-//! numbered yet stays known beside the ring, since a staged record leaves only by an assignment or with its session.
+//! A session is a ring of at most [`TOKEN_WINDOW`] slots, indexed by seq. Each append carries the client's low mark:
+//! answers below it are forgotten, and tokens below it are never staged again. Unnumbered appends below the low mark
+//! are kept outside the ring, since a staged record is removed only by an assignment or with its session.
 //!
-//! What goes to one color is taken in the order of its seqs: behind an append that was refused for a while nothing is
-//! taken, until that one is there or its client has given it up ([`Session::refused_before`]).
+//! Appends to one color are accepted in seq order. After a temporary refusal, later appends are refused until the
+//! refused one arrives or its client gives it up ([`Session::refused_before`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,15 +18,15 @@ use uuid::Uuid;
 
 use crate::tags::Outcome;
 
-/// The most refusals that are remembered: an honest client has no more open than half of it.
+/// The maximum number of remembered refusals. A correct client has at most half as many open appends.
 const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 
-/// Appends of a session that were refused for a while, and are not here since: the client sends them again.
+/// A session's temporarily refused appends that the client has not resent successfully yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Refusals(BTreeMap<(Color, u64), AppendRefusal>);
 
 impl Refusals {
-    /// An append was refused for a while. The appends below `base` their client has given up.
+    /// Records a temporary refusal. The client has given up the appends below `base`.
     pub(crate) fn add(&mut self, base: u64, color: Color, seq: u64, why: AppendRefusal) {
         if self.0.len() >= MAX_REFUSED {
             self.0.retain(|(_, seq), _| *seq >= base);
@@ -37,7 +37,7 @@ impl Refusals {
     }
 }
 
-/// An append that is on its way, or arrived.
+/// The state of one append in a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     pub(crate) color: Color,
@@ -57,13 +57,13 @@ impl Slot {
         matches!(self.state, SlotState::Assigned(..))
     }
 
-    /// As the leader hears of it.
+    /// The append's report for the leader.
     pub(crate) fn report(self, token: Token) -> Staged {
         Staged { token, color: self.color, records: self.records, digest: self.digest }
     }
 }
 
-/// How far an append has come here.
+/// An append's progress on this replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SlotState {
     /// Written, not durable yet.
@@ -74,12 +74,12 @@ pub(crate) enum SlotState {
     Assigned(SeqNum, Lsn),
 }
 
-/// What a session says to a seq.
+/// The result of looking up a seq in a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lookup {
     /// Never seen; it may be staged.
     Free,
-    /// Known.
+    /// Already being staged, staged or numbered.
     Known(Slot),
     /// Below the client's low mark.
     TooOld,
@@ -87,11 +87,11 @@ pub(crate) enum Lookup {
     WindowFull,
 }
 
-/// What stays known of an append with a condition or tags.
+/// The condition, tags and outcome of an append that has a condition or tags.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Marked {
     pub(crate) marks: Marks,
-    /// What it came to, once it is numbered.
+    /// The outcome, once the append is numbered.
     pub(crate) outcome: Option<Outcome>,
 }
 
@@ -112,11 +112,11 @@ pub(crate) struct Session {
     base: u64,
     ring: VecDeque<Option<Slot>>,
     /// Staged below `base`.
-    behind: BTreeMap<u64, Slot>,
-    /// Of those that have marks.
+    below_ring: BTreeMap<u64, Slot>,
+    /// The marks of the appends that have any, by seq.
     marked: BTreeMap<u64, Marked>,
     pub(crate) refused: Refusals,
-    /// As of each entry that may be truncated, and of the one before those.
+    /// The latest append as of each uncommitted entry, and as of the last entry before those.
     latest: VecDeque<(Lsn, Latest)>,
 }
 
@@ -137,7 +137,7 @@ impl Session {
         }
     }
 
-    /// The entries above `upto` are truncated.
+    /// Undoes the entries above `upto`.
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.latest.retain(|(at, _)| *at <= upto);
     }
@@ -146,12 +146,12 @@ impl Session {
         self.base
     }
 
-    /// The client cares no more about seqs below `low`.
+    /// Raises the low mark to `low`.
     pub(crate) fn forget_below(&mut self, low: u64) {
         self.drop_below(low);
-        // What is staged behind the ring comes first here, and keeps the rest.
-        let is_over = |seq: &u64| *seq < self.base && !self.behind.contains_key(seq);
-        while let Some(first) = self.marked.first_entry().filter(|first| is_over(first.key())) {
+        // An append that is staged below the ring comes first in `marked`, and keeps the later marks alive.
+        let is_forgotten = |seq: &u64| *seq < self.base && !self.below_ring.contains_key(seq);
+        while let Some(first) = self.marked.first_entry().filter(|first| is_forgotten(first.key())) {
             first.remove();
         }
     }
@@ -163,7 +163,7 @@ impl Session {
                     self.base = low;
                     return;
                 }
-                Some(Some(slot)) if !slot.is_numbered() => _ = self.behind.insert(self.base, slot),
+                Some(Some(slot)) if !slot.is_numbered() => _ = self.below_ring.insert(self.base, slot),
                 Some(_) => {}
             }
             self.base += 1;
@@ -180,7 +180,7 @@ impl Session {
         self.get(seq).map_or(Lookup::Free, Lookup::Known)
     }
 
-    /// Why an append to `color` cannot be taken at `seq`: an earlier one was refused like this, and would come behind it.
+    /// The refusal of an earlier append to `color`, if the append at `seq` would overtake it.
     pub(crate) fn refused_before(&mut self, color: Color, seq: u64) -> Option<AppendRefusal> {
         while let Some((&first, &why)) = self.refused.0.range((color, 0)..(color, seq)).next() {
             if first.1 >= self.base {
@@ -192,13 +192,13 @@ impl Session {
         None
     }
 
-    /// An append is refused for a while. Returns `why`.
+    /// Records a temporary refusal. Returns `why`.
     pub(crate) fn refuse(&mut self, color: Color, seq: u64, why: AppendRefusal) -> AppendRefusal {
         self.refused.add(self.base, color, seq, why);
         why
     }
 
-    /// What was refused while this was not known here.
+    /// Adopts the refusals from before the session was known here.
     pub(crate) fn adopt_refusals(&mut self, refused: Refusals) {
         for ((color, seq), why) in refused.0 {
             if matches!(self.lookup(seq), Lookup::Free) {
@@ -207,8 +207,8 @@ impl Session {
         }
     }
 
-    /// The last append to each color that has a number. What has none before it will not get one: the leader gives them in
-    /// order.
+    /// The seq of the last numbered append to each color. Earlier unnumbered appends will never get a number, since the
+    /// leader numbers in order.
     pub(crate) fn numbered(&self) -> FxHashMap<Color, u64> {
         self.slots().filter(|(_, slot)| slot.is_numbered()).map(|(seq, slot)| (slot.color, seq)).collect()
     }
@@ -218,11 +218,11 @@ impl Session {
         seq + 1 < self.base + self.ring.len() as u64
     }
 
-    /// The slot of `seq`, also where it is behind the ring.
+    /// The slot of `seq`, even if it is below the ring.
     pub(crate) fn get(&self, seq: u64) -> Option<Slot> {
         match seq.checked_sub(self.base) {
             Some(at) => self.ring.get(at as usize).copied().flatten(),
-            None => self.behind.get(&seq).copied(),
+            None => self.below_ring.get(&seq).copied(),
         }
     }
 
@@ -237,10 +237,10 @@ impl Session {
         }
         if seq < self.base {
             if slot.is_numbered() {
-                self.behind.remove(&seq);
+                self.below_ring.remove(&seq);
                 self.marked.remove(&seq);
             } else {
-                self.behind.insert(seq, slot);
+                self.below_ring.insert(seq, slot);
             }
             return;
         }
@@ -265,7 +265,7 @@ impl Session {
                     *slot = None;
                 }
             }
-            None => _ = self.behind.remove(&seq),
+            None => _ = self.below_ring.remove(&seq),
         }
     }
 
@@ -276,12 +276,12 @@ impl Session {
         }
     }
 
-    /// What is known of an append's marks; `None` where it has none.
+    /// An append's marks and outcome, or `None` if it has no marks.
     pub(crate) fn marked(&self, seq: u64) -> Option<&Marked> {
         self.marked.get(&seq)
     }
 
-    /// What the append came to.
+    /// Sets the outcome of an append that has marks.
     pub(crate) fn set_outcome(&mut self, seq: u64, outcome: Option<Outcome>) {
         if let Some(marked) = self.marked.get_mut(&seq) {
             marked.outcome = outcome;
@@ -296,7 +296,7 @@ impl Session {
     /// Every known append, in order of seq.
     pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, Slot)> {
         let ring = self.ring.iter().enumerate().filter_map(|(at, slot)| Some((self.base + at as u64, (*slot)?)));
-        self.behind.iter().map(|(seq, slot)| (*seq, *slot)).chain(ring)
+        self.below_ring.iter().map(|(seq, slot)| (*seq, *slot)).chain(ring)
     }
 
     pub(crate) fn staged(&self) -> impl Iterator<Item = (u64, Slot)> {
@@ -338,7 +338,7 @@ mod tests {
         session.forget_below(3);
         assert_eq!((session.lookup(1), session.lookup(2)), (Lookup::TooOld, Lookup::TooOld));
         assert_eq!(session.get(1), None);
-        assert_eq!(session.get(2), Some(slot(SlotState::Staged)), "what is staged stays known until it is numbered");
+        assert_eq!(session.get(2), Some(slot(SlotState::Staged)), "a staged append stays known until it is numbered");
         session.put(2, assigned());
         assert_eq!(session.get(2), None);
     }
@@ -370,6 +370,6 @@ mod tests {
         session.forget_below(1_000_000);
         assert_eq!((session.base(), session.lookup(1_000_000)), (1_000_000, Lookup::Free));
         session.forget_below(5);
-        assert_eq!(session.base(), 1_000_000, "a late message does not take a low mark back");
+        assert_eq!(session.base(), 1_000_000, "a late message does not lower the low mark");
     }
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::io::{Io, Write};
 use crate::session::{Session, Slot, SlotState};
 
-/// The appends without a number, in sum.
+/// The count and total size of unnumbered appends.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) tokens: usize,
@@ -50,14 +50,14 @@ impl SessionTable {
         self.open.insert(id, session);
     }
 
-    /// An entry closes the session: its nonce is free from here on. The session itself goes when the entry commits.
+    /// Frees the nonce of a session when its closing entry is appended. The session is removed when that entry commits.
     pub(crate) fn release_nonce(&mut self, id: SessionId) {
         if let Some(session) = self.open.get(&id).filter(|session| self.by_nonce(session.nonce) == Some(id)) {
             self.nonces.remove(&session.nonce);
         }
     }
 
-    /// That entry is truncated.
+    /// Undoes [`Self::release_nonce`] when the closing entry is truncated.
     pub(crate) fn reclaim_nonce(&mut self, id: SessionId) {
         if let Some(session) = self.open.get(&id) {
             self.nonces.entry(session.nonce).or_insert(id);
@@ -90,7 +90,7 @@ impl SessionTable {
         sessions
     }
 
-    /// The write that stages an append is durable. Returns what the leader is to hear of it.
+    /// Marks an append as durable. Returns its report for the leader.
     pub(crate) fn on_staged(&mut self, token: Token) -> Option<Staged> {
         let session = self.open.get_mut(&token.session)?;
         let slot = session.get(token.seq).filter(|slot| slot.state == SlotState::Staging)?;
@@ -98,9 +98,10 @@ impl SessionTable {
         Some(slot.report(token))
     }
 
-    /// Drops staged appends that a numbered one of their session and color has overtaken: leaders number in order, and this
-    /// one has not heard of them from here. Of an append that its client has given up, the successors may be forgotten here: a
-    /// new leader need not hear of it, one that was told counts on it.
+    /// Drops staged appends that a numbered append of their session and color has overtaken: leaders number in order,
+    /// and this leader has no report of them from here. If a client has given an append up, its successors may be
+    /// forgotten here. Such an append is dropped for a new leader, but kept for a leader that has its report and relies
+    /// on it.
     pub(crate) fn drop_overtaken(&mut self, is_new_leader: bool, io: &mut Io) {
         let mut dropped = Vec::new();
         for (id, session) in self.open.iter_mut().filter(|(_, session)| session.staged().next().is_some()) {
@@ -126,7 +127,7 @@ impl SessionTable {
             tokens.extend(dropped.map(|(seq, _)| Token { shard: io.shard, session: *id, seq }));
         }
         tokens.sort_unstable();
-        // There is nothing to report of those that are on their way to the store.
+        // Writes in flight for them must not be reported.
         for write in &mut io.writes {
             if matches!(write, Write::Stage(token) if tokens.binary_search(token).is_ok()) {
                 *write = Write::Other;
@@ -137,7 +138,7 @@ impl SessionTable {
         tokens
     }
 
-    /// An append that was taken is refused after all.
+    /// Removes an admitted append, and records it as refused.
     pub(crate) fn unstage(&mut self, token: Token, why: AppendRefusal) {
         if let Some(session) = self.open.get_mut(&token.session)
             && let Some(slot) = session.get(token.seq)
@@ -148,10 +149,10 @@ impl SessionTable {
         }
     }
 
-    /// The entry that numbered this append is truncated. Returns whether the append is staged again.
+    /// Undoes the numbering of an append whose entry is truncated. Returns whether the append is staged again.
     ///
-    /// One whose digest was lost in a restart cannot be reported, and one that its client has given up is not known at all:
-    /// they are dropped, and pulled from a member if they are numbered again.
+    /// An append whose digest was lost in a restart cannot be reported, and one that its client has given up is
+    /// unknown. Both are dropped, and pulled from a member if they are numbered again.
     pub(crate) fn unassign(&mut self, token: Token, records: u32, io: &Io) -> bool {
         let Some(session) = self.open.get_mut(&token.session) else { return false };
         let Some(slot) = session.get(token.seq).filter(|slot| slot.digest != 0) else {
@@ -166,7 +167,8 @@ impl SessionTable {
         true
     }
 
-    /// These sessions come from a snapshot and replace `old`, which has no others: its staged appends stay where they may still be numbered.
+    /// Moves the staged appends of `old` into this table, which comes from a snapshot, if they can still be numbered.
+    /// All sessions of `old` must be in this table.
     pub(crate) fn keep_staged_of(&mut self, old: Self, io: &mut Io) {
         let mut dropped = Vec::new();
         for (id, mut old) in old.open {

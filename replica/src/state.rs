@@ -1,7 +1,7 @@
 //! The replicated state: the shard log and all that follows from it. A checkpoint is this state as of the commit.
 //!
-//! An entry takes effect in two steps. When it is appended it numbers appends and opens sessions, since clients are answered
-//! as soon as it is persisted; truncation undoes that. When it commits it settles numbers, for good.
+//! An entry takes effect in two steps. When it is appended, it numbers appends and opens sessions, since clients are
+//! answered as soon as it is persisted; truncation undoes that. When it commits, it settles its numbers permanently.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::message::{Output, Persist, Records};
 use crate::phases::Phases;
 use crate::session::{Latest, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
-use crate::tags::{self, Judgement, Special, Tags};
+use crate::tags::{self, GuardCheck, Special, Tags};
 
 /// The marks of the appends that a store has recovered, sorted by token.
 pub(crate) type RecoveredMarks = [(Token, Marks)];
@@ -28,7 +28,8 @@ fn take_marks(recovered: &mut RecoveredMarks, token: Token) -> Marks {
     found.map(|at| std::mem::take(&mut recovered[at].1)).unwrap_or_default()
 }
 
-/// Where an entry comes from: the leader may only number what is staged here, the store was that far already.
+/// The source of an entry. The leader may only number appends that are staged here; a recovered entry has already been
+/// applied by the store.
 pub(crate) enum Origin<'a> {
     Leader,
     Store(&'a mut RecoveredMarks),
@@ -47,10 +48,10 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// The trim point of `color`, counting trims that are not known to be committed: after a restart the store may have
-    /// carried out a trim whose commit its replica is yet to hear of.
+    /// The trim point of `color`, including trims that are not known to be committed. After a restart, the store may
+    /// have applied a trim whose commit the replica has not learned yet.
     pub(crate) fn trim_horizon(&self, color: Color) -> Option<SeqNum> {
-        self.colors.trim_point(color).max(self.log.open_trim(color))
+        self.colors.trim_point(color).max(self.log.uncommitted_trim(color))
     }
 
     /// Whether a tag is known to have no record at or above `from`, so that its reader loses nothing by a trim.
@@ -58,21 +59,21 @@ impl State {
         !color.is_wide() && tag.and_then(|tag| self.tags.last(color, tag)).is_some_and(|last| last < from)
     }
 
-    /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under all of
-    /// their tags.
+    /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under
+    /// all of their tags.
     pub(crate) fn visible(&self, color: Color, tag: Option<&Tag>, mut records: Records) -> Records {
         let state = self.colors.get(color);
         let trim = tag.and_then(|tag| self.tags.trim_point(color, tag));
         let is_visible = |(number, record): &(SeqNum, Record)| {
             let is_void = state.is_some_and(|state| state.status_of(*number) == NumberStatus::Hole);
             let has_tag = tag.is_none_or(|tag| record.has_tag(tag) && Some(*number) > trim);
-            !is_void && has_tag && !self.tags.is_gone(color, *number, record)
+            !is_void && has_tag && !self.tags.is_removed(color, *number, record)
         };
         records.retain(is_visible);
         records
     }
 
-    /// Appends an entry to the log. Returns false for one that was there.
+    /// Appends an entry to the log. Returns false for a duplicate.
     pub(crate) fn append(&mut self, entry: &Arc<Entry>, mut origin: Origin<'_>) -> Result<bool, String> {
         if !self.log.append(entry).map_err(|error| error.to_string())? {
             return Ok(false);
@@ -107,7 +108,7 @@ impl State {
         for (token, first) in run.each() {
             let (seq, last) = (token.seq, first.plus(records.saturating_sub(1)).unwrap_or(first));
             let previous = latest.replace(Latest { seq, color, last });
-            let behind = previous.filter(|it| it.seq + 1 == seq && it.color == color).map(|it| it.last);
+            let previous_last = previous.filter(|it| it.seq + 1 == seq && it.color == color).map(|it| it.last);
             let staged = session.get(seq).filter(|slot| !slot.is_numbered());
             if staged.is_some_and(|slot| slot.color != color || slot.records != records) {
                 return Err(format!("entry {lsn} numbers {token} for other records than those staged here"));
@@ -120,8 +121,8 @@ impl State {
                 _ => {}
             }
             let outcome = session.marked(seq).map(|it| {
-                let judgement = if is_imported { Judgement::Placed } else { Judgement::Behind(behind) };
-                self.tags.number(lsn, color, first, &it.marks, judgement)
+                let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
+                self.tags.number(lsn, color, first, &it.marks, guard_check)
             });
             let digest = staged.map_or(0, |slot| slot.digest);
             session.put(seq, Slot { color, records, digest, bytes: 0, state: SlotState::Assigned(first, lsn) });
@@ -144,7 +145,7 @@ impl State {
         let Staged { token, color, records, digest } = staged;
         let session = self.sessions.open.get_mut(&token.session);
         let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
-        // Its size is not known without reading it; what matters is that it is counted as a token.
+        // Its size is unknown without reading it, but it must count as a token.
         let slot = Slot { color, records, digest, bytes: 0, state: SlotState::Staged };
         session.stage(token.seq, slot, take_marks(marks, token));
         self.sessions.usage.add(slot);
@@ -169,7 +170,7 @@ impl State {
                 dropped.extend(tokens.filter(|token| !self.sessions.unassign(*token, run.records, io)));
             }
             match &entry.body {
-                // Its numbered appends are met in their own entries.
+                // Its numbered appends are handled with their own entries.
                 Body::OpenSession { .. } => {
                     dropped.extend(self.sessions.remove(io.shard, session_of(entry)).unwrap_or_default());
                 }
@@ -182,9 +183,9 @@ impl State {
             *write = Write::Other;
         }
         io.persist(Persist::Truncate { upto, entries });
-        let is_whole = dropped.is_empty();
+        let is_all_restaged = dropped.is_empty();
         io.drop_staged(dropped);
-        is_whole
+        is_all_restaged
     }
 
     /// Settles the numbers of a committed run. `specials` is from [`Tags::commit`].
@@ -222,7 +223,7 @@ impl State {
         Ok(())
     }
 
-    /// Carries out a committed trim. Returns whether it moves the trim point.
+    /// Applies a committed trim. Returns whether the trim point moved.
     pub(crate) fn commit_trim(&mut self, color: Color, upto: SeqNum) -> bool {
         let moves = self.colors.entry(color).trim(upto);
         if moves {
@@ -232,7 +233,7 @@ impl State {
         moves
     }
 
-    /// Carries out a committed note. Returns the outcome for its clients, and the colors that it concerns.
+    /// Applies a committed note. Returns the outcome for its clients, and the affected colors.
     pub(crate) fn commit_note(&mut self, note: &Note, io: &mut Io) -> (bool, Vec<Color>) {
         match note {
             Note::Decide { decision, commit } => {
@@ -260,7 +261,7 @@ impl State {
         }
     }
 
-    /// Carries out a committed command.
+    /// Applies a committed command.
     pub(crate) fn commit_command(&mut self, lsn: Lsn, command: &Command, io: &mut Io) {
         self.tags.commit(lsn);
         self.phases.commit(lsn);
@@ -273,7 +274,7 @@ impl State {
         }
         let Some(PhaseChange { color, phase, .. }) = command.phase_change() else { return };
         self.colors.entry(color);
-        // The leader has passed over what it was asked of the color's stable.
+        // The leader has ignored requests for the color's stable mark.
         io.watched.remove(&color);
         if phase == Phase::Dropped {
             self.tags.drop_color(color);
@@ -298,7 +299,7 @@ impl State {
         }
     }
 
-    /// The records of `color` that wait for this decision count from here on, or are void.
+    /// Commits or voids the records of `color` that wait for this decision.
     fn resolve(&mut self, color: Color, decision: Token, commit: bool, io: &mut Io) {
         let numbers = self.undecided.resolve(color, decision);
         // A late note must not bring back a forgotten color.
@@ -314,13 +315,13 @@ impl State {
         }
     }
 
-    /// Replaces this state by a donor's, and tells the store what is gone in it.
+    /// Replaces this state with a donor's, and tells the store of its holes and trims.
     pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
         let old = std::mem::replace(self, snapshot);
         self.sessions.keep_staged_of(old.sessions, io);
-        self.announce_gone(io);
-        // No entry here has these trims, only the store's part of the next checkpoint: without them the records would seem to be
-        // damaged, once their space was given back.
+        self.announce_removed(io);
+        // No local entry has these trims, only the store's part of the next checkpoint. Without them, the records would
+        // seem damaged once their space is reclaimed.
         let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
         let mut trims: Vec<_> = moved.collect();
         // Colors that the shard forgot while this replica was outside the view.
@@ -331,8 +332,8 @@ impl State {
         io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
     }
 
-    /// Tells the store all holes and trims of tags: it does not remember them.
-    pub(crate) fn announce_gone(&self, io: &mut Io) {
+    /// Tells the store all holes and tag trims, which it does not persist.
+    pub(crate) fn announce_removed(&self, io: &mut Io) {
         for (color, state) in self.colors.iter() {
             io.out.extend(state.settled().holes.iter().map(|(&first, &count)| Output::Void { color, first, count }));
         }

@@ -1,11 +1,12 @@
 //! The last number of each tag, and which appends are void.
 //!
-//! A condition is looked at when the entry that numbers its append is taken into the log, in the log's order, so every
-//! member comes to the same (I7). That is before the entry is committed, since the answer is due then: what an entry
-//! changed is remembered until it is, and put back where it is truncated. A checkpoint holds what is committed alone.
+//! A condition is evaluated when the entry that numbers its append is appended to the log, in log order, so all members
+//! reach the same outcome (I7). That is before the commit, since the client is answered then. An entry's changes are
+//! therefore kept in an undo log until it commits, and are undone if it is truncated. A checkpoint holds only committed
+//! state.
 //!
-//! Only records that are not void count, and a trim does not take a last number away. Colors on several shards have none:
-//! no member knows all of their records.
+//! Void records do not change a last number, and a trim does not remove one. Wide colors have no last numbers, since no
+//! member knows all of their records.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,28 +18,28 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
 
-/// What a condition met that did not hold: the tag's last number, or the color's next; `None` where there is none.
-pub(crate) type Met = Option<SeqNum>;
+/// The actual value that a failed condition found: the tag's last number or the color's next; `None` if there is none.
+pub(crate) type ActualValue = Option<SeqNum>;
 
-/// What an append that has marks came to.
+/// The outcome of an append that has marks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// Its numbers name its records.
+    /// The condition held, or there was none.
     Counts,
-    /// They name nothing.
-    Void(Met),
+    /// The condition failed, so the append's numbers are holes.
+    Void(ActualValue),
 }
 
-/// What an append's guard is held against.
+/// How an append's guard is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Judgement {
-    /// The tags, and the last number of the append before it in its session, if that was numbered right before it.
-    Behind(Option<SeqNum>),
-    /// Nothing: it is a placement, which the leader has judged.
+pub(crate) enum GuardCheck {
+    /// Against the tags and the last number of the session's previous append, if that was numbered directly before it.
+    After(Option<SeqNum>),
+    /// Not at all: it is a placement, which the leader has checked.
     Placed,
 }
 
-/// Why an append's numbers do not simply name its records.
+/// The reason why an append's records are not visible after its commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Special {
     /// Its condition did not hold.
@@ -47,26 +48,26 @@ pub(crate) enum Special {
     Pending(Token),
 }
 
-/// Where an append's numbers begin: numbers of different colors may be equal.
+/// An append's color and first number. The color is needed because numbers of different colors may be equal.
 pub(crate) type Start = (Color, SeqNum);
 
-/// An append with a condition that an entry numbers which may be truncated.
+/// A conditional append that an uncommitted entry numbers.
 #[derive(Clone, Debug)]
-struct Judged {
+struct ConditionalAppend {
     at: Start,
     condition: Guard,
     special: Option<Special>,
 }
 
-/// Of so many committed appends the condition stays known, for learners that follow close behind and lack one of them.
-const RECENT: usize = 4096;
+/// The number of committed appends whose conditions are kept, for learners that follow closely and lack one of them.
+const MAX_RECENT_CONDITIONS: usize = 4096;
 
-/// Tags that are listed at once.
-const TAGS_AT_ONCE: usize = 4096;
+/// The maximum number of tags in one listing.
+const MAX_LISTED_TAGS: usize = 4096;
 
-/// What a tag's last number was before an entry.
+/// An undo record: a tag's last number before an entry.
 #[derive(Clone, Debug)]
-struct Before {
+struct UndoRecord {
     lsn: Lsn,
     color: Color,
     tag: Tag,
@@ -80,16 +81,16 @@ pub(crate) struct Tags {
     count: usize,
     /// The colors that have had an idempotency key since they last had no tags.
     keyed: FxHashSet<Color>,
-    /// What entries that may be truncated changed, in the order of the log.
-    before: VecDeque<Before>,
-    /// The appends of such entries that have a condition.
-    judged: BTreeMap<Lsn, Vec<Judged>>,
-    /// Those of committed entries, the newest last.
+    /// The undo log of uncommitted entries, in log order.
+    before: VecDeque<UndoRecord>,
+    /// The conditional appends of uncommitted entries.
+    conditional_appends: BTreeMap<Lsn, Vec<ConditionalAppend>>,
+    /// The conditions of recently committed appends, the newest last.
     recent: VecDeque<(Start, Guard)>,
-    /// Up to here the records with a tag are gone under it.
+    /// The inclusive trim point of each tag.
     trims: FxHashMap<Color, BTreeMap<Tag, SeqNum>>,
     trim_count: usize,
-    /// The highest of them.
+    /// The highest tag trim point of each color.
     highest_trims: FxHashMap<Color, SeqNum>,
 }
 
@@ -114,7 +115,7 @@ impl Tags {
         lasts.get(lasts.find(tag)?).copied()
     }
 
-    /// How many of [`limits::MAX_TAG_TAILS`] places are taken.
+    /// The number of occupied slots, out of [`limits::MAX_TAG_TAILS`].
     pub(crate) fn taken(&self) -> usize {
         // A tag whose last number was forgotten stays with its trim point until its color is trimmed.
         self.count.max(self.trim_count)
@@ -124,11 +125,11 @@ impl Tags {
     pub(crate) fn spent(&self, color: Color, point: SeqNum) -> Vec<Tag> {
         let Some(lasts) = self.lasts.get(&color) else { return Vec::new() };
         let spent = lasts.iter().filter(|(id, _)| is_spent(lasts, *id, point));
-        spent.take(TAGS_AT_ONCE).filter_map(|(id, _)| lasts.tag(id)).collect()
+        spent.take(MAX_LISTED_TAGS).filter_map(|(id, _)| lasts.tag(id)).collect()
     }
 
     /// The number of slots that `color` occupies.
-    pub(crate) fn taken_by(&self, color: Color) -> usize {
+    pub(crate) fn occupied_slots_of(&self, color: Color) -> usize {
         let lasts = self.lasts.get(&color).map_or(0, TagMap::len);
         lasts.max(self.trims.get(&color).map_or(0, BTreeMap::len))
     }
@@ -157,11 +158,11 @@ impl Tags {
             || marks.tags.iter().all(|(_, tag)| !self.is_new(color, tag))
     }
 
-    /// Returns the tag's last number before.
+    /// Sets or removes a tag's last number, and returns the previous one.
     fn put(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) -> Option<SeqNum> {
         let of_color = self.lasts.entry(color).or_default();
         let before = of_color.len();
-        let was = match (last, of_color.find(tag)) {
+        let previous = match (last, of_color.find(tag)) {
             (Some(last), Some(id)) => of_color.get_mut(id).map(|there| std::mem::replace(there, last)),
             (Some(last), None) => {
                 of_color.insert(tag, last);
@@ -177,21 +178,21 @@ impl Tags {
             self.lasts.remove(&color);
             self.keyed.remove(&color);
         }
-        was
+        previous
     }
 
-    /// The entry at `lsn` gives the numbers from `first` on to an append with these marks.
+    /// Evaluates an append that the entry at `lsn` numbers from `first` on, and updates its tags unless it is void.
     pub(crate) fn number(
         &mut self,
         lsn: Lsn,
         color: Color,
         first: SeqNum,
         marks: &Marks,
-        judgement: Judgement,
+        guard_check: GuardCheck,
     ) -> Outcome {
-        let outcome = match judgement {
-            Judgement::Behind(behind) => self.judge(color, first, marks.condition.as_ref(), behind),
-            Judgement::Placed => Outcome::Counts,
+        let outcome = match guard_check {
+            GuardCheck::After(previous_last) => self.evaluate(color, first, marks.condition.as_ref(), previous_last),
+            GuardCheck::Placed => Outcome::Counts,
         };
         if let Some(condition) = marks.condition.clone() {
             let special = match (outcome, &condition) {
@@ -199,7 +200,11 @@ impl Tags {
                 (Outcome::Counts, Guard::One(Condition::Decided(decision))) => Some(Special::Pending(*decision)),
                 (Outcome::Counts, _) => None,
             };
-            self.judged.entry(lsn).or_default().push(Judged { at: (color, first), condition, special });
+            self.conditional_appends.entry(lsn).or_default().push(ConditionalAppend {
+                at: (color, first),
+                condition,
+                special,
+            });
         }
         if let Outcome::Void(_) = outcome {
             return outcome;
@@ -209,14 +214,14 @@ impl Tags {
             let last = self.put(color, tag, Some(number));
             // An entry is truncated as a whole.
             if self.before.back().is_none_or(|before| (before.lsn, before.color, &before.tag) != (lsn, color, tag)) {
-                self.before.push_back(Before { lsn, color, tag: tag.clone(), last });
+                self.before.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
             }
         }
         outcome
     }
 
-    /// Of several conditions the first false one says what was met.
-    fn judge(&self, color: Color, first: SeqNum, guard: Option<&Guard>, behind: Option<SeqNum>) -> Outcome {
+    /// Evaluates a guard. The first condition that fails supplies the actual value.
+    fn evaluate(&self, color: Color, first: SeqNum, guard: Option<&Guard>, previous_last: Option<SeqNum>) -> Outcome {
         let met = |condition: &Condition| match condition {
             Condition::Tag { tag, last } => Some(self.last(color, tag)).filter(|met| met != last),
             Condition::Tail(tail) => (*tail != first).then_some(Some(first)),
@@ -224,20 +229,20 @@ impl Tags {
         };
         let met = guard.and_then(|guard| match guard {
             Guard::Extended(Extended::Chained(tag)) => {
-                Some(self.last(color, tag)).filter(|met| behind.is_none() || *met != behind)
+                Some(self.last(color, tag)).filter(|met| previous_last.is_none() || *met != previous_last)
             }
             _ => guard.conditions().iter().find_map(met),
         });
         met.map_or(Outcome::Counts, Outcome::Void)
     }
 
-    /// The entry at `lsn` is committed. Returns what is special about its appends.
+    /// Commits the entry at `lsn`. Returns its void and pending appends.
     pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Special> {
         while self.before.pop_front_if(|before| before.lsn <= lsn).is_some() {}
         let mut specials = BTreeMap::new();
-        for Judged { at, condition, special } in self.judged.remove(&lsn).unwrap_or_default() {
+        for ConditionalAppend { at, condition, special } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
             specials.extend(special.map(|special| (at, special)));
-            if self.recent.len() >= RECENT {
+            if self.recent.len() >= MAX_RECENT_CONDITIONS {
                 self.recent.pop_front();
             }
             self.recent.push_back((at, condition));
@@ -245,33 +250,37 @@ impl Tags {
         specials
     }
 
-    /// The condition of an append, by where its numbers begin: of one that is not committed, or was not long ago.
+    /// The condition of an uncommitted or recently committed append, by its first number.
     pub(crate) fn condition_at(&self, at: Start) -> Option<&Guard> {
-        let open = self.judged.values().flatten().map(|judged| (&judged.at, &judged.condition));
+        let open = self
+            .conditional_appends
+            .values()
+            .flatten()
+            .map(|conditional_appends| (&conditional_appends.at, &conditional_appends.condition));
         let recent = self.recent.iter().map(|(at, condition)| (at, condition));
         open.chain(recent).find(|(of, _)| **of == at).map(|(_, condition)| condition)
     }
 
-    /// The entry at `lsn` has the tag's last number forgotten, unless that is above `upto`.
+    /// Forgets the tag's last number for the entry at `lsn`, unless it is above `upto`.
     pub(crate) fn forget(&mut self, lsn: Lsn, color: Color, tag: &Tag, upto: SeqNum) {
         if self.last(color, tag).is_some_and(|last| last <= upto) {
             self.set_last(lsn, color, tag, None);
         }
     }
 
-    /// The entry at `lsn` sets the tag's last number.
+    /// Sets the tag's last number for the entry at `lsn`.
     pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
         let last = self.put(color, tag, last);
-        self.before.push_back(Before { lsn, color, tag: tag.clone(), last });
+        self.before.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
     }
 
-    /// As [`Tags::trim`], whatever is known of the tag.
+    /// Like [`Tags::trim`], even if the tag has no known records.
     pub(crate) fn raise_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
-        let is_news = self.trim_point(color, tag) < Some(upto);
-        if is_news {
+        let has_moved = self.trim_point(color, tag) < Some(upto);
+        if has_moved {
             self.put_trim(color, tag.clone(), upto);
         }
-        is_news
+        has_moved
     }
 
     /// Forgets all tags of a color.
@@ -281,7 +290,7 @@ impl Tags {
         self.trimmed(color, SeqNum::MAX);
     }
 
-    /// The tags of a color as of what is committed, in order.
+    /// The committed state of a color's tags, sorted.
     pub(crate) fn committed_of(&self, color: Color) -> Vec<TagState> {
         let mut all: BTreeMap<Tag, (Option<SeqNum>, Option<SeqNum>)> = BTreeMap::new();
         if let Some(lasts) = self.lasts.get(&color) {
@@ -297,21 +306,21 @@ impl Tags {
         known.map(|(tag, (last, trim))| TagState { tag, last, trim }).collect()
     }
 
-    /// In `color`, which is trimmed up to `point`, the records up to `upto` are gone under this tag. Returns whether that is
-    /// news. It takes room only if it hides something.
+    /// Trims a tag up to `upto`, in a color whose trim point is `point`. Returns whether the tag's trim point moved. A
+    /// trim occupies a slot only if it hides records.
     pub(crate) fn trim(&mut self, color: Color, point: Option<SeqNum>, tag: &Tag, upto: SeqNum) -> bool {
-        let is_news = Some(upto) > point
+        let has_moved = Some(upto) > point
             && match self.trim_point(color, tag) {
                 Some(before) => before < upto,
                 None => self.committed_last(color, tag) > point,
             };
-        if is_news {
+        if has_moved {
             self.put_trim(color, tag.clone(), upto);
         }
-        is_news
+        has_moved
     }
 
-    /// Everything of `color` up to `upto` is gone: which tags that was trimmed under makes no difference any more.
+    /// Drops the tag trim points that a trim of `color` up to `upto` has made redundant.
     pub(crate) fn trimmed(&mut self, color: Color, upto: SeqNum) {
         let Some(trims) = self.trims.get_mut(&color) else { return };
         let before = trims.len();
@@ -330,19 +339,19 @@ impl Tags {
         *highest = upto.max(*highest);
     }
 
-    /// Up to here a record that the store lacks may be gone under all of its tags: members give up what is gone when they
-    /// like, and what it was is not known then.
+    /// Up to this number, a record that the store lacks may have been trimmed under all of its tags. Members discard
+    /// such records at any time, and their tags are then unknown.
     pub(crate) fn may_lack_upto(&self, color: Color) -> Option<SeqNum> {
         self.highest_trims.get(&color).copied()
     }
 
-    /// Up to where the records of `color` are gone under this tag.
+    /// The inclusive trim point of a tag.
     pub(crate) fn trim_point(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
         self.trims.get(&color)?.get(tag).copied()
     }
 
-    /// Whether a record is gone: under each of its tags, and it has some.
-    pub(crate) fn is_gone(&self, color: Color, number: SeqNum, record: &Record) -> bool {
+    /// Whether a record has tags, and is trimmed under all of them.
+    pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
         let Some(trims) = self.trims.get(&color) else { return false };
         let is_trimmed = |tag| trims.get(tag).is_some_and(|point| number <= *point);
         !record.tags().is_empty() && record.tags().iter().all(is_trimmed)
@@ -356,30 +365,33 @@ impl Tags {
         list
     }
 
-    /// The entries above `upto` are truncated.
+    /// Undoes the entries above `upto`.
     pub(crate) fn truncate(&mut self, upto: Lsn) {
-        self.judged.split_off(&upto.next());
-        while let Some(Before { color, tag, last, .. }) = self.before.pop_back_if(|before| before.lsn > upto) {
+        self.conditional_appends.split_off(&upto.next());
+        while let Some(UndoRecord { color, tag, last, .. }) = self.before.pop_back_if(|before| before.lsn > upto) {
             self.put(color, &tag, last);
         }
     }
 
     pub(crate) fn validate(&self, commit: Lsn, last: Lsn) -> Validity {
         let undo = [self.before.front(), self.before.back()].map(|before| before.map(|before| &before.lsn));
-        let mut ends = undo.into_iter().chain([self.judged.keys().next(), self.judged.keys().next_back()]).flatten();
+        let mut ends = undo
+            .into_iter()
+            .chain([self.conditional_appends.keys().next(), self.conditional_appends.keys().next_back()])
+            .flatten();
         ensure(ends.all(|lsn| commit < *lsn && *lsn <= last), "only entries above commit can be undone")
     }
 
-    /// The tag's last number as of what is committed.
+    /// The tag's committed last number.
     fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
         let changed = self.before.iter().find(|before| before.color == color && before.tag == *tag);
         changed.map_or_else(|| self.last(color, tag), |before| before.last)
     }
 
-    /// The last numbers as of what is committed, in order.
+    /// All committed last numbers, sorted.
     pub(crate) fn committed(&self) -> Vec<(Color, Tag, SeqNum)> {
         let mut changed: BTreeMap<(Color, &Tag), Option<SeqNum>> = BTreeMap::new();
-        // What stood there before the first of the changes counts.
+        // The committed value is the one before the first change.
         for before in self.before.iter().rev() {
             changed.insert((before.color, &before.tag), before.last);
         }
@@ -405,7 +417,7 @@ fn is_spent(lasts: &TagMap<SeqNum>, id: TagId, point: SeqNum) -> bool {
     lasts.get(id).is_some_and(|last| *last < point || *last == point && !lasts.starts_with(id, INDEXED_DIGEST_PREFIX))
 }
 
-/// The parts of a run: their first number, how many numbers, and what is special about them.
+/// Splits a run at void and pending appends. Each part has its first number, length and status.
 pub(crate) fn parts(assign: &Assign, specials: &BTreeMap<Start, Special>) -> Vec<(SeqNum, u32, Option<Special>)> {
     let mut parts: Vec<(SeqNum, u32, Option<Special>)> = Vec::new();
     for (_, first) in assign.each() {
@@ -449,21 +461,21 @@ mod tests {
         let numbered = (0..5000).map(|at| (COLOR, Tag::new(format!("{at:04}")).unwrap(), n(at)));
         let tags = Tags::restore(numbered, []);
         assert_eq!(tags.spent(COLOR, n(1)), [tag("0000"), tag("0001")]);
-        assert_eq!((tags.spent(COLOR, n(4999)).len(), tags.taken()), (TAGS_AT_ONCE, 5000));
+        assert_eq!((tags.spent(COLOR, n(4999)).len(), tags.taken()), (MAX_LISTED_TAGS, 5000));
         assert_eq!(tags.spent(Color(8), n(9)), []);
     }
 
     #[test]
-    fn one_of_two_that_name_the_same_last_number_counts() {
+    fn only_the_first_of_two_appends_with_the_same_condition_succeeds() {
         let mut tags = Tags::default();
-        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, Judgement::Behind(None));
+        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, GuardCheck::After(None));
         assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Counts);
         assert_eq!(number(2, 2, marks(&["a"], if_last("a", None))), Outcome::Void(Some(n(0))));
         assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Counts);
         assert_eq!(
             number(3, 4, marks(&["a"], if_last("b", Some(n(1))))),
             Outcome::Counts,
-            "what is void does not count"
+            "a void append does not change its tags"
         );
         assert_eq!(number(4, 5, marks(&[], if_last("c", Some(n(1))))), Outcome::Void(None));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.last(COLOR, &tag("b"))), (Some(n(4)), Some(n(1))));
@@ -479,22 +491,22 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_is_the_number_that_is_next() {
+    fn a_tail_condition_compares_the_next_number() {
         let mut tags = Tags::default();
         let mut number =
-            |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), Judgement::Behind(None));
+            |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), GuardCheck::After(None));
         assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Counts);
         assert_eq!(number(5, Condition::Tail(n(4))), Outcome::Void(Some(n(5))));
     }
 
     #[test]
-    fn what_is_taken_back_was_never_there_and_no_checkpoint_has_it() {
+    fn uncommitted_changes_can_be_undone_and_are_in_no_checkpoint() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), Judgement::Behind(None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), GuardCheck::After(None));
         tags.commit(Lsn(1));
-        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), Judgement::Behind(None));
-        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), Judgement::Behind(None));
-        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), Judgement::Behind(None));
+        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), GuardCheck::After(None));
+        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), GuardCheck::After(None));
+        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), GuardCheck::After(None));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0))]);
         tags.commit(Lsn(2));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
@@ -506,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_that_is_new_needs_room() {
+    fn a_new_tag_needs_a_free_slot() {
         let tags = Tags { count: limits::MAX_TAG_TAILS, ..Tags::restore([(COLOR, tag("a"), n(0))], []) };
         assert!(tags.have_room(COLOR, &marks(&["a"], None)) && tags.have_room(COLOR, &marks(&[], None)));
         assert!(!tags.have_room(COLOR, &marks(&["a", "b"], None)));
@@ -515,12 +527,12 @@ mod tests {
     #[test]
     fn colors_on_several_shards_have_no_last_numbers() {
         let (wide, mut tags) = (Color::new(Position(1), true, 7).unwrap(), Tags::default());
-        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), Judgement::Behind(None));
+        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), GuardCheck::After(None));
         assert_eq!((tags.last(wide, &tag("a")), tags.committed()), (None, vec![]));
     }
 
     #[test]
-    fn a_run_is_cut_at_what_is_void() {
+    fn a_run_is_split_at_void_and_pending_appends() {
         let session = SessionId { epoch: Epoch(1), lsn: Lsn(2) };
         let token = Token { shard: ShardId(0), session, seq: 1 };
         let run = Assign { token, tokens: 5, records: 2, color: COLOR, first: n(10) };
@@ -536,9 +548,9 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_gone_with_the_last_of_its_tags() {
+    fn a_record_is_removed_when_its_last_tag_is_trimmed() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), Judgement::Behind(None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), GuardCheck::After(None));
         tags.commit(Lsn(1));
         let record =
             |names: &[&'static str]| Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
@@ -547,24 +559,24 @@ mod tests {
         assert!(!tags.trim(COLOR, None, &tag("a"), n(4)) && !tags.trim(COLOR, None, &tag("never used"), n(9)));
         assert_eq!(tags.may_lack_upto(COLOR), Some(n(5)));
         assert_eq!(tags.trim_point(COLOR, &tag("a")), Some(n(5)));
-        let gone = |number, names: &[&'static str]| tags.is_gone(COLOR, number, &record(names));
+        let gone = |number, names: &[&'static str]| tags.is_removed(COLOR, number, &record(names));
         assert!(gone(n(5), &["a"]) && !gone(n(6), &["a"]) && !gone(n(5), &["a", "b"]) && !gone(n(5), &[]));
         assert_eq!(tags.trim_points(), [(COLOR, tag("a"), n(5))]);
         let again = Tags::restore([], tags.trim_points());
-        assert!(again.is_gone(COLOR, n(5), &record(&["a"])));
+        assert!(again.is_removed(COLOR, n(5), &record(&["a"])));
     }
 
     #[test]
-    fn a_tag_that_is_forgotten_was_never_used() {
+    fn a_forgotten_tag_behaves_like_an_unused_one() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), Judgement::Behind(None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), GuardCheck::After(None));
         tags.commit(Lsn(1));
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
         assert_eq!(
-            tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), Judgement::Behind(None)),
+            tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), GuardCheck::After(None)),
             Outcome::Counts
         );
-        assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "it may be taken back");
+        assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "the entry may be truncated");
         tags.truncate(Lsn(1));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
 
@@ -576,8 +588,8 @@ mod tests {
         tags.trimmed(COLOR, n(0));
         assert_eq!((tags.trim_points(), tags.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
 
-        // One who has seen less than there is forgets nothing.
-        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), Judgement::Behind(None));
+        // A request based on an older last number forgets nothing.
+        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), GuardCheck::After(None));
         tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
     }

@@ -1,4 +1,4 @@
-//! One rule of a member a test, as lists of what it does. The leader and the store are played by hand.
+//! Each test checks one rule by a replica's outputs. The tests play the leader and the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,22 +52,22 @@ fn n(epoch: u32, counter: u32) -> SeqNum {
 struct Bench {
     replica: Replica,
     now: Time,
-    /// Writes that were asked for and are not durable.
+    /// Requested writes that are not durable yet.
     written: Vec<Persist>,
     durable: u64,
     staged: BTreeMap<Token, Arc<Append>>,
     records: BTreeMap<(Color, SeqNum), Record>,
-    /// Those of them that cannot be read.
+    /// The records that cannot be read.
     damaged: BTreeSet<(Color, SeqNum)>,
     fetches: Vec<Fetch>,
-    /// The store keeps what is gone under all of its tags, or void. Else it gives that up at once: nobody may notice.
+    /// Whether the store keeps removed records, or discards them at once. Readers must not see a difference.
     keeps: bool,
     tag_trims: BTreeMap<(Color, Tag), SeqNum>,
-    /// All that was ever staged.
+    /// Every append that was ever staged.
     appends: BTreeMap<Token, Arc<Append>>,
     entries: Vec<Arc<Entry>>,
     checkpoint: Option<(Lsn, Bytes)>,
-    /// How far it wrote down to be committed.
+    /// The commit that the store has persisted.
     committed: Lsn,
     fence: Option<Incarnation>,
     epoch: u32,
@@ -130,7 +130,7 @@ impl Bench {
                 Output::Fetch(fetch) => self.fetches.push(fetch),
                 Output::TrimTag { color, tag, upto } => {
                     self.tag_trims.insert((color, tag), upto);
-                    self.give_up();
+                    self.discard_removed();
                 }
                 Output::Void { color, first, count } if !self.keeps => {
                     let end = first.plus(count).unwrap();
@@ -143,8 +143,8 @@ impl Bench {
         rest
     }
 
-    /// Gives up what is gone under all of its tags.
-    fn give_up(&mut self) {
+    /// Discards the records that are trimmed under all of their tags.
+    fn discard_removed(&mut self) {
         let trims = &self.tag_trims;
         let is_trimmed =
             |color, number, tag: &Tag| trims.get(&(color, tag.clone())).is_some_and(|upto| number <= *upto);
@@ -210,7 +210,7 @@ impl Bench {
         self.step(Input::Durable { upto })
     }
 
-    /// What the store has for a fetch now.
+    /// The store's current result for a fetch.
     fn look(&self, Fetch { id, query, tag, is_backward }: &Fetch) -> Input {
         let Query { color, from, upto, max_records, max_bytes, .. } = *query;
         let mut bytes = 0;
@@ -313,13 +313,13 @@ impl Bench {
         outputs
     }
 
-    /// The leader's answer to the only tail question in `outputs`.
+    /// Answers the only tail query in `outputs` as the leader.
     fn tail(&mut self, outputs: &[Output], tail: SeqNum) -> Vec<Output> {
         let ask = outputs.iter().find_map(|output| match output {
             Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { ask, .. }, .. }) => Some(*ask),
             _ => None,
         });
-        let ask = ask.unwrap_or_else(|| panic!("no tail question in {outputs:?}"));
+        let ask = ask.unwrap_or_else(|| panic!("no tail query in {outputs:?}"));
         let mut outputs = self.leader(ToMember::Tail { ask, tail, after: Lsn(0) });
         outputs.extend(self.fetch());
         outputs
@@ -397,7 +397,7 @@ fn a_record_is_reported_once_it_is_durable() {
 }
 
 #[test]
-fn a_number_is_told_once_its_entry_is_durable_and_shown_to_readers_once_it_is_committed() {
+fn a_number_is_acknowledged_when_durable_and_readable_when_committed() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     bench.fence();
@@ -406,14 +406,14 @@ fn a_number_is_told_once_its_entry_is_durable_and_shown_to_readers_once_it_is_co
     assert_eq!(bench.fence(), [to_leader(1, ToLeader::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
     let asked = bench.read(n(1, 0));
     assert!(!asked.contains(&record(n(1, 0), "a")), "not settled");
-    assert_eq!(bench.tail(&asked, n(1, 1)), [], "given, so the reader waits");
+    assert_eq!(bench.tail(&asked, n(1, 1)), [], "assigned, so the reader waits");
     bench.commit_all();
     assert_eq!(bench.fetch(), [record(n(1, 0), "a")]);
     assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
 }
 
 #[test]
-fn a_tail_is_asked_for_when_commits_are_delayed_that_a_subscriber_waits_for() {
+fn a_delayed_commit_triggers_a_tail_query_if_a_subscriber_waits() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     bench.fence();
@@ -432,7 +432,7 @@ fn a_tail_is_asked_for_when_commits_are_delayed_that_a_subscriber_waits_for() {
 fn a_retry_is_answered_with_the_number_it_has() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
-    assert_eq!(bench.append(session, 1, "a"), [], "on its way");
+    assert_eq!(bench.append(session, 1, "a"), [], "in flight");
     bench.fence();
     assert_eq!(bench.append(session, 1, "a"), [], "staged");
     bench.write(assign(session, 1, n(1, 0)));
@@ -483,7 +483,7 @@ fn a_stale_replica_does_not_call_a_newer_session_expired() {
 }
 
 #[test]
-fn staged_bytes_are_bounded_and_come_free_with_the_number() {
+fn staged_bytes_are_bounded_and_freed_by_numbering() {
     let (mut bench, session) = Bench::serving();
     let large = "x".repeat(1 << 20);
     let fit = MAX_STAGED_BYTES / (large.len() as u64 + 1);
@@ -511,7 +511,7 @@ fn a_full_store_leaves_nothing_of_the_append() {
 }
 
 #[test]
-fn what_was_on_its_way_when_the_store_failed_is_refused() {
+fn an_append_in_flight_is_refused_after_the_store_fails() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     bench.step(Input::StoreFailed("no disk".into()));
@@ -548,7 +548,7 @@ fn an_old_leader_changes_nothing() {
 }
 
 #[test]
-fn between_the_seal_and_its_fence_neither_leader_is_heeded() {
+fn both_leaders_are_ignored_between_a_seal_and_its_fence() {
     let (mut bench, _) = Bench::serving();
     bench.epoch = 2;
     bench.leader(ToMember::Seal);
@@ -610,7 +610,7 @@ fn an_append_is_pulled_whole_though_it_takes_two_reads() {
 }
 
 #[test]
-fn a_nonce_names_one_session_which_is_told_once_committed() {
+fn a_nonce_opens_one_session_which_is_acknowledged_on_commit() {
     let mut bench = Bench::fresh();
     bench.seal(1);
     bench.commit(Body::NewView(view(1)));
@@ -639,7 +639,7 @@ fn a_client_may_close_a_session_that_is_open_here() {
 }
 
 #[test]
-fn a_closed_session_takes_its_staged_records_along() {
+fn closing_a_session_drops_its_staged_appends() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.append(session, 2, "b");
@@ -697,7 +697,7 @@ fn a_previous_record_is_looked_for_below_the_tail() {
     assert_eq!(bench.tail(&asked, n(1, 0)), [answer(Answer::NothingBefore { id: 9 })]);
     bench.settle(session, 1, "a", n(1, 0));
     let asked = bench.ask(last);
-    assert_eq!(bench.tail(&asked, n(1, 2)), [], "1.1 is given and may come");
+    assert_eq!(bench.tail(&asked, n(1, 2)), [], "1.1 is assigned and may still settle");
     bench.settle(session, 2, "b", n(1, 1));
     assert_eq!(bench.fetch(), [record(n(1, 1), "b")]);
 }
@@ -734,7 +734,7 @@ fn delivered(records: &[(SeqNum, &str)], upto: SeqNum) -> Output {
 }
 
 #[test]
-fn a_subscription_gets_what_is_there_and_what_comes_as_far_as_its_credit_goes() {
+fn a_subscription_delivers_old_and_new_records_within_its_credit() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     let outputs = subscribe(&mut bench, SeqNum::MIN, 40);
@@ -753,7 +753,7 @@ fn a_subscription_gets_what_is_there_and_what_comes_as_far_as_its_credit_goes() 
 }
 
 #[test]
-fn a_subscription_is_told_once_what_was_trimmed_and_passes_epoch_ends() {
+fn a_subscription_reports_a_trim_once_and_crosses_epoch_ends() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.settle(session, 2, "b", n(1, 1));
@@ -768,7 +768,7 @@ fn a_subscription_is_told_once_what_was_trimmed_and_passes_epoch_ends() {
 }
 
 #[test]
-fn a_client_that_is_gone_is_forgotten() {
+fn a_disconnected_client_is_forgotten() {
     let (mut bench, session) = Bench::serving();
     subscribe(&mut bench, SeqNum::MIN, 1000);
     bench.read(n(1, 0));
@@ -778,12 +778,12 @@ fn a_client_that_is_gone_is_forgotten() {
     bench.fence();
     bench.write(assign(session, 1, n(1, 0)));
     let acked = to_leader(1, ToLeader::Acked(Lsn(bench.lsn)));
-    assert_eq!(bench.fence(), [acked], "its append goes on, with nobody to tell");
+    assert_eq!(bench.fence(), [acked], "its append continues without an answer");
     assert_eq!(bench.commit_all(), []);
 }
 
 #[test]
-fn questions_are_asked_again_of_a_new_leader() {
+fn queries_are_resent_to_a_new_leader() {
     let (mut bench, _) = Bench::serving();
     let asked = bench.read(n(1, 0));
     assert!(matches!(asked[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { .. }, .. })]));
@@ -795,7 +795,7 @@ fn questions_are_asked_again_of_a_new_leader() {
 }
 
 #[test]
-fn a_member_comes_back_with_what_was_durable() {
+fn a_restart_recovers_the_durable_state() {
     for checkpoint in [false, true] {
         let (mut bench, session) = Bench::serving();
         bench.settle(session, 1, "a", n(1, 0));
@@ -828,9 +828,9 @@ fn a_member_comes_back_with_what_was_durable() {
     }
 }
 
-/// What the store gives up is gone: the member that is left after a restart must know that it was trimmed for good.
+/// Discarded records cannot come back, so the only survivor of a restart must know that their trim is committed.
 #[test]
-fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
+fn the_commit_is_persisted_before_records_are_discarded() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     assert!(!bench.written.iter().any(|what| matches!(what, Persist::Commit(_))), "appends cost nothing");
@@ -851,9 +851,10 @@ fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
     assert_eq!((replica.commit(), outputs), (commit, vec![trimmed]));
 }
 
-/// The store may have given a trimmed record up before a restart, and the replica is yet to hear that the trim is committed.
+/// The store may have discarded a trimmed record before a restart, after which the replica does not know yet that the
+/// trim is committed.
 #[test]
-fn what_a_trim_took_before_a_restart_is_waited_for_not_missed() {
+fn a_read_of_a_record_trimmed_before_a_restart_waits_for_the_commit() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.settle(session, 2, "b", n(1, 1));

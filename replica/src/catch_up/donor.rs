@@ -1,4 +1,4 @@
-//! What a replica sends to others: snapshots to learners, records by their numbers, and appends by their tokens.
+//! The donor's side of catch-up: serves snapshots to learners, records by number, and appends by token.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::session::{Slot, SlotState};
 use crate::state::State;
 
 /// Bytes of a snapshot in one message.
-const PIECE_BYTES: usize = 1 << 20;
-/// A pulled append is of use only as a whole.
+const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
+/// No byte limit, because a pulled append is only useful if it is complete.
 const APPEND_LIMIT: Limit = (COPY_LIMIT.0, usize::MAX);
 
-/// A learner wants a snapshot at or above `behind`; `runs` describe its log.
+/// A learner's request for a snapshot at or above `behind`. `runs` has the last lsn of each epoch in its log.
 #[derive(Debug)]
 pub(crate) struct SnapshotRequest {
     pub(crate) peer: ReplicaId,
@@ -28,7 +28,7 @@ pub(crate) struct SnapshotRequest {
     pub(crate) runs: Vec<LogEnd>,
 }
 
-/// A peer wants the records in `from..upto`.
+/// A peer's request for the records in `from..upto`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CopyRequest {
     pub(crate) peer: ReplicaId,
@@ -38,7 +38,7 @@ pub(crate) struct CopyRequest {
     pub(crate) upto: SeqNum,
 }
 
-/// A peer wants an append that is numbered here.
+/// A peer's request for an append that is numbered here.
 #[derive(Debug)]
 pub(crate) struct PullRequest {
     peer: ReplicaId,
@@ -48,7 +48,7 @@ pub(crate) struct PullRequest {
     condition: Option<Guard>,
 }
 
-/// What records are read for.
+/// The peer request that a fetch serves.
 #[derive(Debug)]
 pub(crate) enum PeerFetch {
     Copy(CopyRequest),
@@ -58,13 +58,13 @@ pub(crate) enum PeerFetch {
 /// Serves snapshots, records and staged appends to other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Donor {
-    /// They wait until enough is known to be committed here.
+    /// Requests that wait for the local commit to reach their `behind`.
     snapshot_requests: Vec<SnapshotRequest>,
     fetches: FxHashMap<FetchId, PeerFetch>,
-    /// The first records of the appends whose rest these fetches read.
-    prefixes: FxHashMap<FetchId, Records>,
-    /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so they are told from here
-    /// when the numbers are settled.
+    /// Records read so far of appends that need several fetches, by the fetch that reads the rest.
+    partial_appends: FxHashMap<FetchId, Records>,
+    /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so they are told from
+    /// here when the numbers are settled.
     pub(crate) pulled: FxHashSet<Token>,
 }
 
@@ -78,15 +78,15 @@ impl Donor {
         self.snapshot_requests.retain(|request| request.peer != peer);
     }
 
-    /// Answers the learners for which enough is committed by now.
+    /// Answers the snapshot requests that the commit has reached.
     pub(crate) fn send_snapshots(&mut self, state: &State, io: &mut Io) {
         let upto = state.log.commit();
         for SnapshotRequest { peer, copy, runs, .. } in self.snapshot_requests.extract_if(.., |it| it.behind <= upto) {
-            let same = state.log.same_upto(&runs);
+            let same = state.log.common_prefix_end(&runs);
             let mut rest = checkpoint::encode(state);
-            // Never empty: it has its version.
+            // The encoding is never empty, since it includes the version.
             while !rest.is_empty() {
-                let piece = rest.split_to(rest.len().min(PIECE_BYTES));
+                let piece = rest.split_to(rest.len().min(SNAPSHOT_CHUNK_BYTES));
                 io.send_peer(peer, PeerMessage::CopyState { copy, same, upto, piece, whole: rest.is_empty() });
             }
         }
@@ -103,7 +103,7 @@ impl Donor {
         self.fetches.insert(io.fetch(color, None, from..upto, limit), PeerFetch::Copy(request));
     }
 
-    /// Reads for a request again, from a later number on.
+    /// Resumes a request's read at a later number.
     pub(crate) fn resume(&mut self, request: CopyRequest, from: SeqNum, io: &mut Io) {
         let fetch = io.fetch(request.color, None, from.min(request.upto)..request.upto, COPY_LIMIT);
         self.fetches.insert(fetch, PeerFetch::Copy(request));
@@ -129,14 +129,14 @@ impl Donor {
         }
     }
 
-    /// Returns all records of a fetch, or `None` if it goes on: a read stops at the end of an SSD file, even within an
-    /// append that a peer pulls.
+    /// Returns all records of a fetch, or `None` if another read was started for the rest. A read stops at the end of
+    /// an SSD file, even within a pulled append.
     pub(crate) fn collect(&mut self, fetch: FetchId, records: Records, io: &mut Io) -> Option<Records> {
         let Some((color, first, upto)) = self.fetches.get(&fetch).and_then(PeerFetch::pulled_numbers) else {
             return Some(records);
         };
         let next = records.last().map(|(number, _)| number.above());
-        let mut all = self.prefixes.remove(&fetch).unwrap_or_default();
+        let mut all = self.partial_appends.remove(&fetch).unwrap_or_default();
         all.extend(records);
         let Some(next) = next.filter(|next| *next < upto && first.plus(all.len() as u32) == Some(*next)) else {
             return Some(all);
@@ -144,23 +144,23 @@ impl Donor {
         let request = self.fetches.remove(&fetch)?;
         let rest = io.fetch(color, None, next..upto, APPEND_LIMIT);
         self.fetches.insert(rest, request);
-        self.prefixes.insert(rest, all);
+        self.partial_appends.insert(rest, all);
         None
     }
 
     pub(crate) fn finish_fetch(&mut self, fetch: FetchId) -> Option<PeerFetch> {
-        self.prefixes.remove(&fetch);
+        self.partial_appends.remove(&fetch);
         self.fetches.remove(&fetch)
     }
 }
 
 impl PeerFetch {
-    /// If it reads one append: its color, its first number and the end of its numbers.
+    /// The color, first number and exclusive end of the append, if the fetch reads a single append.
     fn pulled_numbers(&self) -> Option<(Color, SeqNum, SeqNum)> {
         match self {
             Self::Copy(request) if request.purpose() == CopyPurpose::Pull => {
-                let most = request.from.plus(APPEND_LIMIT.0 as u32).unwrap_or(SeqNum::MAX);
-                Some((request.color, request.from, request.upto.min(most)))
+                let max_end = request.from.plus(APPEND_LIMIT.0 as u32).unwrap_or(SeqNum::MAX);
+                Some((request.color, request.from, request.upto.min(max_end)))
             }
             Self::Pull(PullRequest { slot: slot @ Slot { state: SlotState::Assigned(first, _), .. }, .. }) => {
                 Some((slot.color, *first, first.plus(slot.records)?))
@@ -175,7 +175,8 @@ impl CopyRequest {
         CopyPurpose::of(self.copy)
     }
 
-    /// A repair takes a missing record for none, so its numbers must be settled here, and neither trimmed nor about to be.
+    /// A repair treats a missing record as nonexistent, so its numbers must be settled here, and neither trimmed nor
+    /// about to be.
     fn can_be_served(self, is_member: bool, state: &State) -> bool {
         self.purpose() != CopyPurpose::Repair
             || is_member
@@ -192,15 +193,15 @@ impl CopyRequest {
         if !self.can_be_served(is_member, state) {
             return self.refuse(format!("{color}/{from} was trimmed meanwhile"), false, io);
         }
-        // More may follow where reading stopped for other reasons than the end.
+        // The read may have stopped before the end of the range, so more records may follow.
         let covered = records.last().map_or(upto, |(number, _)| number.above().min(upto));
         let mut condition = None;
         if self.purpose() == CopyPurpose::Pull {
             if let Some(known) = state.tags.condition_at((color, from)) {
                 condition = Some(known.clone());
             } else if state.colors.get(color).is_some_and(|color| color.is_hole(from)) {
-                // Whether it failed its condition or was decided against matters to the last numbers of its tags, and is not
-                // known any more. As if the records were trimmed, the peer is to copy a snapshot.
+                // The last numbers of its tags depend on whether it failed its condition or was aborted, and that is no
+                // longer known. Answer as for trimmed records, so that the peer copies a snapshot.
                 records.clear();
             } else {
                 condition = state.undecided.decision_of(color, from).map(Condition::Decided).map(Guard::One);

@@ -15,25 +15,26 @@ use crate::log::ShardLog;
 use crate::message::{CopyPurpose, FetchId, Persist, Records};
 use crate::state::State;
 
-/// Microseconds after which a learner asks again for what its store had no room for: records move on to SSD files meanwhile.
+/// Microseconds before a learner requests records again that its store had no space for. Meanwhile the store moves
+/// records to SSD files.
 const RETRY_MICROS: u64 = 100_000;
 
-/// A copy under way.
+/// The state of a copy in progress.
 #[derive(Debug)]
 pub(crate) struct Learner {
     donor: ReplicaId,
     copy: u64,
     step: Step,
-    /// The store had no room: nothing is asked for before this time.
+    /// Set after the store ran out of space: no request is sent before this time.
     retry_at: Option<Time>,
 }
 
 #[derive(Debug)]
 enum Step {
-    /// The snapshot comes in pieces.
+    /// Receiving the snapshot's chunks.
     Snapshot(BytesMut),
     Records(Box<Transfer>),
-    /// All is written, and will be durable with the checkpoint as of this entry.
+    /// All records are written. The copy is durable once the checkpoint at this lsn is.
     Written(Lsn),
 }
 
@@ -44,27 +45,27 @@ pub(crate) struct Snapshot {
     pub(crate) state: State,
 }
 
-/// Numbers of a color: the first, and the exclusive end.
+/// A range of a color: its first number and exclusive end.
 type Span = (Color, SeqNum, SeqNum);
 
 #[derive(Debug)]
 struct Transfer {
     snapshot: Snapshot,
-    /// Still to copy; the first is being asked for.
-    left: VecDeque<Span>,
-    /// Written, but may yet be refused by the store.
+    /// The ranges still to copy. The first has been requested.
+    remaining: VecDeque<Span>,
+    /// Ranges whose writes the store may still refuse.
     written: Vec<Span>,
     batch: Option<Batch>,
 }
 
-/// All records of the first span below `covered`, until it is known which of them the store has already: a copy that was
-/// broken off, or that there was no room for, may have left some.
+/// The received records of the first range below `covered`, held while they are checked against the store. An
+/// interrupted copy, or one that ran out of space, may have left some of them there.
 #[derive(Debug)]
 struct Batch {
     color: Color,
     covered: SeqNum,
     unchecked: VecDeque<(SeqNum, Record)>,
-    /// The read that checks the next of them.
+    /// The fetch that checks the next records.
     fetch: FetchId,
     missing: Records,
 }
@@ -86,7 +87,7 @@ impl Learner {
         (self.donor, self.copy) == (from, copy)
     }
 
-    /// The checkpoint that ends the copy, once it is written: the donor is not needed any more.
+    /// The lsn of the checkpoint that ends the copy, once it is written. The donor is no longer needed then.
     pub(crate) fn checkpoint(&self) -> Option<Lsn> {
         if let Step::Written(upto) = self.step { Some(upto) } else { None }
     }
@@ -99,35 +100,42 @@ impl Learner {
         if let Step::Records(transfer) = &mut self.step { Some(transfer) } else { None }
     }
 
-    /// Takes a piece of the snapshot. Returns all of them with the last.
+    /// Adds a chunk of the snapshot. Returns the whole snapshot after the last chunk.
     pub(crate) fn on_piece(&mut self, piece: &[u8], is_last: bool) -> Option<Bytes> {
         let Step::Snapshot(bytes) = &mut self.step else { return None };
         bytes.extend_from_slice(piece);
         is_last.then(|| std::mem::take(bytes).freeze())
     }
 
-    /// Starts on the records that the snapshot covers, and that a store with `own` colors may lack.
+    /// Starts copying the records that the snapshot covers and that may be missing locally. `own` is the local state of
+    /// the colors.
     pub(crate) fn copy_records(&mut self, snapshot: Snapshot, own: &Colors, io: &mut Io) -> Option<Snapshot> {
-        let lacking = |(color, theirs): (Color, &ColorState)| {
-            let (upto, _) = theirs.end()?;
+        let missing_range = |(color, donor_state): (Color, &ColorState)| {
+            let (upto, _) = donor_state.end()?;
             let end = own.get(color).and_then(ColorState::end).map_or(SeqNum::MIN, |(end, _)| end);
-            let from = theirs.trim_point().map_or(end, |trim| end.max(trim.above()));
+            let from = donor_state.trim_point().map_or(end, |trim| end.max(trim.above()));
             (from < upto).then_some((color, from, upto))
         };
-        let mut left: Vec<Span> = snapshot.state.colors.iter().filter_map(lacking).collect();
-        left.sort_unstable();
-        self.step = Step::Records(Box::new(Transfer { snapshot, left: left.into(), written: Vec::new(), batch: None }));
+        let mut remaining: Vec<Span> = snapshot.state.colors.iter().filter_map(missing_range).collect();
+        remaining.sort_unstable();
+        self.step = Step::Records(Box::new(Transfer {
+            snapshot,
+            remaining: remaining.into(),
+            written: Vec::new(),
+            batch: None,
+        }));
         io.send_leader(ToLeader::Learning);
         self.advance(io)
     }
 
     /// Asks for the next records, or ends the copy if there are none.
     fn advance(&mut self, io: &mut Io) -> Option<Snapshot> {
-        if let Some(&(color, from, upto)) = self.transfer()?.left.front() {
+        if let Some(&(color, from, upto)) = self.transfer()?.remaining.front() {
             io.send_peer(self.donor, PeerMessage::CopyRead { copy: self.copy, color, from, upto });
             return None;
         }
-        // The store may still refuse some of them, and what the snapshot covers is not copied again.
+        // Wait for the writes: the store may still refuse some, and records that an installed snapshot covers are never
+        // copied again.
         if io.writes.contains(&Write::Copy) {
             return None;
         }
@@ -144,22 +152,23 @@ impl Learner {
         io: &mut Io,
     ) -> Option<Snapshot> {
         let transfer = self.transfer()?;
-        let (_, first, upto) = *transfer.left.front().filter(|(asked, ..)| *asked == color)?;
-        let fits = records.first().is_none_or(|(number, _)| *number >= first)
+        let (_, first, upto) = *transfer.remaining.front().filter(|(asked, ..)| *asked == color)?;
+        let is_in_range = records.first().is_none_or(|(number, _)| *number >= first)
             && records.last().is_none_or(|(number, _)| *number < upto)
             && covered > first;
-        if !fits {
+        if !is_in_range {
             io.stop(format!("replica {} sent records of color {color} that it was not asked for", self.donor));
             return None;
         }
-        let (unchecked, fetch) = (records.into(), FetchId::default());
+        let unchecked = records.into();
+        let fetch = FetchId::default();
         transfer.batch = Some(Batch { color, covered, unchecked, fetch, missing: Vec::new() });
         self.check_batch(io)
     }
 
     /// Looks the next records of the batch up in the store, or writes the missing ones once all are checked.
     fn check_batch(&mut self, io: &mut Io) -> Option<Snapshot> {
-        let Transfer { left, written, batch, .. } = self.transfer()?;
+        let Transfer { remaining, written, batch, .. } = self.transfer()?;
         if let Some(Batch { color, covered, unchecked, fetch, .. }) = batch
             && let Some((from, _)) = unchecked.front()
         {
@@ -167,11 +176,11 @@ impl Learner {
             return None;
         }
         let Batch { color, covered, missing, .. } = batch.take()?;
-        let (_, first, upto) = left.front_mut().filter(|(asked, ..)| *asked == color)?;
+        let (_, first, upto) = remaining.front_mut().filter(|(asked, ..)| *asked == color)?;
         written.extend(missing.first().map(|(first, _)| (color, *first, *upto)));
         *first = covered;
         if covered >= *upto {
-            left.pop_front();
+            remaining.pop_front();
         }
         // Consecutive records go in one write.
         let mut missing = missing.into_iter().peekable();
@@ -187,13 +196,13 @@ impl Learner {
         self.advance(io)
     }
 
-    /// `stored`: the next records that the store has of the batch's numbers.
+    /// Continues the check of a batch. `stored` has the next records that the store holds in the batch's range.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, stored: &Records, io: &mut Io) -> Option<Snapshot> {
         let batch = self.transfer()?.batch.as_mut().filter(|batch| batch.fetch == fetch)?;
         let last = stored.last().map_or(SeqNum::MAX, |(last, _)| *last);
         let is_stored = |number: &SeqNum| stored.binary_search_by_key(number, |(number, _)| *number).is_ok();
         if batch.unchecked.front().is_some_and(|(first, _)| is_stored(first)) {
-            // It is progress, though there is nothing to write.
+            // Report progress, although there is nothing to write.
             io.send_leader(ToLeader::Learning);
         }
         while let Some((number, record)) = batch.unchecked.pop_front_if(|(number, _)| *number <= last) {
@@ -204,21 +213,21 @@ impl Learner {
         self.check_batch(io)
     }
 
-    /// Some copied records are durable.
+    /// Called when copied records have become durable.
     pub(crate) fn on_durable(&mut self, io: &mut Io) -> Option<Snapshot> {
         let transfer = self.transfer().filter(|_| !io.writes.contains(&Write::Copy))?;
         transfer.written.clear();
-        if transfer.left.is_empty() { self.advance(io) } else { None }
+        if transfer.remaining.is_empty() { self.advance(io) } else { None }
     }
 
-    /// The store had no room for some copied records: they are asked for again after a moment, and answers that are on their
-    /// way do not count. If there is never room the leader will see no progress.
+    /// Called when the store had no space for copied records. They are requested again after a delay, and answers in
+    /// flight are ignored. If space never becomes free, the leader sees no progress.
     pub(crate) fn on_refused(&mut self, io: &mut Io) -> Option<Snapshot> {
-        let Transfer { left, written, batch, .. } = self.transfer()?;
+        let Transfer { remaining, written, batch, .. } = self.transfer()?;
         for (color, from, upto) in written.drain(..).rev() {
-            match left.front_mut() {
+            match remaining.front_mut() {
                 Some((next, first, _)) if *next == color => *first = from,
-                _ => left.push_front((color, from, upto)),
+                _ => remaining.push_front((color, from, upto)),
             }
         }
         *batch = None;

@@ -1,5 +1,5 @@
-//! The way of the leader's entries into the log: one that numbers an append which is not here is blocked, with all behind it,
-//! until the append is pulled from a peer.
+//! Appends the leader's entries to the log. An entry that numbers a missing append is blocked, with all later entries,
+//! until the append has been pulled from a peer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use crate::session::{Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::{Origin, State, runs_of};
 
-/// Microseconds after which a pull or its answer is taken to be lost: the next member is asked.
+/// Microseconds after which a pull or its answer is presumed lost, and the next member is asked.
 const RETRY_MICROS: u64 = 200_000;
-/// The most appends that are pulled again at once: a member that is slow to answer must not get more to do each time.
+/// The maximum number of pulls retried at once, so that a slow member does not get more work with each retry.
 const MAX_RETRIED: usize = 1024;
 
 /// Holds back the leader's entries until the appends that they number have been fetched from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
-    /// Appends that a peer was asked for. Of one that has no number yet, the peer whose answer is awaited.
-    /// They stay until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
+    /// Appends requested from a peer; for an unnumbered one, the value is the peer whose answer is awaited. They stay
+    /// until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
     requested: BTreeMap<Token, Option<ReplicaId>>,
     /// The pulls that were in flight when a color was last forgotten. Only their answers tell their colors.
     outdated: BTreeSet<Token>,
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
-    repulled: Option<(Token, Time)>,
+    last_repull: Option<(Token, Time)>,
     blocked: VecDeque<Arc<Entry>>,
-    /// When the appends of blocked entries are pulled again, and in which round.
+    /// The time and round number of the next retry for blocked entries.
     retry: Option<(Time, usize)>,
     /// The donor of the last copy. It is asked first: others may lack the end of the log.
     pub(crate) last_donor: Option<ReplicaId>,
 }
 
-/// A peer does not have all records of an append that an entry waits for: they were trimmed meanwhile.
+/// A peer lacks records of an append that an entry waits for, because they were trimmed meanwhile.
 pub(crate) struct Unavailable;
 
 impl Puller {
@@ -45,7 +45,7 @@ impl Puller {
         !self.blocked.is_empty()
     }
 
-    /// The leader will send the blocked entries again, or others.
+    /// Drops the blocked entries. The leader will resend or replace them.
     pub(crate) fn drop_blocked(&mut self) {
         self.blocked.clear();
     }
@@ -77,13 +77,14 @@ impl Puller {
         if self.blocked.back().is_none_or(|last| last.lsn < entry.lsn) {
             self.blocked.push_back(Arc::clone(entry));
             if matches!(entry.body, Body::NewView(_)) {
-                // The peer that was asked may be gone for good, which is why there is another view: its members are asked.
+                // The view may have changed because the peer that was asked has failed permanently, so ask the new
+                // view's members.
                 self.pull_each(self.all_missing(state).collect(), 0, state, io);
             }
         }
     }
 
-    /// Appends the blocked entries whose records are here by now.
+    /// Appends the blocked entries whose records have arrived.
     pub(crate) fn unblock(&mut self, state: &mut State, io: &mut Io) {
         while let Some(entry) = self.blocked.pop_front_if(|it| !io.is_stopped() && is_ready(it, &state.sessions)) {
             self.append(&entry, state, io);
@@ -107,7 +108,7 @@ impl Puller {
         io.send_peer(peer, PeerMessage::Pull { token });
     }
 
-    /// Pulls from the `nth` peer, counted in a circle.
+    /// Pulls from the `nth` peer, wrapping around.
     fn pull_each(&mut self, tokens: Vec<Token>, nth: usize, state: &State, io: &mut Io) {
         let peers = self.peers(state, io.id);
         if let Some(peer) = peers.get(nth % peers.len().max(1)) {
@@ -122,8 +123,8 @@ impl Puller {
         self.blocked.iter().flat_map(|entry| missing(entry, &state.sessions))
     }
 
-    /// The other members of the newest view that is known here: one that joined later has the records too, and one that was
-    /// there before may be gone.
+    /// The other members of the newest known view. A member that joined later has the records too, and an earlier
+    /// member may have left.
     fn peers(&self, state: &State, me: ReplicaId) -> Vec<ReplicaId> {
         let view = self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view());
         let mut peers: Vec<_> = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != me).collect();
@@ -131,7 +132,7 @@ impl Puller {
         peers
     }
 
-    /// What was sent to `peer` is lost: the one after it is asked.
+    /// Pulls from the next peer, because messages to `peer` were lost.
     pub(crate) fn on_peer_replaced(&mut self, peer: ReplicaId, state: &State, io: &mut Io) {
         let next = self.peers(state, io.id).iter().position(|id| *id == peer).map_or(0, |at| at + 1);
         self.pull_each(self.all_missing(state).collect(), next, state, io);
@@ -147,8 +148,8 @@ impl Puller {
         self.retry = is_due.then(|| self.retry.unwrap_or((io.now.after(RETRY_MICROS), 1)));
     }
 
-    /// Pulls again, from another member each time: the one that was asked may be gone for good, and an answer that is lost
-    /// with its stream is noticed by its sender alone.
+    /// Retries the pulls, from another member each time: the last one may have failed permanently, and only the sender
+    /// notices when an answer is lost with its stream.
     pub(crate) fn tick(&mut self, state: &State, io: &mut Io) {
         let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
         self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
@@ -156,19 +157,20 @@ impl Puller {
     }
 
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
-        // Staged without the one before it, it could be numbered first if that peer is lost (I13). The leader asks again.
+        // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
+        // leader will ask again.
         match self.overtaken(peer, append.token(), sessions) {
-            Some(token) if self.repulled.is_some_and(|(last, until)| last == token && io.now < until) => {}
+            Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
             Some(token) => {
-                self.repulled = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
+                self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
                 io.send_peer(peer, PeerMessage::Pull { token });
             }
             None => self.stage(append, sessions, io),
         }
     }
 
-    /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or its
-    /// answer was lost, or the store refused the append.
+    /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or
+    /// its answer was lost, or the store refused the append.
     fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
         self.requested.get(&token).copied()??;
         let session = sessions.open.get(&token.session)?;
@@ -190,7 +192,7 @@ impl Puller {
         }
     }
 
-    /// An append is durable here, whether it was pulled or not.
+    /// Called when an append has become durable here, whether it was pulled or not.
     pub(crate) fn on_staged(&mut self, token: Token) {
         self.requested.remove(&token);
     }
@@ -206,7 +208,7 @@ impl Puller {
         }
     }
 
-    /// The records of the append whose numbers end at `covered`.
+    /// Stages the copied records of the append whose numbers end at `covered`.
     pub(crate) fn on_copied(
         &mut self,
         (color, covered): (Color, SeqNum),
@@ -220,16 +222,17 @@ impl Puller {
             offset.checked_div(run.records.into())
         };
         let Some((token, _, first, upto)) = self.find_missing(sessions, nth) else { return Ok(()) };
-        let is_whole = records.len() as u64 == upto.to_raw() - first.to_raw();
+        let is_complete = records.len() as u64 == upto.to_raw() - first.to_raw();
         let records = records.into_iter().map(|(_, record)| record).collect();
-        let append = Append::guarded(token, color, condition, records).ok().filter(|_| is_whole).ok_or(Unavailable)?;
+        let append =
+            Append::guarded(token, color, condition, records).ok().filter(|_| is_complete).ok_or(Unavailable)?;
         self.requested.insert(token, None);
         self.stage(Arc::new(append), sessions, io);
         Ok(())
     }
 
-    /// An append that a blocked entry waits for: its token, color, first number and the end of its numbers. `nth` says which
-    /// of a run it would be.
+    /// Finds a missing append of a blocked entry, and returns its token, color, first number and exclusive end. `nth`
+    /// gives the append's index in a run.
     fn find_missing(
         &self,
         sessions: &SessionTable,
@@ -245,8 +248,8 @@ impl Puller {
     }
 }
 
-/// The appends that an entry numbers, each with its slot here. Those of unknown sessions are left out: for them the entry
-/// is rejected as it is.
+/// The appends that an entry numbers, each with its local slot. Those of unknown sessions are omitted, since such an
+/// entry is rejected anyway.
 fn slots(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = (Token, Option<Slot>)> {
     let known = runs_of(entry).iter().filter_map(|run| Some((run, sessions.open.get(&run.token.session)?)));
     known.flat_map(|(run, session)| {
@@ -259,8 +262,8 @@ fn missing(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = Token
     slots(entry, sessions).filter(|(_, slot)| slot.is_none()).map(|(token, _)| token)
 }
 
-/// Whether all that an entry numbers is durable here. An append on its way to the store may yet be refused, and then the entry
-/// would number what is not there.
+/// Whether all appends that an entry numbers are durable here. The store may still refuse a write in flight, and the
+/// entry would then number missing records.
 fn is_ready(entry: &Entry, sessions: &SessionTable) -> bool {
     slots(entry, sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging))
 }

@@ -1,10 +1,10 @@
 //! A color that is on one shard: all of its numbers are in this shard's log, in order and without gaps.
 //!
-//! Only committed entries change it, in the order of the shard log, so it is alike on all members (I6).
+//! Only committed entries change it, in log order, so it is identical on all members (I6).
 
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{NumberStatus, OutOfOrder, Settled, insert_joined};
+use super::{NumberStatus, OutOfOrder, Settled, insert_merged};
 
 /// The numbers of one epoch: counters from 0 up to but not including `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Narrow {
 }
 
 impl Narrow {
-    /// `count` numbers from `first` on are given to records.
+    /// Assigns `count` numbers, starting at `first`, to records.
     pub(crate) fn assign(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         let end = match self.spans.last() {
             Some(span) if span.epoch == first.epoch() && !span.closed => SeqNum::new(span.epoch, span.end),
@@ -42,20 +42,20 @@ impl Narrow {
         Ok(())
     }
 
-    /// `count` numbers from `first` on name no record.
+    /// Marks `count` numbers, starting at `first`, as a hole.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.assign(first, count)?;
         self.void(first, count);
         Ok(())
     }
 
-    /// `count` numbers from `first` on, which were given to records, name none after all.
+    /// Turns `count` assigned numbers, starting at `first`, into a hole.
     pub(crate) fn void(&mut self, first: SeqNum, count: u32) {
-        // Of many appends that want the same, all but one fail: their holes are neighbours.
-        insert_joined(&mut self.settled.holes, first, count);
+        // When appends race on one condition, all but one fail, so their holes are adjacent.
+        insert_merged(&mut self.settled.holes, first, count);
     }
 
-    /// The epoch of `end` has no number from `end` on, and the color goes on in `next`.
+    /// Closes an epoch at the exclusive `end`. The color continues in `next`.
     pub(crate) fn end_epoch(&mut self, end: SeqNum, next: Epoch) -> Result<(), OutOfOrder> {
         match self.spans.last_mut() {
             Some(span) if span.epoch == end.epoch() => {
@@ -70,32 +70,33 @@ impl Narrow {
         Ok(())
     }
 
-    /// The color's owner counts in `epoch`, and every earlier epoch with numbers has its end in the committed log.
+    /// Advances stable to the owner's `epoch`, provided that every earlier epoch with numbers has its end in the
+    /// committed log.
     pub(crate) fn advance_to(&mut self, epoch: Epoch) {
         if self.spans.last().is_none_or(|span| span.closed || span.epoch >= epoch) {
             self.settled.stable = self.settled.stable.max(SeqNum::first_of(epoch));
         }
     }
 
-    /// Everything at or below `upto` is gone. Returns whether that is news.
+    /// Trims up to and including `upto`. Returns whether the trim point moved.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
         if !self.settled.raise_trim(upto) {
             return false;
         }
         // The last span stays: it tells where the next number must be.
-        let gone = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
-        self.spans.drain(..gone.min(self.spans.len().saturating_sub(1)));
+        let trimmed_spans = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
+        self.spans.drain(..trimmed_spans.min(self.spans.len().saturating_sub(1)));
         self.settled.holes.retain(|first, count| first.plus(*count).is_none_or(|end| end > upto));
         true
     }
 
-    /// What `n` is.
+    /// The status of `n`.
     pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
         if let Some(status) = self.settled.outside(n) {
             return status;
         }
-        let named = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
-        if named && self.hole_at(n).is_none() { NumberStatus::Record } else { NumberStatus::Hole }
+        let is_assigned = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
+        if is_assigned && self.hole_at(n).is_none() { NumberStatus::Record } else { NumberStatus::Hole }
     }
 
     /// The hole that `n` is in: first number and exclusive end.
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_must_follow_on() {
+    fn numbers_must_be_consecutive() {
         let mut color = Narrow::default();
         assert!(color.assign(n(2, 1), 1).is_err(), "an epoch starts at 0");
         color.assign(n(2, 0), 3).unwrap();
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn trimmed_wins_over_everything() {
+    fn trimmed_status_takes_precedence() {
         let mut color = Narrow::default();
         color.assign(n(1, 0), 3).unwrap();
         color.end_epoch(n(1, 3), Epoch(2)).unwrap();
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_that_are_neighbours_are_one() {
+    fn adjacent_holes_are_merged() {
         let mut color = Narrow::default();
         color.hole(n(1, 0), 2).unwrap();
         color.assign(n(1, 2), 5).unwrap();
@@ -247,7 +248,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn neighbours_are_what_a_list_of_all_numbers_says(steps in prop::collection::vec(step(), 0..40)) {
+        fn next_and_previous_records_match_a_list_model(steps in prop::collection::vec(step(), 0..40)) {
             let mut color = Narrow::default();
             let (mut epoch, mut next) = (1, 0);
             let mut records: Vec<SeqNum> = Vec::new();
@@ -267,7 +268,8 @@ mod tests {
                     }
                     Step::NewEpoch(skip) => {
                         color.end_epoch(n(epoch, next), Epoch(epoch + skip)).unwrap();
-                        (epoch, next) = (epoch + skip, 0);
+                        epoch += skip;
+                        next = 0;
                     }
                     Step::Trim(at) => {
                         if let Some(upto) = all.get(at).copied() {

@@ -1,38 +1,41 @@
-//! A color that is on several shards: this shard's log has some of its numbers, ascending, with gaps that belong to others.
+//! A color that is on several shards: this shard's log has some of its numbers, ascending, with gaps that belong to
+//! others.
 //!
-//! How far all shards are settled, the leader says; entries of this shard's log do not move that. Below it nothing is kept
-//! here a record: which numbers are this shard's is asked of the store. At or above it the shard's own numbers are kept,
-//! for the leader to report when another one takes over. They are bounded by what is on its way.
+//! The stable mark comes from the leader; this shard's entries do not move it. Below it, no state is kept per record,
+//! and the store is asked which numbers belong to this shard. At or above it, the shard's own numbers are kept, for the
+//! leader to report after a takeover. They are bounded by the appends in flight.
 
 use std::collections::BTreeMap;
 
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{NumberStatus, OutOfOrder, Settled, before, insert_joined};
+use super::{NumberStatus, OutOfOrder, Settled, before, insert_merged};
 
-/// What a member knows of one such color.
+/// A member's state of a wide color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Wide {
-    /// Its stable is the least number where the leader has not said any.
+    /// Its stable is the minimum number until the leader sends one.
     pub(crate) settled: Settled,
-    /// Known ends of epochs, exclusive, and the epoch in which the color went on; not where all is trimmed.
+    /// The known exclusive epoch ends, each with the color's next epoch. Fully trimmed epochs are omitted.
     pub(crate) ends: BTreeMap<SeqNum, Epoch>,
     /// The exclusive end of the last epoch with a number or an end here, and whether it is closed.
     pub(crate) last: Option<(SeqNum, bool)>,
-    /// The numbers of this log at or above `stable`, holes included: first number and count, apart.
+    /// This log's numbers at or above `stable`, holes included, as disjoint ranges by first number and length.
     pub(crate) own: BTreeMap<SeqNum, u32>,
-    /// The exclusive end of what was given to records. Not in checkpoints: what it guards against comes from a leader.
+    /// The exclusive end of the numbers assigned to records. It is not in checkpoints, since it only checks a leader's
+    /// entries.
     pub(crate) assigned: SeqNum,
 }
 
 impl Wide {
-    /// The numbers of this log at or above stable, ascending and apart.
+    /// This log's numbers at or above stable, as ascending disjoint ranges.
     pub(crate) fn own(&self) -> impl Iterator<Item = Range> {
         self.own.iter().map(|(first, count)| Range { first: *first, count: *count })
     }
 
-    /// `count` numbers from `first` on are given to records. Those of one log ascend, over all of its leaders.
+    /// Assigns `count` numbers, starting at `first`, to records. Assigned numbers ascend within a log, across all of
+    /// its leaders.
     pub(crate) fn assign(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         if first < self.assigned {
             return Err(OutOfOrder::NotNext { first, end: self.assigned });
@@ -41,8 +44,8 @@ impl Wide {
         Ok(())
     }
 
-    /// `count` numbers from `first` on name no record. They may be behind or before others of this log: what another
-    /// shard's leader lost is made a hole wherever there is a log.
+    /// Marks `count` numbers, starting at `first`, as a hole. They may lie before or after this log's other numbers,
+    /// since numbers that another shard's leader lost can become a hole in any log.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.take(first, count)?;
         if self.settled.trim.is_none_or(|trim| trim < last_of(first, count)) {
@@ -51,11 +54,11 @@ impl Wide {
         Ok(())
     }
 
-    /// Makes numbers this log's own. Returns their exclusive end.
+    /// Adds a range to this log's numbers. Returns its exclusive end.
     fn take(&mut self, first: SeqNum, count: u32) -> Result<SeqNum, OutOfOrder> {
         let end = first.plus(count).filter(|end| first >= self.settled.stable && self.is_free(first, *end));
         let end = end.ok_or(OutOfOrder::NotFree { first })?;
-        insert_joined(&mut self.own, first, count);
+        insert_merged(&mut self.own, first, count);
         self.last = match self.last {
             Some((last, closed)) if last >= end => Some((last, closed)),
             _ => Some((end, false)),
@@ -63,23 +66,23 @@ impl Wide {
         Ok(end)
     }
 
-    /// Whether no number from `first` up to `end` is this log's at or above stable, or behind the end of its epoch.
+    /// Whether `first..end` neither overlaps this log's numbers at or above stable nor passes the end of its epoch.
     fn is_free(&self, first: SeqNum, end: SeqNum) -> bool {
-        let taken =
+        let overlaps =
             self.own.range(..end).next_back().is_some_and(|(at, count)| at.plus(*count).is_none_or(|e| e > first));
         let closed = self.ends.range(..end).next_back().is_some_and(|(_, next)| first.epoch() < *next);
-        !taken && !closed
+        !overlaps && !closed
     }
 
-    /// The epoch of `end` has no number from `end` on, and the color goes on in `next`.
+    /// Closes an epoch at the exclusive `end`. The color continues in `next`.
     pub(crate) fn end_epoch(&mut self, end: SeqNum, next: Epoch) -> Result<(), OutOfOrder> {
         let of_epoch = SeqNum::first_of(end.epoch())..=SeqNum::new(end.epoch(), u32::MAX);
-        let passed = next <= end.epoch()
+        let conflicts = next <= end.epoch()
             || self.last.is_some_and(|(last, _)| last > end && last.epoch() == end.epoch())
             || self.own.range(end..SeqNum::first_of(next)).next().is_some()
             || self.ends.range(of_epoch).any(|(other, _)| *other != end);
-        if passed {
-            return Err(OutOfOrder::OtherEnd { end });
+        if conflicts {
+            return Err(OutOfOrder::ConflictingEnd { end });
         }
         if self.settled.trim.is_none_or(|trim| trim < before(SeqNum::first_of(next))) {
             self.ends.insert(end, next);
@@ -90,8 +93,8 @@ impl Wide {
         Ok(())
     }
 
-    /// Everything below `upto` is settled on all shards, and what of it is in this log is committed. Returns whether that
-    /// is news.
+    /// Raises stable to `upto`: everything below is settled on all shards, and this log's part is committed. Returns
+    /// whether stable moved.
     pub(crate) fn settle(&mut self, upto: SeqNum) -> bool {
         if upto <= self.settled.stable {
             return false;
@@ -99,7 +102,7 @@ impl Wide {
         self.settled.stable = upto;
         while let Some(range) = self.own.first_entry().filter(|range| *range.key() < upto) {
             let (first, count) = range.remove_entry();
-            // What is left of it begins at `upto`, which is then of the same epoch.
+            // The rest of the range begins at `upto`, which is therefore in the same epoch.
             if let Some(end) = first.plus(count).filter(|end| *end > upto) {
                 self.own.insert(upto, end.counter() - upto.counter());
             }
@@ -107,7 +110,7 @@ impl Wide {
         true
     }
 
-    /// Everything at or below `upto` is gone. Returns whether that is news.
+    /// Trims up to and including `upto`. Returns whether the trim point moved.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
         if !self.settled.raise_trim(upto) {
             return false;
@@ -122,7 +125,7 @@ impl Wide {
         self.settled.holes.range(..=n).next_back().is_some_and(|(first, count)| n <= last_of(*first, *count))
     }
 
-    /// What `n` is.
+    /// The status of `n`.
     pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
         if let Some(status) = self.settled.outside(n) {
             return status;
@@ -132,7 +135,7 @@ impl Wide {
     }
 }
 
-/// The last of `count` numbers, which are of one epoch and at least one.
+/// The last number of a nonempty range within one epoch.
 fn last_of(first: SeqNum, count: u32) -> SeqNum {
     SeqNum::new(first.epoch(), first.counter().saturating_add(count.saturating_sub(1)))
 }
@@ -158,14 +161,14 @@ mod tests {
         wide.assign(n(1, 7), 1).unwrap();
         wide.assign(n(1, 20), 1).unwrap();
         wide.assign(n(3, 4), 2).unwrap();
-        assert_eq!(own(&wide), [(n(1, 5), 3), (n(1, 20), 1), (n(3, 4), 2)], "neighbours are one range");
+        assert_eq!(own(&wide), [(n(1, 5), 3), (n(1, 20), 1), (n(3, 4), 2)], "adjacent ranges are merged");
         assert_eq!(wide.last, Some((n(3, 6), false)));
         assert!(wide.clone().assign(n(1, 30), 1).is_err(), "an earlier epoch is over");
         assert!(wide.assign(n(3, u32::MAX), 1).is_err(), "an epoch has no such number");
     }
 
     #[test]
-    fn holes_may_be_anywhere_where_nothing_is() {
+    fn holes_may_fill_any_free_range() {
         let mut wide = Wide::default();
         wide.assign(n(1, 5), 2).unwrap();
         wide.assign(n(1, 10), 2).unwrap();
@@ -182,11 +185,11 @@ mod tests {
             (wide.status_of(n(1, 9)), wide.status_of(n(1, 10)), wide.status_of(n(1, 22))),
             (NumberStatus::Hole, NumberStatus::Settled, NumberStatus::Hole)
         );
-        assert!(wide.hole(n(1, 16), 1).is_err(), "what is settled everywhere was somebody's");
+        assert!(wide.hole(n(1, 16), 1).is_err(), "numbers below stable cannot become holes");
     }
 
     #[test]
-    fn stable_moves_by_word_alone_and_never_back() {
+    fn only_the_leader_moves_stable_and_never_backwards() {
         let mut wide = Wide::default();
         wide.assign(n(1, 5), 4).unwrap();
         wide.end_epoch(n(1, 9), Epoch(2)).unwrap();
@@ -206,8 +209,8 @@ mod tests {
         for end in [n(2, 3), n(2, 4)] {
             assert_eq!(
                 wide.clone().end_epoch(end, Epoch(4)),
-                Err(OutOfOrder::OtherEnd { end }),
-                "numbers are behind it"
+                Err(OutOfOrder::ConflictingEnd { end }),
+                "the log has later numbers"
             );
         }
         wide.end_epoch(n(2, 9), Epoch(4)).unwrap();
@@ -215,10 +218,10 @@ mod tests {
         assert!(wide.clone().end_epoch(n(2, 8), Epoch(4)).is_err());
         assert_eq!(wide.last, Some((n(2, 9), true)));
         assert!(wide.clone().assign(n(2, 9), 1).is_err() && wide.clone().assign(n(2, 8), 2).is_err(), "closed");
-        assert!(wide.clone().hole(n(3, 0), 1).is_err(), "passed over");
+        assert!(wide.clone().hole(n(3, 0), 1).is_err(), "the epoch was skipped");
         wide.hole(n(2, 7), 2).unwrap();
         wide.assign(n(4, 0), 1).unwrap();
-        assert!(wide.clone().end_epoch(n(3, 0), Epoch(5)).is_err(), "numbers are behind it");
+        assert!(wide.clone().end_epoch(n(3, 0), Epoch(5)).is_err(), "the log has later numbers");
         wide.settle(n(4, 1));
         assert_eq!(
             (wide.status_of(n(2, 6)), wide.status_of(n(2, 9)), wide.status_of(n(3, 7))),
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_forgets_what_is_wholly_below() {
+    fn a_trim_drops_holes_and_ends_that_it_fully_covers() {
         let mut wide = Wide::default();
         wide.hole(n(1, 0), 2).unwrap();
         wide.hole(n(1, 4), 3).unwrap();

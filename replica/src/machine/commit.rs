@@ -9,7 +9,7 @@ use crate::color::{ColorState, OutOfOrder};
 use crate::message::{Output, Persist};
 use crate::readers::Readers;
 
-/// What entries that commit together leave to do.
+/// Work that is deferred to the end of a batch of committed entries.
 #[derive(Default)]
 struct Batch {
     /// The view before the next entry.
@@ -21,7 +21,7 @@ struct Batch {
 
 impl Batch {
     fn touch(&mut self, color: Color, readers: &Readers) {
-        if self.touched.last() != Some(&color) && readers.wait_for(color) {
+        if self.touched.last() != Some(&color) && readers.are_waiting_on(color) {
             self.touched.push(color);
         }
     }
@@ -34,8 +34,8 @@ impl Replica {
         self.apply_upto(commit);
         let deletes = |it: &Output| matches!(it, Output::Trim { .. } | Output::TrimTag { .. } | Output::Void { .. });
         if self.io.out[start..].iter().any(deletes) {
-            // Should this member be all that is left after a restart, it must know that the deletion is committed, or no
-            // learner could copy from it. So the commit is written first.
+            // Write the commit first. If this member is the only survivor after a restart, it must know that the
+            // deletion is committed, or no learner could copy from it.
             self.io.persist(Persist::Commit(self.commit()));
             self.io.out[start..].rotate_right(1);
         }
@@ -103,7 +103,11 @@ impl Replica {
                 let session = state.sessions.by_nonce(*nonce);
                 if session.is_none_or(|id| id.lsn <= entry.lsn) {
                     // If a later entry closes it, the client asks again and gets another.
-                    let closed = || Failure::NotReady("the session was closed as idle before it was told".into());
+                    let closed = || {
+                        Failure::NotReady(
+                            "the session was closed as idle before its opening was acknowledged: try again".into(),
+                        )
+                    };
                     self.appenders.finish_opening(*nonce, &session.ok_or_else(closed), io);
                 }
             }
@@ -126,7 +130,7 @@ impl Replica {
                     self.appenders.refuse(staged.token, AppendRefusal::NoSuchColor, &mut self.io);
                 }
             }
-            // The leader has passed over trims of it.
+            // The leader has ignored trims of the color.
             Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => self.reads().resend(),
             _ => {}
         }
@@ -148,7 +152,7 @@ impl Replica {
         }
     }
 
-    /// See [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).
+    /// Acknowledges the newly settled appends in [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).
     fn acknowledge_pulled(&mut self, runs: &[Assign]) {
         let Some(view) = self.state.log.view().filter(|_| !self.donor.pulled.is_empty()) else { return };
         for run in runs {
@@ -169,7 +173,7 @@ impl Replica {
         self.io.drop_staged(dropped);
     }
 
-    /// Takes what the leader said to be settled on all shards, once all is committed here that it announced before.
+    /// Applies the leader's stable marks, once the commit announced with them is reached here.
     pub(super) fn settle_wide_colors(&mut self) {
         for (color, upto) in self.follower.take_stable(self.state.log.commit()) {
             self.io.watched.remove(&color);
@@ -181,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// Looks again at all readers that wait for news of `color`.
+    /// Rechecks all readers that wait on `color`.
     pub(super) fn wake(&mut self, color: Color) {
         for id in self.readers.queries.by_color.get(color) {
             self.adopt_tail(id);
@@ -192,7 +196,8 @@ impl Replica {
         }
     }
 
-    /// The tail that a query was sent shows in which epoch the owner of a narrow color counts, once it holds here.
+    /// Advances a narrow color to its owner's epoch, as shown by the tail that a query received, once that tail is
+    /// valid here.
     pub(super) fn adopt_tail(&mut self, id: u64) {
         if let Some((color, tail)) = self.readers.queries.tail(id, self.state.log.commit())
             && !color.is_wide()

@@ -1,4 +1,5 @@
-//! Follows the shard leader: handles the seal, sends the report, processes the leader's messages and acknowledges writes.
+//! Follows the shard leader: handles the seal, sends the report, processes the leader's messages and acknowledges
+//! writes.
 
 use std::sync::Arc;
 
@@ -18,11 +19,11 @@ impl Replica {
     pub(super) fn on_leader(&mut self, leader: Incarnation, message: ToMember) {
         match message {
             ToMember::Seal => self.on_seal(leader),
-            // What an old incarnation says changes nothing (I9); a new one must seal first.
+            // Messages from an old incarnation are ignored (I9), and a new one must seal first.
             _ if self.io.seal != Seal::Following(leader) => {}
-            // From before it was told to learn: it will be sent what follows on its copy.
+            // These were sent before `Learn`. The leader will send the entries that follow the copy.
             ToMember::Entries { .. } if self.is_learning() => {}
-            // Its donor follows a newer leader, which has written since: this one gets nothing committed.
+            // The donor's state has entries of a newer leader, so this leader cannot commit anything.
             ToMember::Entries { .. } if leader.epoch < self.state.log.last().0 => {}
             ToMember::Entries { entries, commit } => self.on_entries(&entries, commit),
             ToMember::Complete { token, from } => self.on_complete(token, from),
@@ -31,7 +32,7 @@ impl Replica {
                 let Some(color) = self.readers.queries.set_tail(id, tail, after) else { return };
                 self.adopt_tail(id);
                 self.wake(color);
-                // Its deadline is its client's own from now on, and may have passed.
+                // The client's own deadline applies from now on, and may have passed.
                 if self.readers.queries.expired(self.io.now).is_some() {
                     self.tick();
                 }
@@ -52,7 +53,7 @@ impl Replica {
 
     fn on_entries(&mut self, entries: &[Arc<Entry>], commit: Lsn) {
         if !self.follower.is_synced && entries.first().is_some_and(|first| first.lsn > self.state.log.last().1.next()) {
-            // They crossed with the report of a restarted process: the leader answers that, too.
+            // These entries raced with the report of a restarted process, which the leader will also answer.
             return;
         }
         self.follower.is_synced |= !entries.is_empty();
@@ -70,12 +71,12 @@ impl Replica {
     /// Asks for a tail if a reader waits for an entry to commit: a tail query reaches the leader and every member.
     pub(super) fn ask_for_commit(&mut self) {
         let mut colors = self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color);
-        if let Some(color) = colors.find(|color| self.readers.wait_for(*color)) {
+        if let Some(color) = colors.find(|color| self.readers.are_waiting_on(*color)) {
             self.io.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color });
         }
     }
 
-    /// The leader has not heard from here of an append that `peer` has.
+    /// Pulls or reports an append that `peer` has, and for which the leader has no report from this member.
     fn on_complete(&mut self, token: Token, peer: ReplicaId) {
         let Some(session) = self.state.sessions.open.get(&token.session) else { return };
         match session.get(token.seq) {
@@ -87,10 +88,11 @@ impl Replica {
         }
     }
 
-    /// `peer` has trimmed records that an entry waits for. A replica that catches up reports again, and is told to copy anew.
+    /// Called when `peer` has trimmed records that an entry waits for. A replica that is catching up reports again, and
+    /// is told to start a new copy.
     ///
-    /// Otherwise the next member is asked after a while. At once, the pull would go round for ever where no member has the
-    /// records any more, and keep all of them busy until the leader steps in.
+    /// Otherwise the next member is asked after a delay. If no member has the records, immediate retries would keep all
+    /// of them busy until the leader intervenes.
     pub(super) fn on_pull_unavailable(&mut self, peer: ReplicaId) {
         if !self.role.is_member() && self.puller.last_donor.is_none_or(|donor| donor == peer) {
             self.puller.drop_blocked();
@@ -124,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// Tells a leader that this member follows a newer one: by a report that has the newer one's epoch, and says nothing else.
-    /// Of two that were given the same epoch, either can only be replaced by a later one: that is what both hear.
+    /// Tells a leader that this member follows a newer one, with an empty report in the newer epoch. If both have the
+    /// same epoch, only a later epoch can replace either, so the report has the next one.
     fn reject(&mut self, leader: Incarnation, newest: Incarnation) {
         let (epoch, lsn) = self.state.log.last();
         let same = u32::from(newest.epoch == leader.epoch);
@@ -142,7 +144,8 @@ impl Replica {
         self.io.out.push(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::Sealed(Box::new(report)) }));
     }
 
-    /// The process that leads from `position` now may have sealed this member already, and the answer be lost.
+    /// Repeats the answer to a seal: the new process at `position` may have sealed this member already, and the answer
+    /// may be lost.
     pub(super) fn on_leader_replaced(&mut self, position: Position) {
         if let Some(leader) = self.io.seal.leader().filter(|it| it.position == position && !self.io.is_stopped()) {
             self.report(leader);
@@ -153,7 +156,7 @@ impl Replica {
         }
     }
 
-    /// Tells a leader whose fence is durable everything it needs to go on from here.
+    /// Sends the seal report to a leader whose fence is durable.
     fn report(&mut self, leader: Incarnation) {
         let is_learning = self.is_learning();
         let Self { state, follower, io, .. } = self;
@@ -161,10 +164,11 @@ impl Replica {
             state.sessions.drop_overtaken(follower.reported_to.replace(leader) != Some(leader), io);
         }
         follower.is_synced = false;
-        // What was settled under an earlier leader is in the log, and it may be for this one to say that it is committed.
+        // Numbers settled under an earlier leader are in the log, but this leader may still have to announce their
+        // commit.
         follower.await_commit(state.log.last().1);
-        // A repeated report must not count entries that are not durable yet: they are acknowledged when they are. A learner's
-        // log does not count at all.
+        // A repeated report must not count entries that are not durable yet: they are acknowledged when they are. A
+        // learner's log does not count at all.
         let last = if is_learning { (Epoch(0), Lsn(0)) } else { state.log.durable_end() };
         let report = SealReport {
             last,
@@ -182,7 +186,7 @@ impl Replica {
         in_use.sort_unstable();
         io.send_leader(ToLeader::Sealed(Box::new(report)));
         placed.into_iter().for_each(|placed| _ = io.send_leader(placed));
-        // All that an earlier leader left unanswered is asked again.
+        // Resend all requests that an earlier leader left unanswered.
         io.watched.clear();
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
         self.appenders.resend(io);
@@ -191,8 +195,11 @@ impl Replica {
     }
 
     pub(super) fn on_durable(&mut self, upto: u64) {
-        let (mut staged, mut acked, mut answers) = (Vec::new(), None, Acknowledgements::default());
-        let (mut has_copied, mut checkpoint) = (false, None);
+        let mut staged = Vec::new();
+        let mut acked = None;
+        let mut answers = Acknowledgements::default();
+        let mut has_copied = false;
+        let mut checkpoint = None;
         while let Some(write) = self.io.pop_durable(upto) {
             match write {
                 Write::Stage(token) => {

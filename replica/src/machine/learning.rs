@@ -15,20 +15,20 @@ use crate::io::Io;
 use crate::message::Persist;
 
 impl Replica {
-    /// The leader has this replica catch up with `donor`.
+    /// Handles the leader's instruction to catch up from `donor`.
     pub(super) fn on_learn(&mut self, donor: ReplicaId, behind: Lsn) {
         if self.io.is_stopped() || donor == self.io.id {
             return;
         }
         self.puller.drop_blocked();
         self.leave();
-        // The leader begins to watch no color for a learner.
+        // The leader does not start watching colors for a learner.
         self.io.watched.clear();
         let (log, commit) = (&self.state.log, self.commit());
         if !self.is_learning() && commit >= behind && log.last().1 == commit {
-            // It lacks nothing. When it is told to learn twice, the leader may take it in on its first answer, and it would drop
-            // the entries that it is sent while it copies for nothing. Their records it pulls from this donor: an earlier one may have
-            // lost them.
+            // Nothing is missing. If `Learn` arrives twice, the leader may admit the replica on its first answer, and a
+            // needless copy would drop the entries sent meanwhile. Their records are pulled from this donor, since an
+            // earlier one may have lost them.
             self.puller.last_donor = Some(donor);
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
@@ -36,7 +36,7 @@ impl Replica {
         }
     }
 
-    /// The donor's state as of `upto` has arrived; both logs are the same up to `same`.
+    /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `same`.
     pub(super) fn on_snapshot(&mut self, donor: ReplicaId, same: Lsn, upto: Lsn, bytes: Bytes) {
         let (same, commit) = (same.min(upto).min(self.state.log.persisted()), self.commit());
         if same < commit {
@@ -53,7 +53,7 @@ impl Replica {
             // Later appends would be numbered before those that are gone (I13).
             self.drop_staged(|_| true);
         }
-        // What stays is the donor's history too, which has it committed.
+        // The remaining entries are also in the donor's log, where they are committed.
         self.commit_upto(same);
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
@@ -62,7 +62,7 @@ impl Replica {
         }
     }
 
-    /// Has the learner, if this is one, take a step.
+    /// Runs a step of the learner, if the replica is one.
     pub(super) fn learn(&mut self, step: impl FnOnce(&mut Learner, &mut Io) -> Option<Snapshot>) {
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = step(learner, &mut self.io)
@@ -71,8 +71,8 @@ impl Replica {
         }
     }
 
-    /// The store has no room for copied records. Staged appends hold their segments until they have numbers, and a learner's
-    /// get none before the copy ends: so it gives them up.
+    /// Called when the store has no space for copied records. Staged appends pin their segments until they are
+    /// numbered, and a learner's are not numbered before the copy ends, so it drops them.
     pub(super) fn on_copy_refused(&mut self) {
         if self.is_learning() {
             self.drop_staged(|_| true);
@@ -87,10 +87,10 @@ impl Replica {
         }
     }
 
-    /// All records that the snapshot covers are durable here: it becomes this replica's state.
+    /// Makes the snapshot this replica's state. All records that it covers are durable here.
     fn install(&mut self, Snapshot { bytes, state }: Snapshot) {
         let upto = state.log.commit();
-        // Their clients wait for this replica's word on what it has staged.
+        // The clients of closed sessions still wait for this replica's answers to their staged appends.
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
         closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id));
         if upto > self.commit() {
@@ -102,11 +102,11 @@ impl Replica {
         self.io.watched.clear();
         self.follower.await_commit(upto);
         self.puller.cancel(None);
-        // Those that are numbered by now it acknowledges as a member of the next view.
+        // Appends that are numbered by now are acknowledged when the replica joins the next view.
         self.donor.pulled.retain(|token| self.state.sessions.slot(*token).is_some_and(|slot| !slot.is_numbered()));
     }
 
-    /// A checkpoint is durable: if it is the copied one, the leader may send what follows.
+    /// Ends the copy if the durable checkpoint is the copied one, so that the leader sends the following entries.
     pub(super) fn on_checkpoint_durable(&mut self, upto: Lsn) {
         if self.role.copied_upto() == Some(upto) {
             self.puller.last_donor = self.role.learner().map(Learner::donor);

@@ -17,11 +17,11 @@ use crate::catch_up::learner::Learner;
 /// Whether a replica is a member of the view, a learner that catches up, or outside the view.
 #[derive(Debug)]
 pub(super) enum Role {
-    /// In the view as far as it knows, or it knows none yet.
+    /// In the latest known view, or no view is known yet.
     Member,
-    /// It follows the log, but serves no reader and opens no session.
+    /// Follows the log, but serves no readers and opens no sessions.
     Outside,
-    /// Outside, and takes neither entries nor appends while it copies from a donor.
+    /// Outside the view, and accepts neither entries nor appends while it copies from a donor.
     Learner(Learner),
 }
 
@@ -34,7 +34,7 @@ impl Role {
         if let Self::Learner(learner) = self { Some(learner) } else { None }
     }
 
-    /// See [`Learner::checkpoint`].
+    /// The lsn of a finished copy's checkpoint; see [`Learner::checkpoint`].
     pub(super) fn copied_upto(&self) -> Option<Lsn> {
         self.learner()?.checkpoint()
     }
@@ -47,35 +47,36 @@ impl Role {
 }
 
 impl Replica {
-    /// A view is committed.
+    /// Applies a committed view.
     pub(super) fn enter_view(&mut self, view: &View) {
         match (&self.role, view.members.contains(&self.io.id)) {
             (Role::Outside, true) => {
                 self.role = Role::Member;
-                // No committed entry numbers these, so they are for the leader to know from now on.
+                // No committed entry numbers these appends, so the leader must learn of them now.
                 self.state.report_staged(self.state.sessions.staged(self.io.shard), &mut self.io);
             }
             (Role::Member, false) => self.leave(),
-            // The views that a learner commits are of the past.
+            // The views that a learner commits are outdated.
             (Role::Learner(_), _) | (Role::Member, true) | (Role::Outside, false) => {}
         }
         self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
     }
 
-    /// It serves no client from now on: what is known here may be of another history, and they can ask another member.
+    /// Stops serving clients: the local state may have diverged, and they can ask another member.
     pub(super) fn leave(&mut self) {
         if self.role.is_member() {
             self.role = Role::Outside;
         }
         self.repair().abort_all();
-        // A session that is being opened commits without this replica, which hears nothing of it.
+        // A session that is being opened commits without this replica, which is never notified.
         let callers = [self.readers.take_all(), self.appenders.take_opening(), self.exports.take_all()];
         for caller in callers.concat() {
             self.io.fail(caller, self.io.catching_up());
         }
     }
 
-    /// Also while it is outside: one that has learned is a member before it hears so, and may be the only one with everything.
+    /// Serves snapshots, even outside the view: a replica that has caught up is a member before it knows so, and may
+    /// have the only complete copy.
     pub(super) fn send_snapshots(&mut self) {
         if !self.is_learning() {
             self.donor.send_snapshots(&self.state, &mut self.io);

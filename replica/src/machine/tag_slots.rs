@@ -15,7 +15,7 @@ impl Replica {
     /// The number of tag slots that `color` occupies.
     #[must_use]
     pub fn tag_slots_of(&self, color: Color) -> usize {
-        self.state.tags.taken_by(color)
+        self.state.tags.occupied_slots_of(color)
     }
 
     /// Whether appending a record with `tag` to `color` would occupy another slot.

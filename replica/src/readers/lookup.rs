@@ -1,8 +1,8 @@
 //! Carries out the verdicts on queries: asks the leader, or reads from the store.
 //!
-//! Of a narrow color a member knows which numbers name records. Which of the settled numbers have a tag, or are this shard's in
-//! a wide color, only a search of the store can tell. Its answer follows from what the store found, and from no trim having
-//! come between: records that are trimmed, or about to be, the store may have given up or not.
+//! For a narrow color, a member knows which numbers have records. Only a search of the store can tell which settled
+//! numbers have a tag, or belong to this shard in a wide color. Its result is valid only if no trim intervened, because
+//! the store may or may not have discarded records that are trimmed or about to be.
 
 use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::peer::ToLeader;
@@ -16,9 +16,9 @@ use crate::color::before;
 use crate::io::Caller;
 use crate::message::Records;
 
-/// How long a client waits for the shard where it did not say itself, in microseconds: 10 s.
-const ANSWER_MICROS: u64 = 10_000_000;
-/// Bytes of records that a search reads together once it has found only invisible ones.
+/// The timeout of requests for which the client gave none, in microseconds: 10 s.
+const DEFAULT_TIMEOUT_MICROS: u64 = 10_000_000;
+/// The bytes that a search reads at once after it has found only invisible records.
 const SKIP_BYTES: usize = 64 << 10;
 
 impl ReadHandler<'_> {
@@ -32,9 +32,19 @@ impl ReadHandler<'_> {
             return self.io.fail(caller, Failure::NotReady(why));
         }
         let until = self.io.now.after(wait_micros);
-        let deadline = until.max(self.io.now.after(ANSWER_MICROS));
-        let (tail, requested, searched, skips) = (None, None, SeqNum::MIN, 0);
-        self.serve(Query { caller, color, kind, tag, until, deadline, tail, requested, searched, skips });
+        let deadline = until.max(self.io.now.after(DEFAULT_TIMEOUT_MICROS));
+        self.serve(Query {
+            caller,
+            color,
+            kind,
+            tag,
+            until,
+            deadline,
+            tail: None,
+            requested: None,
+            searched: SeqNum::MIN,
+            skips: 0,
+        });
     }
 
     pub(crate) fn note(&mut self, caller: Caller, shard: ShardId, note: Note) {
@@ -46,14 +56,14 @@ impl ReadHandler<'_> {
                 let what = "tags and decisions in a color that is on several shards: create it with width 1";
                 self.io.fail(caller, Failure::Unsupported(what.into()));
             }
-            // It must end below the tail, and an acknowledged append may not be settled here yet.
+            // The trim must end below the tail, and an acknowledged append may not be settled here yet.
             Note::TrimTag { color, tag, upto, forget } => {
                 self.query(caller, color, Kind::TrimTag { upto, forget }, Some(tag), 0);
             }
             Note::Decide { commit, .. } if self.state.decisions.is_full(commit) => {
                 self.io.fail(caller, Failure::TooMany("decisions that nobody has forgotten".into()));
             }
-            note => self.readers.notes.request(caller, note, self.io.now.after(ANSWER_MICROS), self.io),
+            note => self.readers.notes.request(caller, note, self.io.now.after(DEFAULT_TIMEOUT_MICROS), self.io),
         }
     }
 
@@ -90,7 +100,7 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Judges a waiting query again.
+    /// Re-evaluates a waiting query.
     pub(crate) fn recheck(&mut self, id: u64) {
         let Some(verdict) = self.readers.queries.get_mut(id).map(|query| query.verdict(self.state)) else { return };
         if !verdict.is_final() {
@@ -100,7 +110,7 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Asks again for all that an earlier leader left unanswered.
+    /// Resends all requests that an earlier leader left unanswered.
     pub(crate) fn resend(&mut self) {
         self.readers.notes.resend(self.io);
         for id in self.readers.queries.ids() {
@@ -111,7 +121,7 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Gives up the queries whose deadline has passed.
+    /// Answers the queries whose deadline has passed.
     pub(crate) fn expire(&mut self) {
         while let Some(query) = self.readers.queries.expired(self.io.now).and_then(|id| self.readers.queries.remove(id))
         {
@@ -122,7 +132,7 @@ impl ReadHandler<'_> {
     /// Asks the leader, once, for what a waiting query needs of it.
     fn ask_leader(&mut self, id: u64, verdict: Verdict) {
         let Some(query) = self.readers.queries.get_mut(id) else { return };
-        // It may go on elsewhere before this member hears so. The next change of its phase wakes the query.
+        // The color may continue on another shard before this member knows. Its next phase change wakes the query.
         if !self.state.phases.is_open(query.color) {
             return;
         }
@@ -151,17 +161,21 @@ impl ReadHandler<'_> {
         self.readers.start_fetch(fetch, ClientFetch::Record { query, number, is_retry });
     }
 
-    /// What [`Self::fetch_record`] found.
+    /// Handles the result of [`Self::fetch_record`].
     pub(super) fn on_record(&mut self, query: Query, number: SeqNum, is_retry: bool, records: Records) {
-        let (state, color, (conn, id)) = (self.state, query.color, query.caller);
+        let state = self.state;
+        let color = query.color;
+        let (conn, id) = query.caller;
         match records.into_iter().find(|(found, _)| *found == number) {
-            Some((_, record)) if state.tags.is_gone(color, number, &record) => self.pass_over(query, number),
+            Some((_, record)) if state.tags.is_removed(color, number, &record) => {
+                self.skip_removed_record(query, number)
+            }
             Some((_, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
             None if state.log.will_trim(color, number) => self.park(query),
             None if Some(number) <= state.colors.trim_point(color) => self.serve(query),
-            None if Some(number) <= state.tags.may_lack_upto(color) => self.pass_over(query, number),
-            None if Some(number) <= state.log.open_tag_trim(color) => self.park(query),
-            // It may have been trimmed meanwhile; then a second verdict says so.
+            None if Some(number) <= state.tags.may_lack_upto(color) => self.skip_removed_record(query, number),
+            None if Some(number) <= state.log.uncommitted_tag_trim(color) => self.park(query),
+            // The record may have been trimmed meanwhile, which a second verdict would show.
             None => match query.verdict(state) {
                 Verdict::Fetch(next) if is_retry || next == number => {
                     self.io.fail(query.caller, self.not_found(color, number));
@@ -172,12 +186,13 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// The record that would have been the answer is trimmed under all of its tags, whether the store still has it or not. So
-    /// may be many around it, and a search skips those that the store gave up.
-    fn pass_over(&mut self, query: Query, number: SeqNum) {
+    /// Skips a candidate record that is trimmed under all of its tags, whether or not the store still has it. Many of
+    /// its neighbours may be too, and a search skips those that the store has discarded.
+    fn skip_removed_record(&mut self, query: Query, number: SeqNum) {
         match query.kind {
             Kind::Next(_) => {
-                let (from, stable) = (number.above(), self.state.colors.stable(query.color));
+                let from = number.above();
+                let stable = self.state.colors.stable(query.color);
                 let upto = self.state.undecided.first(query.color).map_or(stable, |(first, ..)| stable.min(first));
                 let query = Query { kind: Kind::Next(from), ..query };
                 if from < upto { self.search(query, from, upto) } else { self.serve(query) }
@@ -191,7 +206,7 @@ impl ReadHandler<'_> {
 
     /// Looks for the answer in `from..upto`, all of it settled.
     fn search(&mut self, mut query: Query, from: SeqNum, upto: SeqNum) {
-        // An answer of the leader would not find it any more.
+        // The query has left the waiting list, so the leader's answer would not reach it.
         query.requested = None;
         let (color, tag) = (query.color, query.tag.clone());
         let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));
@@ -204,12 +219,14 @@ impl ReadHandler<'_> {
         self.readers.start_fetch(fetch, ClientFetch::Search { query, upto });
     }
 
-    /// What [`Self::search`] found.
+    /// Handles the result of [`Self::search`].
     pub(super) fn on_searched(&mut self, mut query: Query, upto: SeqNum, records: Records) {
-        let (state, color, (conn, id)) = (self.state, query.color, query.caller);
+        let state = self.state;
+        let color = query.color;
+        let (conn, id) = query.caller;
         let ends = records.first().zip(records.last()).map(|((first, _), (last, _))| (*first, *last));
         let mut records = state.visible(color, query.tag.as_ref(), records).into_iter();
-        // What another member sent may be more than was asked for.
+        // Another member may have sent more records than were requested.
         let found = if let Kind::Prev(_) = query.kind { records.next_back() } else { records.next() };
         if let Some((first, last)) = ends.filter(|_| found.is_none()) {
             // None of them is visible: the answer may lie beyond.
@@ -221,7 +238,8 @@ impl ReadHandler<'_> {
                 _ => {}
             }
         }
-        let (trim, horizon) = (state.colors.trim_point(color), state.trim_horizon(color));
+        let trim = state.colors.trim_point(color);
+        let horizon = state.trim_horizon(color);
         let answer = match (query.kind, found) {
             (Kind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
             _ if query.starts_at_or_below(trim) => return self.serve(query),
@@ -229,7 +247,7 @@ impl ReadHandler<'_> {
             (Kind::Next(_), None) => return self.serve(Query { searched: upto, ..query }),
             (Kind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
             (Kind::Prev(_), Some((number, record))) if Some(number) > horizon => Answer::Record { id, number, record },
-            // Above what was found there may have been another one.
+            // A later record may have been discarded by an uncommitted trim.
             (Kind::Prev(_), _) if horizon > trim => return self.park(query),
             (Kind::Prev(_), _) => trim.map_or(Answer::NothingBefore { id }, |point| Answer::Trimmed { id, point }),
             (Kind::Read(_) | Kind::Tail | Kind::Stats(_) | Kind::Trim(_) | Kind::TrimTag { .. }, _) => {

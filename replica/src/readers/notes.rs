@@ -38,7 +38,7 @@ impl Notes {
         }
     }
 
-    /// Takes out the requests for trims of a color's tags.
+    /// Removes the requests to trim a color's tags, and returns their callers.
     pub(super) fn take_trims(&mut self, of: Color) -> Vec<Caller> {
         let trims = self.0.extract_if(.., |note, _| matches!(note, Note::TrimTag { color, .. } if *color == of));
         trims.flat_map(|(_, waiting)| waiting).map(|(caller, _)| caller).collect()
@@ -50,7 +50,7 @@ impl Notes {
 
     pub(crate) fn expire(&mut self, io: &mut Io) {
         for caller in self.take_if(|_, deadline| deadline <= io.now) {
-            io.fail(caller, Failure::NotReady("the shard did not note it in time: try again".into()));
+            io.fail(caller, Failure::NotReady("the shard did not commit the request in time: try again".into()));
         }
     }
 

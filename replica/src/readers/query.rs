@@ -1,7 +1,7 @@
 //! Queries: reads, tails and trims, and the verdict that the state gives on each.
 //!
-//! A query is answered from what is settled here if that is enough. Else it asks the leader for the tail, and then either has
-//! its answer or waits until stable covers it.
+//! A query is answered from the locally settled state if that suffices. Otherwise it asks the leader for the tail, and
+//! is then answered or waits until stable covers it.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +16,17 @@ use crate::message::ConnId;
 use crate::state::State;
 use crate::{Validity, ensure};
 
-/// What a client wants to know, or to have done.
+/// The operation of a query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Read(SeqNum),
     Next(SeqNum),
     Prev(SeqNum),
     Tail,
-    /// The sum over the records below this number, or below the tail.
+    /// Statistics of the records below this number, or below the tail.
     Stats(SeqNum),
     Trim(SeqNum),
-    /// Of the tag that the query names, whose last number may be forgotten too.
+    /// Trims the query's tag, and optionally forgets its last number.
     TrimTag {
         upto: SeqNum,
         forget: bool,
@@ -41,48 +41,49 @@ pub(crate) struct Query {
     pub(crate) kind: Kind,
     /// Only records with this tag.
     pub(crate) tag: Option<Tag>,
-    /// How long it may wait once the tail is known.
+    /// The deadline that applies once the tail is known.
     pub(crate) until: Time,
-    /// When it is given up.
+    /// The current deadline.
     pub(crate) deadline: Time,
-    /// The tail as the owner knew it, confirmed, and how far the log must be committed for it to hold here.
+    /// The owner's confirmed tail, and the lsn that must be committed before it is valid here.
     pub(crate) tail: Option<(SeqNum, Lsn)>,
-    /// What the current leader was asked on its behalf.
+    /// The request that was sent to the current leader for this query.
     pub(crate) requested: Option<Requested>,
-    /// A search for the next record has found none below this. Of a sum: where its last read began.
+    /// A search for the next record has found none below this number. For statistics: the start of the last read.
     pub(crate) searched: SeqNum,
-    /// How often a search found only invisible records: the more often, the more it reads at once. Of a sum: its reads.
+    /// The number of reads that found only invisible records; each makes the next read larger. For statistics: the
+    /// number of reads.
     pub(crate) skips: u32,
 }
 
-/// What a leader was asked.
+/// The kind of request that was sent to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Requested {
     Tail,
     Trim,
 }
 
-/// What becomes of a query.
+/// The next step for a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// That is the answer.
+    /// Send this answer.
     Answer(Answer),
     /// The answer is the record of this number.
     Fetch(SeqNum),
-    /// The answer follows from what the store has from here on, up to but not including there.
+    /// The answer depends on the store's records in `from..upto`.
     Search { from: SeqNum, upto: SeqNum },
     /// The leader must write a trim.
     Trim(SeqNum),
-    /// This trim of a tag is to be noted.
+    /// The leader must write this note, which trims a tag.
     TrimTag(Note),
-    /// Nothing can be said before the tail is known.
+    /// The query needs the tail.
     NeedTail,
     /// The answer will be known when stable moves.
     Wait,
 }
 
 impl Verdict {
-    /// Whether the query needs nothing more but the store.
+    /// Whether the query can finish with at most a read of the store.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Self::Answer(_) | Self::Fetch(_) | Self::Search { .. })
     }
@@ -97,21 +98,29 @@ impl Query {
     pub(super) fn verdict(&self, state: &State) -> Verdict {
         let unknown = ColorState::new(self.color);
         let color = state.colors.get(self.color).unwrap_or(&unknown);
-        let judge = |waits| self.judge(color, state.log.commit(), state.log.open_trim(self.color), waits);
-        let Some((number, decision, is_late)) = state.undecided.first(self.color) else { return judge(None) };
-        match judge(Some(number)) {
-            // Nothing but the decision is in the way, and has been for long.
-            Verdict::Wait | Verdict::NeedTail if is_late && judge(None).is_final() => {
+        let evaluate = |first_pending| {
+            self.evaluate(color, state.log.commit(), state.log.uncommitted_trim(self.color), first_pending)
+        };
+        let Some((number, decision, is_overdue)) = state.undecided.first(self.color) else { return evaluate(None) };
+        match evaluate(Some(number)) {
+            // Only an overdue decision blocks the query.
+            Verdict::Wait | Verdict::NeedTail if is_overdue && evaluate(None).is_final() => {
                 Verdict::Answer(Answer::Pending { id: self.caller.1, number, decision })
             }
             verdict => verdict,
         }
     }
 
-    /// What `color` says to the query. `coming`: a trim of it that is not committed. `waits`: its first number that waits for a
-    /// decision; no reader gets that or passes it by.
-    fn judge(&self, color: &ColorState, commit: Lsn, coming: Option<SeqNum>, waits: Option<SeqNum>) -> Verdict {
-        let stable = waits.map_or(color.stable(), |waits| color.stable().min(waits));
+    /// Evaluates the query against `color`. `trim_in_flight` is the color's highest uncommitted trim. `first_pending`
+    /// is its first number that waits for a decision, which no reader gets or skips.
+    fn evaluate(
+        &self,
+        color: &ColorState,
+        commit: Lsn,
+        trim_in_flight: Option<SeqNum>,
+        first_pending: Option<SeqNum>,
+    ) -> Verdict {
+        let stable = first_pending.map_or(color.stable(), |first_pending| color.stable().min(first_pending));
         let id = self.caller.1;
         let tail = match self.tail {
             Some((_, after)) if commit < after => return Verdict::Wait,
@@ -120,7 +129,7 @@ impl Query {
         match self.kind {
             Kind::Read(n) => match color.status_of(n) {
                 NumberStatus::Trimmed(point) => Verdict::Answer(Answer::Trimmed { id, point }),
-                NumberStatus::Record if waits.is_some_and(|waits| waits <= n) => Verdict::Wait,
+                NumberStatus::Record if first_pending.is_some_and(|first_pending| first_pending <= n) => Verdict::Wait,
                 NumberStatus::Record => Verdict::Fetch(n),
                 NumberStatus::Settled => Verdict::Search { from: n, upto: n.above() },
                 NumberStatus::Hole => Verdict::Answer(Answer::Hole { id }),
@@ -134,20 +143,20 @@ impl Query {
                 if let Some(point) = color.trim_point().filter(|point| *point >= from) {
                     return Verdict::Answer(Answer::Trimmed { id, point });
                 }
-                let here = match color {
+                let local_verdict = match color {
                     ColorState::Narrow(state) if self.tag.is_none() => {
                         state.next_record(from.max(self.searched)).filter(|next| *next < stable).map(Verdict::Fetch)
                     }
-                    // What the store has may begin behind what is trimmed, or not.
-                    _ if Some(from) <= coming => return Verdict::Wait,
-                    // Looking again with each number that settles would lose the tail on its way.
+                    // The store may or may not have applied the trim already.
+                    _ if Some(from) <= trim_in_flight => return Verdict::Wait,
+                    // Searching again whenever a number settles would lose the tail that is in flight.
                     _ if tail.is_none() && self.requested == Some(Requested::Tail) => None,
                     _ => {
                         let from = from.max(self.searched);
                         (from < stable).then_some(Verdict::Search { from, upto: stable })
                     }
                 };
-                match (here, tail) {
+                match (local_verdict, tail) {
                     (Some(verdict), _) => verdict,
                     (None, None) => Verdict::NeedTail,
                     (None, Some(tail)) if from >= tail || stable >= tail => {
@@ -160,14 +169,14 @@ impl Query {
                 if stable <= upto && tail.is_none_or(|tail| stable < tail) {
                     return if tail.is_none() { Verdict::NeedTail } else { Verdict::Wait };
                 }
-                let here = match color {
+                let local_verdict = match color {
                     ColorState::Narrow(state) if self.tag.is_none() => {
                         state.prev_record(upto.min(before(stable))).map(Verdict::Fetch)
                     }
                     _ if color.trim_point().is_some_and(|point| upto <= point) => None,
                     _ => Some(Verdict::Search { from: SeqNum::MIN, upto: stable.min(upto.above()) }),
                 };
-                here.unwrap_or(Verdict::Answer(match color.trim_point() {
+                local_verdict.unwrap_or(Verdict::Answer(match color.trim_point() {
                     Some(point) => Answer::Trimmed { id, point },
                     None => Answer::NothingBefore { id },
                 }))
@@ -195,7 +204,7 @@ impl Query {
         }
     }
 
-    /// What becomes of a trim, which must end below the tail.
+    /// The verdict on a trim, which must end below the tail.
     fn trim(&self, upto: SeqNum, trim: Verdict, stable: SeqNum, tail: Option<SeqNum>) -> Verdict {
         match tail {
             _ if upto < stable => trim,
@@ -207,11 +216,12 @@ impl Query {
         }
     }
 
-    /// The answer when the deadline has passed: nothing is wrong, it takes longer. `stable`: that of the color.
+    /// The answer to a query whose deadline has passed, which is not an error. `stable` is the color's stable mark.
     pub(crate) fn give_up(&self, stable: SeqNum) -> Answer {
         let id = self.caller.1;
         match (self.kind, self.tail) {
-            // The client asks other shards too, and takes it that nothing below is here.
+            // The client merges this with other shards' answers, and assumes that this shard has no record below the
+            // tail.
             (Kind::Next(from), Some((tail, _))) if self.color.is_wide() => {
                 let tail = tail.min(stable).min(self.searched.max(from));
                 Answer::NotYet { id, tail }
@@ -264,7 +274,7 @@ impl Queries {
         self.all.get_mut(&id)
     }
 
-    /// The leader's answer: from now on the query waits no longer than its client allowed. Returns its color.
+    /// Stores the leader's tail, after which the client's own deadline applies. Returns the query's color.
     pub(crate) fn set_tail(&mut self, id: u64, tail: SeqNum, after: Lsn) -> Option<Color> {
         let query = self.all.get_mut(&id)?;
         query.tail = Some((tail, after));
@@ -276,13 +286,13 @@ impl Queries {
         Some(query.color)
     }
 
-    /// A query's color and tail, if that holds at `commit`.
+    /// A query's color and tail, if the tail is valid at `commit`.
     pub(crate) fn tail(&self, id: u64, commit: Lsn) -> Option<(Color, SeqNum)> {
         let query = self.all.get(&id)?;
         query.tail.filter(|(_, after)| *after <= commit).map(|(tail, _)| (query.color, tail))
     }
 
-    /// Oldest first.
+    /// The ids of all queries, oldest first.
     pub(super) fn ids(&self) -> Vec<u64> {
         let mut ids: Vec<_> = self.all.keys().copied().collect();
         ids.sort_unstable();

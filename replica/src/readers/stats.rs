@@ -1,7 +1,8 @@
-//! What a color holds: its records are counted as a reader would get them, and the sums are kept by ranges of numbers.
+//! Statistics of a color: its visible records are counted on demand, and the sums are cached by ranges of numbers.
 //!
-//! So a query reads only what no range covers: new records, and the rest of a range that a trim has cut. Appends pay nothing for
-//! it, and no sum is stored that could differ from the records. A query reads a bounded amount; its client asks again for more.
+//! A query therefore reads only what no range covers: new records, and the rest of a range that a trim has cut. Appends
+//! pay nothing, and no stored sum can differ from the records. Each query reads a bounded amount, and its client asks
+//! again to continue.
 
 use std::ops::Range;
 
@@ -20,17 +21,17 @@ const READ_LIMIT: Limit = (4096, 1 << 20);
 const MAX_READS: u32 = 4;
 /// The most chunks of a color.
 const MAX_CHUNKS: usize = 256;
-/// What it takes to read a record, beside its payload, in bytes.
+/// The cost of reading a record in addition to its payload, in bytes.
 const RECORD_COST: u64 = 256;
-/// Neighbours that cost no more than this to read again are one chunk.
-const SMALL_COST: u64 = 1 << 20;
+/// Adjacent chunks are merged if rereading both costs at most this.
+const MERGE_COST: u64 = 1 << 20;
 
-/// The sum over all records that readers get of some numbers.
+/// The sum over the visible records in a range of numbers.
 #[derive(Clone, Debug)]
 struct Chunk {
     numbers: Range<SeqNum>,
     tally: Tally,
-    /// Some of them have tags, and may go with a trim of those.
+    /// Some records have tags, so a tag's trim may remove them.
     is_tagged: bool,
 }
 
@@ -40,7 +41,7 @@ impl Chunk {
     }
 }
 
-/// The chunks of one color, ascending and apart.
+/// The chunks of one color, ascending and disjoint.
 #[derive(Debug, Default)]
 struct Chunks(Vec<Chunk>);
 
@@ -58,7 +59,7 @@ impl Chunks {
         (start < end).then_some(start..end)
     }
 
-    /// Counts `records`, which are all that there are of `numbers`, as far as another query has not.
+    /// Counts `records`, which are all records in `numbers`, except those that another query has counted.
     fn add(&mut self, numbers: Range<SeqNum>, records: &Records) {
         let Some(numbers) = self.gap(numbers) else { return };
         let (mut tally, mut is_tagged) = (Tally::default(), false);
@@ -69,7 +70,7 @@ impl Chunks {
         let at = self.0.partition_point(|chunk| chunk.numbers.start < numbers.start);
         self.0.insert(at, Chunk { numbers, tally, is_tagged });
         for at in [at + 1, at] {
-            if self.joint_cost(at).is_some_and(|cost| cost <= SMALL_COST) {
+            if self.joint_cost(at).is_some_and(|cost| cost <= MERGE_COST) {
                 self.join(at);
             }
         }
@@ -92,9 +93,10 @@ impl Chunks {
         before.is_tagged |= chunk.is_tagged;
     }
 
-    /// Joins the two that are smallest beside all before them: chunks stay small where the next trim will cut.
+    /// Merges the two adjacent chunks that are smallest relative to all before them, so that chunks stay small where
+    /// the next trim will cut.
     fn shrink(&mut self) {
-        let (mut before, mut shares) = (SMALL_COST, Vec::new());
+        let (mut before, mut shares) = (MERGE_COST, Vec::new());
         for (at, chunk) in self.0.iter().enumerate() {
             before += chunk.cost();
             shares.extend(self.joint_cost(at).map(|cost| ((u128::from(cost) << 32) / u128::from(before), at)));
@@ -110,19 +112,19 @@ impl Chunks {
     }
 }
 
-/// What was counted of each color that somebody has asked about.
+/// The cached sums of each color that has been queried.
 #[derive(Debug, Default)]
 pub(crate) struct Tallies(FxHashMap<Color, Chunks>);
 
 impl Tallies {
-    /// A color is trimmed up to and including `upto`.
+    /// Discards the sums affected by a trim up to and including `upto`.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
         self.discard(color, |chunk| {
             chunk.numbers.end <= upto.above() || chunk.tally.first.is_some_and(|(first, _)| first <= upto)
         });
     }
 
-    /// A tag of a color is trimmed up to and including `upto`, and was up to `before`.
+    /// Discards the sums affected by moving a tag's inclusive trim point from `before` to `upto`.
     pub(crate) fn trim_tag(&mut self, color: Color, before: Option<SeqNum>, upto: SeqNum) {
         let trimmed = before.map_or(SeqNum::MIN, SeqNum::above)..upto.above();
         self.discard(color, |Chunk { numbers, is_tagged, .. }| {
@@ -140,17 +142,20 @@ impl Tallies {
 }
 
 impl ReadHandler<'_> {
-    /// Answers a query for the sum below `upto`, all of which is settled, or reads on for it.
+    /// Answers a query for the sum below `upto`, all of which is settled, or starts its next read.
     pub(super) fn count(&mut self, mut query: Query, upto: SeqNum) {
-        let (color, (conn, id), none) = (query.color, query.caller, Chunks::default());
-        let chunks = self.readers.tallies.0.get(&color).unwrap_or(&none);
-        // Another query may have come further. The sum is of all up to there then, so no gap may be left in that.
+        let color = query.color;
+        let (conn, id) = query.caller;
+        let no_chunks = Chunks::default();
+        let chunks = self.readers.tallies.0.get(&color).unwrap_or(&no_chunks);
+        // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
         let upto = chunks.0.last().map_or(upto, |last| upto.max(last.numbers.end));
-        let report = match chunks.gap(self.untrimmed(color)..upto) {
+        let report = match chunks.gap(self.first_untrimmed(color)..upto) {
             None => StatsReport::Counted(chunks.total()),
             Some(_) if query.skips >= MAX_READS => StatsReport::Counting(upto),
             Some(gap) => {
-                (query.searched, query.skips) = (gap.start, query.skips + 1);
+                query.searched = gap.start;
+                query.skips += 1;
                 let fetch = self.io.fetch(color, None, gap.clone(), READ_LIMIT);
                 return self.readers.start_fetch(fetch, ClientFetch::Search { query, upto: gap.end });
             }
@@ -158,16 +163,16 @@ impl ReadHandler<'_> {
         self.io.answer(conn, report.to_answer(id));
     }
 
-    /// What [`Self::count`] found below `upto`.
+    /// Handles the records that [`Self::count`] read below `upto`.
     pub(super) fn on_counted(&mut self, query: Query, upto: SeqNum, records: Records) {
         let color = query.color;
         let end = records.last().map_or(upto, |(last, _)| upto.min(last.above()));
-        let numbers = query.searched.max(self.untrimmed(color))..end;
+        let numbers = query.searched.max(self.first_untrimmed(color))..end;
         self.readers.tallies.0.entry(color).or_default().add(numbers, &self.state.visible(color, None, records));
         self.serve(query);
     }
 
-    fn untrimmed(&self, color: Color) -> SeqNum {
+    fn first_untrimmed(&self, color: Color) -> SeqNum {
         self.state.colors.trim_point(color).map_or(SeqNum::MIN, SeqNum::above)
     }
 }
@@ -212,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_of_a_tag_has_only_tagged_records_since_its_last_trim_read_again() {
+    fn a_tag_trim_rereads_only_tagged_records_since_the_previous_trim() {
         let payload = bytes::Bytes::from(vec![0; 1 << 20]);
         for (tags, reads) in [(Vec::new(), 0), (vec![Tag::new("t").unwrap()], 3)] {
             let (mut tallies, record) = (Tallies::default(), Record::with_tags(payload.clone(), tags).unwrap());
@@ -223,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_queries_have_read_counts_once() {
+    fn records_read_by_two_queries_are_counted_once() {
         let records: Records = (0..6).map(|raw| (n(raw), Record::new("x").unwrap())).collect();
         let mut chunks = Chunks::default();
         for numbers in [n(0)..n(3), n(0)..n(3), n(0)..n(5), n(1)..n(2)] {

@@ -15,26 +15,26 @@ use crate::message::{ConnId, Records};
 
 /// The most records, and bytes of them, in one delivery.
 pub(super) const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
-/// Numbers without a record of its tag that a subscriber is told of at once.
-const STRETCH: u64 = 4096;
+/// A subscriber to a tag gets an empty delivery only after this many numbers without a matching record.
+const PROGRESS_INTERVAL: u64 = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
     pub(super) color: Color,
     /// Only records with this tag.
     pub(super) tag: Option<Tag>,
-    /// Everything below was delivered, or is not there.
+    /// The next number to deliver.
     next: SeqNum,
-    /// The subscriber knows so of everything below this.
+    /// The value of `next` that was last sent to the subscriber.
     announced: SeqNum,
-    /// Bytes that may be sent. Below zero after a record that was larger than what was left.
+    /// The bytes that may be sent. Negative after a record that exceeded the remaining credit.
     credit: i64,
     pub(super) is_fetching: bool,
-    /// It waits for its turn to read.
+    /// The subscription waits for its turn to read.
     pub(super) is_queued: bool,
-    /// The subscriber knows that this number waits for a decision.
+    /// The pending number that the subscriber was last told of.
     undecided: Option<SeqNum>,
-    /// Records with one of these tags go without their payloads.
+    /// Records with one of these tags are sent without their payloads.
     pub(crate) omitted: Vec<Tag>,
 }
 
@@ -44,13 +44,14 @@ impl Subscription {
         self.credit = (self.credit + bytes.min(max) as i64).min(max as i64);
     }
 
-    /// Sends all records that there are below `upto`, and takes them off the credit.
+    /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
     fn send(&mut self, (conn, id): Caller, mut records: Records, upto: SeqNum, io: &mut Io) {
         for (_, record) in &mut records {
             record.omit_payload_of(&self.omitted);
             self.credit -= delivered_cost(record) as i64;
         }
-        (self.next, self.announced) = (upto, upto);
+        self.next = upto;
+        self.announced = upto;
         io.answer(conn, Answer::Delivered { id, records, upto });
     }
 }
@@ -113,9 +114,10 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Sends a subscription what it may have now.
+    /// Sends a subscription the records that are available, within its credit.
     pub(crate) fn feed(&mut self, caller: Caller) {
-        let (state, (conn, id)) = (self.state, caller);
+        let state = self.state;
+        let (conn, id) = caller;
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         let Some(color) = state.colors.get(subscription.color) else { return };
         if subscription.is_fetching || subscription.credit <= 0 || subscription.is_queued {
@@ -167,14 +169,15 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// What a fetch for a subscription found below `upto`.
+    /// Handles the records that a subscription's fetch found below `upto`.
     pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, records: Records) {
         let state = self.state;
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         subscription.is_fetching = false;
         let (color, next) = (subscription.color, subscription.next);
         let is_search = color.is_wide() || subscription.tag.is_some();
-        // After a trim it is not known what was between two of the records: the subscriber is told so, and they are read again.
+        // After a trim, records may be missing between those that were read. Tell the subscriber of the trim, and read
+        // again.
         if Some(next) <= if is_search { state.trim_horizon(color) } else { state.colors.trim_point(color) } {
             return self.feed(caller);
         }
@@ -184,22 +187,23 @@ impl ReadHandler<'_> {
         let next_in_range = |from| next_record(from).filter(|number| *number < upto);
         if is_search {
             subscription.next = read_upto.unwrap_or(upto);
-            // A tag that is seldom written to in a color that often is costs no message for each of the other records.
-            let is_near = subscription.next.to_raw() < subscription.announced.to_raw().saturating_add(STRETCH);
+            // A rare tag in a busy color must not cost a message for each of the other records.
+            let is_near =
+                subscription.next.to_raw() < subscription.announced.to_raw().saturating_add(PROGRESS_INTERVAL);
             if !(subscription.tag.is_some() && records.is_empty() && is_near) {
                 subscription.send(caller, records, subscription.next, self.io);
             }
         } else if let Some(end) = read_upto {
-            // Where nothing but holes follows, it is through to the end of what it asked for.
+            // If only holes follow, the delivery covers the whole requested range.
             subscription.send(caller, records, next_in_range(end).map_or(upto, |_| end), self.io);
         } else if next_record(next).is_some_and(|missing| state.log.will_trim(color, missing)) {
             // The trim will wake it.
             return;
         } else if next_in_range(next).is_some() {
-            // Up to there all may be trimmed under their tags, and given up by the store.
+            // Records up to there may be trimmed under their tags, and discarded by the store.
             match next_in_range(state.tags.may_lack_upto(color).map_or(next, |gone| gone.above().max(next))) {
                 None => subscription.send(caller, Vec::new(), upto, self.io),
-                Some(lost) if Some(lost) <= state.log.open_tag_trim(color) => return,
+                Some(lost) if Some(lost) <= state.log.uncommitted_tag_trim(color) => return,
                 Some(lost) => {
                     return self.fail(&ClientFetch::Subscription { caller, upto }, self.not_found(color, lost));
                 }

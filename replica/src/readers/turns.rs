@@ -1,7 +1,8 @@
-//! What is read for each client: a few reads at a time, and none while it does not take what it is sent. So a client costs
-//! its connection's bound and those few, whatever it asks for: what waits here has no records yet.
+//! Backpressure for readers: each client has a few reads in flight, and starts none while its send queue is full.
+//! Queued requests hold no records, so a client's memory is bounded by its send queue and those reads, whatever it
+//! requests.
 //!
-//! It relies on the engine to say when a client is full, and when it has room again.
+//! The engine reports when a client's send queue fills and drains.
 
 use std::collections::VecDeque;
 
@@ -12,10 +13,10 @@ use super::query::Query;
 use crate::io::Caller;
 use crate::message::ConnId;
 
-/// Reads of the store that are under way for one client.
+/// The maximum number of store reads in flight for one client.
 const MAX_READS: usize = 8;
 
-/// What waits to be read.
+/// A request that waits for its turn to read.
 #[derive(Debug)]
 pub(crate) enum Turn {
     Query(Box<Query>),
@@ -24,13 +25,13 @@ pub(crate) enum Turn {
 
 #[derive(Debug, Default)]
 struct Client {
-    reading: usize,
+    reads_in_flight: usize,
     is_full: bool,
     /// Oldest first.
     waiting: VecDeque<Turn>,
 }
 
-/// The clients that something is read for, or that are full.
+/// The clients that have reads in flight or queued, or whose send queue is full.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     clients: FxHashMap<ConnId, Client>,
@@ -38,59 +39,59 @@ pub(crate) struct Turns {
 
 impl Client {
     fn may_read(&self) -> bool {
-        !self.is_full && self.reading < MAX_READS
+        !self.is_full && self.reads_in_flight < MAX_READS
     }
 }
 
 impl Turns {
-    /// Whether something may be read for this client now.
+    /// Whether a read may start for this client.
     pub(crate) fn may_read(&self, client: ConnId) -> bool {
         self.clients.get(&client).is_none_or(Client::may_read)
     }
 
-    /// Something waits until [`Turns::next`] gives it back.
+    /// Queues a request until [`Turns::next`] returns it.
     pub(crate) fn wait(&mut self, client: ConnId, turn: Turn) {
         self.clients.entry(client).or_default().waiting.push_back(turn);
     }
 
-    /// How much waits for its turn.
+    /// The number of the client's queued requests.
     pub(crate) fn queued(&self, client: ConnId) -> usize {
         self.clients.get(&client).map_or(0, |client| client.waiting.len())
     }
 
-    /// What waited longest, if it may be read now.
+    /// Removes the client's oldest queued request, if a read may start.
     pub(crate) fn next(&mut self, client: ConnId) -> Option<Turn> {
         self.clients.get_mut(&client).filter(|client| client.may_read())?.waiting.pop_front()
     }
 
-    /// A read begins.
+    /// Counts a read as in flight.
     pub(crate) fn begin(&mut self, client: ConnId) {
-        self.clients.entry(client).or_default().reading += 1;
+        self.clients.entry(client).or_default().reads_in_flight += 1;
     }
 
-    /// A read has ended. Others may begin.
+    /// Counts a read as finished, so that another may start.
     pub(crate) fn end(&mut self, client: ConnId) {
-        self.change(client, |client| client.reading = client.reading.saturating_sub(1));
+        self.change(client, |client| client.reads_in_flight = client.reads_in_flight.saturating_sub(1));
     }
 
-    /// The client does not take what it is sent, or does again.
+    /// Records whether the client's send queue is full.
     pub(crate) fn set_full(&mut self, client: ConnId, is_full: bool) {
         self.change(client, |client| client.is_full = is_full);
     }
 
-    /// A subscription is over.
+    /// Removes an ended subscription from the queue.
     pub(crate) fn forget(&mut self, (client, id): Caller) {
         self.change(client, |client| {
             client.waiting.retain(|turn| !matches!(turn, Turn::Subscription(other) if *other == id));
         });
     }
 
-    /// A client is gone.
+    /// Forgets a disconnected client.
     pub(crate) fn disconnect(&mut self, client: ConnId) {
         self.clients.remove(&client);
     }
 
-    /// Forgets everything that waits. Returns the queries of it, with the clients in order.
+    /// Empties all queues. Returns the callers of the queries, sorted by connection.
     pub(crate) fn take_queries(&mut self) -> Vec<Caller> {
         let turns = self.clients.values_mut().flat_map(|client| client.waiting.drain(..));
         let queries = turns.filter_map(|turn| if let Turn::Query(query) = turn { Some(query.caller) } else { None });
@@ -99,11 +100,11 @@ impl Turns {
         callers
     }
 
-    /// Forgets a client that is idle afterwards.
+    /// Applies `change`, and forgets the client if it is then idle.
     fn change(&mut self, client: ConnId, change: impl FnOnce(&mut Client)) {
         let entry = self.clients.entry(client).or_default();
         change(entry);
-        if entry.reading == 0 && !entry.is_full && entry.waiting.is_empty() {
+        if entry.reads_in_flight == 0 && !entry.is_full && entry.waiting.is_empty() {
             self.clients.remove(&client);
         }
     }

@@ -1,4 +1,5 @@
-//! Whatever arrives, in whatever order, a replica stays valid. The inputs are forged, but mostly plausible, so that a walk gets far.
+//! A replica stays valid under arbitrary inputs in any order. They are random but mostly plausible, so that a walk
+//! reaches deep states.
 
 use flexlog_protocol::Note;
 use flexlog_protocol::media::Room;
@@ -8,7 +9,7 @@ use crate::Summary;
 
 const WIDE: Color = Color::new(Position(0), true, 9).unwrap();
 
-/// A replica, and what its inputs are made of.
+/// A replica, and the state of its input generator.
 struct Walk {
     replica: Replica,
     seed: u64,
@@ -118,7 +119,7 @@ impl Walk {
         Arc::new(Entry { lsn, epoch, body })
     }
 
-    fn of_leader(&mut self) -> ToMember {
+    fn leader_message(&mut self) -> ToMember {
         let commit = Lsn(self.lsn.saturating_sub(self.below(3)));
         match self.below(100) {
             0..=3 => {
@@ -153,7 +154,7 @@ impl Walk {
         }
     }
 
-    fn of_peer(&mut self) -> PeerMessage {
+    fn peer_message(&mut self) -> PeerMessage {
         let (color, copy) = (self.color(), [0, 1, 1 << 63][self.below(3) as usize]);
         match self.below(4) {
             0 => PeerMessage::Pull { token: self.token() },
@@ -162,7 +163,7 @@ impl Walk {
         }
     }
 
-    /// What a peer might answer.
+    /// A plausible answer of a peer.
     fn reply(&mut self, message: PeerMessage) -> Option<PeerMessage> {
         Some(match message {
             PeerMessage::Pull { token } if self.one_in(3) => PeerMessage::NotHere { token },
@@ -229,7 +230,7 @@ impl Walk {
         let from = ConnId(self.below(2));
         Some(match self.below(100) {
             0..=19 => {
-                let message = self.of_leader();
+                let message = self.leader_message();
                 Input::Leader(LeaderEnvelope { leader: leader(self.epoch - u32::from(self.one_in(200))), message })
             }
             20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
@@ -241,7 +242,7 @@ impl Walk {
                 Input::Append { from, request: Arc::new(request) }
             }
             43..=54 => Input::Request { from, request: self.request() },
-            55..=57 => Input::Peer { from: self.peer(), message: self.of_peer() },
+            55..=57 => Input::Peer { from: self.peer(), message: self.peer_message() },
             58..=62 => self.fault(),
             63..=66 => {
                 self.now = self.now.after(self.below(SECOND));
@@ -259,7 +260,7 @@ impl Walk {
             self.writes += u64::from(matches!(output, Output::Persist(_)));
             match output {
                 Output::Persist(Persist::Checkpoint { upto, state }) => self.snapshots.push((*upto, state.clone())),
-                // The leader goes on from what it hears.
+                // The leader continues from the replica's report.
                 Output::ToLeader(LeaderEnvelope {
                     message: ToLeader::Learned { .. } | ToLeader::Sealed(_), ..
                 }) => {
@@ -281,8 +282,8 @@ fn color_of(token: Token) -> Color {
     if token.seq % 4 == 3 { WIDE } else { COLOR }
 }
 
-/// Shows each step to `look`. The checkpoints of earlier walks serve as the snapshots of donors.
-fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
+/// Passes each step to `inspect`. The checkpoints of earlier walks serve as the snapshots of donors.
+fn walk(seeds: u64, mut inspect: impl FnMut(&Replica, Vec<Output>)) {
     let mut snapshots = Vec::new();
     for seed in 0..seeds {
         let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
@@ -293,7 +294,7 @@ fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
         for _ in 0..1000 {
             if let Some(input) = walk.input() {
                 let out = walk.step(input);
-                look(&walk.replica, out);
+                inspect(&walk.replica, out);
             }
         }
         snapshots = walk.snapshots;

@@ -1,4 +1,4 @@
-//! Conditions on appends, what is void, and reading by tag.
+//! Conditional appends, void appends, and reads by tag.
 
 use flexlog_protocol::api::PayloadFilter;
 use flexlog_protocol::{Extended, Guard, Note};
@@ -33,11 +33,11 @@ pub fn run(session: SessionId, first: u64, tokens: u32, number: SeqNum) -> Assig
     Assign { tokens, ..Assign::one(token(session, first), COLOR, number, 1) }
 }
 
-fn said(run: Assign, settled: bool, voids: Vec<(Token, Option<SeqNum>)>) -> Output {
+fn acknowledgement(run: Assign, settled: bool, voids: Vec<(Token, Option<SeqNum>)>) -> Output {
     answer(Answer::Appended(Appended { members: vec![ME], view: view(1), settled, runs: vec![run], voids }))
 }
 
-/// Two that both want to be the first with the tag "a", and one that is behind the first of them; numbered in one entry.
+/// Three appends in one entry: two that both require tag "a" to be unused, and one that follows the first.
 fn contested() -> (Bench, SessionId) {
     let (mut bench, session) = Bench::serving();
     for append in contest(session) {
@@ -48,7 +48,7 @@ fn contested() -> (Bench, SessionId) {
     (bench, session)
 }
 
-/// The member as it comes back, right after a checkpoint or not, and in its view again.
+/// Restarts the member, optionally after a checkpoint, and commits its view again.
 pub fn after_a_crash(mut bench: Bench, with_checkpoint: bool) -> Bench {
     if with_checkpoint {
         bench.step(Input::CheckpointWanted);
@@ -70,25 +70,25 @@ fn contest(session: SessionId) -> [Append; 3] {
 }
 
 #[test]
-fn the_first_of_two_counts_and_the_other_is_nowhere() {
+fn the_loser_of_two_conflicting_appends_is_void_for_all_readers() {
     let (mut bench, session) = contested();
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    let told = bench.fence();
-    assert!(told.contains(&said(run(session, 1, 3, n(1, 0)), false, voids.clone())), "{told:?}");
+    let emitted = bench.fence();
+    assert!(emitted.contains(&acknowledgement(run(session, 1, 3, n(1, 0)), false, voids.clone())), "{emitted:?}");
     bench.commit_all();
     assert_eq!(bench.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
     assert!(matches!(&bench.read(n(1, 2))[..], [Output::Answer { answer: Answer::Record { .. }, .. }]));
     let retry = send(&mut bench, &contest(session)[1]);
-    assert_eq!(retry, [said(run(session, 2, 1, n(1, 1)), true, voids)]);
+    assert_eq!(retry, [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)]);
 
-    // Not under its tags either, and not to who follows.
+    // Reads by tag and subscriptions skip it too.
     let mut next = bench.ask(Request::ReadNext { id: 9, color: COLOR, tag: None, from: n(1, 1), wait_micros: 0 });
     next.extend(bench.fetch());
     assert_eq!(numbers(&next), [n(1, 2)]);
     let all = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
-    let mut told = bench.ask(all);
-    told.extend(bench.fetch());
-    assert_eq!(numbers(&told), [n(1, 0), n(1, 2)]);
+    let mut emitted = bench.ask(all);
+    emitted.extend(bench.fetch());
+    assert_eq!(numbers(&emitted), [n(1, 0), n(1, 2)]);
     bench.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag("b")), upto: n(1, 2), wait_micros: 0 });
     assert_eq!(bench.fetch(), [answer(Answer::NothingBefore { id: 9 })]);
 }
@@ -104,7 +104,7 @@ pub fn numbers(outputs: &[Output]) -> Vec<SeqNum> {
 }
 
 #[test]
-fn it_is_the_same_after_a_crash_with_and_without_a_checkpoint() {
+fn outcomes_survive_a_crash_with_and_without_a_checkpoint() {
     for with_checkpoint in [false, true] {
         let (mut bench, session) = contested();
         bench.fence();
@@ -112,7 +112,7 @@ fn it_is_the_same_after_a_crash_with_and_without_a_checkpoint() {
         let mut bench = after_a_crash(bench, with_checkpoint);
         let voids = vec![(token(session, 2), Some(n(1, 0)))];
         let retry = send(&mut bench, &contest(session)[1]);
-        assert_eq!(retry, [said(run(session, 2, 1, n(1, 1)), true, voids)], "checkpoint: {with_checkpoint}");
+        assert_eq!(retry, [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)], "checkpoint: {with_checkpoint}");
         assert_eq!(bench.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
         // The last number of the tag is known still.
         send(&mut bench, &tagged(session, 4, if_last("a", Some(n(1, 2))), &["a"]));
@@ -120,13 +120,13 @@ fn it_is_the_same_after_a_crash_with_and_without_a_checkpoint() {
         bench.fence();
         bench.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
         let voids = vec![(token(session, 5), Some(n(2, 0)))];
-        let told = bench.fence();
-        assert!(told.contains(&said(run(session, 4, 2, n(2, 0)), false, voids)), "{told:?}");
+        let emitted = bench.fence();
+        assert!(emitted.contains(&acknowledgement(run(session, 4, 2, n(2, 0)), false, voids)), "{emitted:?}");
     }
 }
 
 #[test]
-fn a_tag_that_is_forgotten_has_no_last_number_behind_a_crash_either() {
+fn a_forgotten_tag_stays_forgotten_after_a_crash() {
     for with_checkpoint in [false, true] {
         let (mut bench, session) = contested();
         bench.fence();
@@ -141,13 +141,16 @@ fn a_tag_that_is_forgotten_has_no_last_number_behind_a_crash_either() {
         bench.fence();
         bench.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
         let voids = vec![(token(session, 5), Some(n(2, 0)))];
-        let told = bench.fence();
-        assert!(told.contains(&said(run(session, 4, 2, n(2, 0)), false, voids)), "{with_checkpoint}: {told:?}");
+        let emitted = bench.fence();
+        assert!(
+            emitted.contains(&acknowledgement(run(session, 4, 2, n(2, 0)), false, voids)),
+            "{with_checkpoint}: {emitted:?}"
+        );
     }
 }
 
 #[test]
-fn a_checkpoint_has_nothing_of_what_is_not_committed() {
+fn a_checkpoint_has_no_uncommitted_outcomes() {
     let (mut bench, session) = contested();
     bench.fence();
     bench.step(Input::CheckpointWanted);
@@ -156,15 +159,15 @@ fn a_checkpoint_has_nothing_of_what_is_not_committed() {
     let recovered = Recovered { checkpoint: Some((upto, state)), fence: bench.fence, ..Recovered::default() };
     let mut bench = Bench { appends: bench.appends, ..Bench::over(recovered) };
     bench.seal(2);
-    // Of these three another one is numbered first.
+    // This time another of the three is numbered first.
     for append in contest(session) {
         send(&mut bench, &append);
     }
     bench.fence();
     bench.commit(Body::NewView(view(1)));
     bench.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
-    let told = bench.fence();
-    let voids = told.iter().find_map(|output| match output {
+    let emitted = bench.fence();
+    let voids = emitted.iter().find_map(|output| match output {
         Output::Answer { answer: Answer::Appended(appended), .. } => Some(appended.voids.clone()),
         _ => None,
     });
@@ -172,7 +175,7 @@ fn a_checkpoint_has_nothing_of_what_is_not_committed() {
 }
 
 #[test]
-fn what_is_taken_back_is_looked_at_anew_when_it_is_numbered_again() {
+fn a_truncated_append_is_evaluated_again_when_it_is_renumbered() {
     let (mut member, _) = Bench::serving();
     let (mut learner, session) = contested();
     learner.fence();
@@ -180,53 +183,53 @@ fn what_is_taken_back_is_looked_at_anew_when_it_is_numbered_again() {
     member.commit(Body::NewView(view(2)));
     member.know_color();
     learner.seal(2);
-    let told = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, told);
+    let emitted = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, emitted);
     learner.fence();
     learner.lsn = member.lsn;
     learner.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
     let voids = vec![(token(session, 1), Some(n(2, 0)))];
-    let told = learner.fence();
-    let found = told.iter().any(
+    let emitted = learner.fence();
+    let found = emitted.iter().any(
         |output| matches!(output, Output::Answer { answer: Answer::Appended(appended), .. } if appended.voids == voids),
     );
-    assert!(found, "{told:?}");
+    assert!(found, "{emitted:?}");
 }
 
 #[test]
-fn a_learner_knows_the_last_numbers_of_tags_and_what_came_of_appends() {
+fn a_learner_copies_last_numbers_of_tags_and_outcomes() {
     let (mut member, session) = contested();
     member.fence();
     member.commit_all();
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let told = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, told);
+    let emitted = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, emitted);
     learner.fence();
     learner.fence();
     learner.lsn = member.lsn;
     learner.commit(Body::NewView(view(1)));
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    assert_eq!(send(&mut learner, &contest(session)[1]), [said(run(session, 2, 1, n(1, 1)), true, voids)]);
+    assert_eq!(send(&mut learner, &contest(session)[1]), [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)]);
     send(&mut learner, &tagged(session, 4, if_last("a", Some(n(1, 1))), &["a"]));
     learner.fence();
     learner.write(Body::Assign(vec![run(session, 4, 1, n(1, 3))]));
     let voids = vec![(token(session, 4), Some(n(1, 2)))];
-    let told = learner.fence();
-    assert!(told.contains(&said(run(session, 4, 1, n(1, 3)), false, voids)), "{told:?}");
+    let emitted = learner.fence();
+    assert!(emitted.contains(&acknowledgement(run(session, 4, 1, n(1, 3)), false, voids)), "{emitted:?}");
 }
 
 #[test]
-fn one_who_lacks_the_append_hears_its_condition() {
+fn a_pulled_append_includes_its_condition() {
     let (mut bench, session) = contested();
-    // Until its segment is given up, what is void can be had.
+    // A void append can be read until its segment is reused.
     bench.keeps = true;
     bench.fence();
     let whole = contest(session)[1].clone();
     let mut asked = bench.step(peer(PeerMessage::Pull { token: token(session, 2) }));
     asked.extend(bench.fetch());
     assert_eq!(asked, [Output::ToPeer { to: OTHER, message: PeerMessage::Pulled(Arc::new(whole.clone())) }]);
-    // By its numbers, when its client has given it up before it was settled.
+    // It is copied by its numbers if its client gave it up before it was settled.
     let low = AppendRequest { low: 4, ..request_of(&tagged(session, 4, None, &[])) };
     bench.step(Input::Append { from: CLIENT, request: Arc::new(low) });
     let asked = bench.step(peer(PeerMessage::Pull { token: token(session, 2) }));
@@ -246,7 +249,7 @@ fn one_who_lacks_the_append_hears_its_condition() {
     assert_eq!((condition.as_ref(), records.len()), (whole.guard(), 1));
     bench.commit_all();
     assert_eq!(copied(&mut bench), (condition.clone(), records.clone()));
-    // Long after, a learner copies what came of everything.
+    // Much later, a learner has to copy a snapshot with the outcomes.
     let (_, state) = {
         bench.step(Input::CheckpointWanted);
         bench.fence();
@@ -269,14 +272,14 @@ fn one_who_lacks_the_append_hears_its_condition() {
     other.step(peer(copied));
     other.fence();
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    let told = other.fence();
+    let emitted = other.fence();
     let void =
         |output: &Output| matches!(output, Output::Answer { answer: Answer::Appended(it), .. } if it.voids == voids);
-    assert!(told.iter().any(void), "{told:?}");
+    assert!(emitted.iter().any(void), "{emitted:?}");
 }
 
 #[test]
-fn a_condition_holds_or_not_though_its_client_has_given_it_up() {
+fn a_condition_is_evaluated_after_its_client_has_given_up() {
     let (mut bench, session) = Bench::serving();
     send(&mut bench, &tagged(session, 1, None, &["a"]));
     send(&mut bench, &tagged(session, 5, if_last("a", None), &[]));
@@ -306,22 +309,22 @@ fn the_same_number_of_another_color_is_not_void() {
         Assign { color: other, ..run(session, 2, 1, n(1, 0)) },
     ]));
     assert_eq!(bench.read(n(1, 0)), [answer(Answer::Hole { id: 9 })]);
-    let mut told = bench.ask(Request::Read { id: 9, color: other, number: n(1, 0), wait_micros: 0 });
-    told.extend(bench.fetch());
-    assert_eq!(numbers(&told), [n(1, 0)]);
+    let mut emitted = bench.ask(Request::Read { id: 9, color: other, number: n(1, 0), wait_micros: 0 });
+    emitted.extend(bench.fetch());
+    assert_eq!(numbers(&emitted), [n(1, 0)]);
 }
 
 #[test]
-fn what_is_void_is_not_shown_to_who_has_read_it_before_a_trim() {
+fn a_void_record_fetched_before_a_trim_is_not_delivered() {
     let (mut bench, _) = contested();
     bench.fence();
     bench.commit_all();
     let all = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
     assert_eq!(bench.ask(all), []);
     bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
-    let told = bench.fetch();
-    assert_eq!(told[0], answer(Answer::Trimmed { id: 9, point: n(1, 1) }));
-    assert_eq!(numbers(&told), [n(1, 2)]);
+    let emitted = bench.fetch();
+    assert_eq!(emitted[0], answer(Answer::Trimmed { id: 9, point: n(1, 1) }));
+    assert_eq!(numbers(&emitted), [n(1, 2)]);
 }
 
 #[test]
@@ -333,8 +336,8 @@ fn a_condition_on_the_tail_needs_no_tag() {
     bench.fence();
     bench.write(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
     let voids = vec![(token(session, 2), Some(n(1, 1)))];
-    let told = bench.fence();
-    assert!(told.contains(&said(run(session, 1, 2, n(1, 0)), false, voids)), "{told:?}");
+    let emitted = bench.fence();
+    assert!(emitted.contains(&acknowledgement(run(session, 1, 2, n(1, 0)), false, voids)), "{emitted:?}");
 }
 
 #[test]
@@ -347,7 +350,7 @@ fn a_condition_on_a_tag_is_refused_in_a_color_on_several_shards() {
 }
 
 #[test]
-fn reads_by_tag_pass_by_what_does_not_have_it() {
+fn reads_by_tag_skip_other_records() {
     let (mut bench, session) = Bench::serving();
     for (seq, tags) in (1..).zip([&["a"][..], &["b"], &["a", "b"], &[]]) {
         send(&mut bench, &tagged(session, seq, None, tags));
@@ -356,9 +359,9 @@ fn reads_by_tag_pass_by_what_does_not_have_it() {
     bench.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
     let mut next = |name, from| {
         let request = Request::ReadNext { id: 9, color: COLOR, tag: Some(tag(name)), from, wait_micros: 0 };
-        let mut told = bench.ask(request);
-        told.extend(bench.fetch());
-        told
+        let mut emitted = bench.ask(request);
+        emitted.extend(bench.fetch());
+        emitted
     };
     assert_eq!(numbers(&next("a", n(1, 1))), [n(1, 2)]);
     assert_eq!(numbers(&next("b", n(1, 0))), [n(1, 1)]);
@@ -366,9 +369,9 @@ fn reads_by_tag_pass_by_what_does_not_have_it() {
     assert_eq!(bench.tail(&none, n(1, 4)), [answer(Answer::NotYet { id: 9, tail: n(1, 4) })]);
     let mut prev = |name, upto| {
         let request = Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag(name)), upto, wait_micros: 0 };
-        let mut told = bench.ask(request);
-        told.extend(bench.fetch());
-        told
+        let mut emitted = bench.ask(request);
+        emitted.extend(bench.fetch());
+        emitted
     };
     assert_eq!(numbers(&prev("a", n(1, 1))), [n(1, 0)]);
     assert_eq!(numbers(&prev("b", n(1, 3))), [n(1, 2)]);
@@ -376,28 +379,28 @@ fn reads_by_tag_pass_by_what_does_not_have_it() {
 }
 
 #[test]
-fn a_subscription_by_tag_is_told_how_far_it_is_only_now_and_then() {
+fn a_subscription_by_tag_reports_progress_only_at_intervals() {
     let (mut bench, session) = Bench::serving();
     let request = Request::Subscribe { id: 9, color: COLOR, tag: Some(tag("a")), from: n(1, 0), credit: 1 << 20 };
     assert_eq!(bench.ask(request), []);
-    let mut told = Vec::new();
+    let mut emitted = Vec::new();
     let mut number = |bench: &mut Bench, seq: u64, tags: &[&'static str]| {
         let low = AppendRequest { low: seq, ..request_of(&tagged(session, seq, None, tags)) };
         bench.step(Input::Append { from: CLIENT, request: Arc::new(low) });
         bench.fence();
         bench.commit(Body::Assign(vec![run(session, seq, 1, n(1, seq as u32 - 1))]));
-        told.extend(bench.fetch());
+        emitted.extend(bench.fetch());
     };
     for seq in 1..=5000 {
         number(&mut bench, seq, &["b"]);
     }
     number(&mut bench, 5001, &["a"]);
-    assert_eq!(numbers(&told), [n(1, 5000)]);
+    assert_eq!(numbers(&emitted), [n(1, 5000)]);
     let upto = |output: &Output| match output {
         Output::Answer { answer: Answer::Delivered { upto, .. }, .. } => Some(*upto),
         _ => None,
     };
-    let uptos: Vec<_> = told.iter().filter_map(upto).collect();
+    let uptos: Vec<_> = emitted.iter().filter_map(upto).collect();
     assert_eq!(uptos, [n(1, 4096), n(1, 5001)]);
 }
 
@@ -422,7 +425,7 @@ fn a_chain_survives_a_restart_and_ends_at_a_gap() {
             bench.fence();
             bench.commit(Body::Assign(vec![run(session, seq, 1, number)]));
             let voids = if counts { vec![] } else { vec![(append.token(), Some(n(1, 1)))] };
-            assert_eq!(send(&mut bench, &append), [said(run(session, seq, 1, number), true, voids)]);
+            assert_eq!(send(&mut bench, &append), [acknowledgement(run(session, seq, 1, number), true, voids)]);
         }
     }
 }
@@ -438,8 +441,10 @@ fn a_subscription_leaves_out_the_payloads_of_some_tags() {
         bench.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
         bench.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
         bench.ask(Request::Credit { id, bytes: 1000 });
-        let said = bench.fetch();
-        let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &said[..] else { panic!("{said:?}") };
+        let fetched = bench.fetch();
+        let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &fetched[..] else {
+            panic!("{fetched:?}")
+        };
         assert_eq!(records.iter().map(|(_, record)| record.payload().clone()).collect::<Vec<_>>(), ["", "2"]);
     }
 }

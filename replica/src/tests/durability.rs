@@ -20,7 +20,7 @@ fn report(session: SessionId, seqs: &[u64], number: u32) -> Output {
 }
 
 #[test]
-fn only_what_was_asked_about_is_reported_and_only_once_it_is_durable() {
+fn only_queried_appends_are_reported_and_only_once_durable() {
     let (mut bench, session) = Bench::serving();
     (1..=2).for_each(|seq| _ = bench.append(session, seq, "a"));
     assert_eq!(bench.ask_staged(session, &[2, 3, TOKEN_WINDOW + 1]), []);

@@ -1,20 +1,20 @@
-//! A replica that catches up with a member, and records that an entry numbers and that are not here.
+//! Catching up from a member, and pulling the missing records of an entry.
 
 use super::*;
 
-/// As whom the other one is known.
+/// The id that the learner and the member each use for the other.
 pub const OTHER: ReplicaId = ReplicaId(1);
 
 pub fn peer(message: PeerMessage) -> Input {
     Input::Peer { from: OTHER, message }
 }
 
-/// Carries what the learner and the member say to each other until neither has anything to say; the rest is the learner's.
-pub fn copy(learner: &mut Bench, member: &mut Bench, mut said: Vec<Output>) -> Vec<Output> {
+/// Relays messages between the learner and the member until both are idle. Returns the learner's other outputs.
+pub fn copy(learner: &mut Bench, member: &mut Bench, mut sent: Vec<Output>) -> Vec<Output> {
     let mut rest = Vec::new();
-    while !said.is_empty() {
+    while !sent.is_empty() {
         let mut answers = Vec::new();
-        for output in said {
+        for output in sent {
             match output {
                 Output::ToPeer { to, message } => {
                     assert_eq!(to, OTHER);
@@ -24,15 +24,15 @@ pub fn copy(learner: &mut Bench, member: &mut Bench, mut said: Vec<Output>) -> V
                 other => rest.push(other),
             }
         }
-        said = Vec::new();
+        sent = Vec::new();
         for answer in answers {
             match answer {
                 Output::ToPeer { message, .. } => {
-                    said.extend(learner.step(peer(message)));
-                    // It looks what it has already.
-                    said.extend(learner.fetch());
+                    sent.extend(learner.step(peer(message)));
+                    // The learner checks which records it already has.
+                    sent.extend(learner.fetch());
                 }
-                other => panic!("a member that helps says {other:?}"),
+                other => panic!("unexpected output of the donor: {other:?}"),
             }
         }
     }
@@ -55,20 +55,20 @@ fn a_fresh_replica_copies_what_is_settled_and_serves_once_it_is_in_the_view() {
 
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
-    // Clients that append meanwhile are to come again.
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
+    // Clients that append meanwhile must retry.
     let (token, why) = (Token { shard: SHARD, session, seq: 9 }, AppendRefusal::NotReady);
     assert_eq!(learner.append(session, 9, "x"), [answer(Answer::AppendRefused { token, member: ME, why })]);
-    let rest = copy(&mut learner, &mut member, said);
+    let rest = copy(&mut learner, &mut member, sent);
     assert!(rest.iter().all(|output| *output == to_leader(1, ToLeader::Learning)), "{rest:?}");
     learner.fence();
-    let told = learner.fence();
-    assert!(told.contains(&to_leader(1, ToLeader::Learned { upto })), "{told:?}");
+    let emitted = learner.fence();
+    assert!(emitted.contains(&to_leader(1, ToLeader::Learned { upto })), "{emitted:?}");
     assert_eq!((learner.records.len(), &learner.records), (5, &member.records));
-    // It may be the only one that has everything when the next leader has somebody copy.
+    // It may have the only complete copy when the next leader needs a donor.
     let ask = PeerMessage::CopyFrom { copy: 1, behind: upto, runs: vec![] };
-    let taught = learner.step(peer(ask));
-    assert!(matches!(&taught[..], [Output::ToPeer { message: PeerMessage::CopyState { .. }, .. }]), "{taught:?}");
+    let snapshot = learner.step(peer(ask));
+    assert!(matches!(&snapshot[..], [Output::ToPeer { message: PeerMessage::CopyState { .. }, .. }]), "{snapshot:?}");
 
     let not_ready = learner.read(n(1, 0));
     assert!(matches!(
@@ -78,18 +78,18 @@ fn a_fresh_replica_copies_what_is_settled_and_serves_once_it_is_in_the_view() {
     learner.lsn = upto.0;
     learner.commit(Body::NewView(view(2)));
     assert_eq!(learner.read(n(1, 3)), [record(n(1, 3), "p3")]);
-    // A retry is answered as everywhere.
+    // It answers a retry like any other member.
     let run = Assign::one(Token { shard: SHARD, session, seq: 2 }, COLOR, n(1, 1), 1);
     let settled = Appended { members: vec![ME], view: view(2), settled: true, runs: vec![run], voids: vec![] };
     assert_eq!(learner.append(session, 2, "p1"), [answer(Answer::Appended(settled))]);
-    // What was to come again comes first.
+    // The refused append must be resent first.
     let refused = Answer::AppendRefused { token: Token { seq: 10, ..token }, member: ME, why };
     assert_eq!(learner.append(session, 10, "y"), [answer(refused)]);
     assert_eq!([(9, "x"), (10, "y")].map(|(seq, payload)| learner.append(session, seq, payload)), [vec![], vec![]]);
 }
 
 #[test]
-fn a_member_waits_until_it_knows_enough() {
+fn a_donor_waits_for_the_requested_commit() {
     let (mut member, session) = Bench::serving();
     member.append(session, 1, "a");
     member.fence();
@@ -99,14 +99,14 @@ fn a_member_waits_until_it_knows_enough() {
     assert_eq!(member.step(peer(ask)), []);
     let outputs = member.commit_all();
     let upto = Lsn(member.lsn);
-    let told = outputs.iter().any(
+    let emitted = outputs.iter().any(
         |output| matches!(output, Output::ToPeer { message: PeerMessage::CopyState { same: Lsn(0), upto: at, .. }, .. } if *at == upto),
     );
-    assert!(told, "{outputs:?}");
+    assert!(emitted, "{outputs:?}");
 }
 
 #[test]
-fn what_differs_is_taken_back_and_staged_again() {
+fn diverging_entries_are_truncated_and_their_appends_staged_again() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     settled(&mut member, session, 2);
@@ -114,7 +114,7 @@ fn what_differs_is_taken_back_and_staged_again() {
         learner.settle(session, seq, payload, n(1, counter));
     }
     let same = Lsn(learner.lsn);
-    // An entry that reached this one only, and one that the others went on with.
+    // One entry reached only the learner, and the others continued with a different one.
     learner.append(session, 3, "mine");
     learner.fence();
     learner.write(assign(session, 3, n(1, 2)));
@@ -128,17 +128,17 @@ fn what_differs_is_taken_back_and_staged_again() {
 
     let report = learner.seal(2);
     assert_eq!(report.last, (Epoch(1), same.next()));
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, sent);
     let truncated = learner.written.iter().any(|what| matches!(what, Persist::Truncate { upto, .. } if *upto == same));
     assert!(truncated, "{:?}", learner.written);
     learner.fence();
-    let told = learner.fence();
+    let emitted = learner.fence();
     let upto = Lsn(member.lsn);
-    assert!(told.contains(&to_leader(2, ToLeader::Learned { upto })), "{told:?}");
+    assert!(emitted.contains(&to_leader(2, ToLeader::Learned { upto })), "{emitted:?}");
     assert_eq!(learner.records, member.records);
 
-    // After a crash it is as far. What it had staged was passed over by a later append of its session.
+    // The copy survives a crash. The staged append was overtaken by a later one of its session.
     let mut learner = learner.restart();
     let report = learner.seal(3);
     assert_eq!((report.last, report.commit), ((Epoch(2), upto), upto));
@@ -147,7 +147,7 @@ fn what_differs_is_taken_back_and_staged_again() {
 }
 
 #[test]
-fn only_what_is_missing_is_copied_and_what_was_trimmed_is_not() {
+fn only_missing_untrimmed_records_are_copied() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     settled(&mut member, session, 6);
@@ -155,8 +155,8 @@ fn only_what_is_missing_is_copied_and_what_was_trimmed_is_not() {
         learner.settle(session, u64::from(counter) + 1, &format!("p{counter}"), n(1, counter));
     }
     member.commit(Body::Trim { color: COLOR, upto: n(1, 3) });
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let rest = copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let rest = copy(&mut learner, &mut member, sent);
     let copies: Vec<_> = learner
         .written
         .iter()
@@ -176,8 +176,8 @@ fn a_log_of_another_history_is_not_followed() {
     let mut learner = Bench::fresh();
     learner.seal(7);
     learner.commit(Body::NewView(view(1)));
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let rest = copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let rest = copy(&mut learner, &mut member, sent);
     let stopped = |output: &Output| matches!(output, Output::Stopped(why) if why.contains("not of this history"));
     assert!(rest.iter().any(stopped), "{rest:?}");
 }
@@ -190,12 +190,12 @@ fn an_entry_waits_for_the_records_that_it_numbers() {
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), std::slice::from_ref(&pull));
     assert_eq!(bench.write(Body::CloseSession(SessionId { epoch: Epoch(1), lsn: Lsn(99) })), []);
     assert_eq!((bench.fence(), bench.written.len()), (vec![], 0), "nothing is persisted, nothing acknowledged");
-    // One who does not know it any more may have it under its number.
+    // A peer that has forgotten the token may still have the records under their numbers.
     let read = PeerMessage::CopyRead { copy: 0, color: COLOR, from: n(1, 0), upto: n(1, 1) };
     let ask = |message| Output::ToPeer { to: OTHER, message };
     assert_eq!(bench.step(peer(PeerMessage::NotHere { token })), [ask(read)]);
     let none = PeerMessage::Copied { copy: 0, color: COLOR, records: vec![], covered: n(1, 1), condition: None };
-    assert_eq!(bench.step(peer(none)), [], "not at once: there may be nobody who has it");
+    assert_eq!(bench.step(peer(none)), [], "no immediate retry, since no member may have it");
     assert_eq!(bench.step(Input::PeerReplaced(OTHER)), std::slice::from_ref(&pull));
     // An answer that does not come is asked for again.
     let at = bench.replica.next_deadline().unwrap();
@@ -213,14 +213,14 @@ fn an_entry_waits_for_the_records_that_it_numbers() {
     }));
     assert_eq!(bench.written.len(), 1, "the store may refuse them yet");
     bench.fence();
-    let told = bench.fence();
-    assert!(told.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{told:?}");
+    let emitted = bench.fence();
+    assert!(emitted.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{emitted:?}");
     assert!(matches!(bench.entries.last().map(|entry| &entry.body), Some(Body::CloseSession(_))));
     assert_eq!(bench.replica.next_deadline(), None);
 }
 
 #[test]
-fn an_entry_is_not_taken_where_the_store_refuses_its_records() {
+fn an_entry_stays_blocked_if_the_store_refuses_its_records() {
     let (mut bench, session) = Bench::serving();
     let token = Token { shard: SHARD, session, seq: 1 };
     bench.write(assign(session, 1, n(1, 0)));
@@ -238,24 +238,24 @@ fn an_entry_is_not_taken_where_the_store_refuses_its_records() {
     assert_eq!(bench.step(Input::Tick), [pull]);
     bench.step(peer(PeerMessage::Pulled(append)));
     bench.fence();
-    let told = bench.fence();
-    assert!(told.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{told:?}");
+    let emitted = bench.fence();
+    assert!(emitted.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{emitted:?}");
 }
 
 #[test]
-fn with_another_view_its_members_are_asked_for_what_an_entry_waits_for() {
+fn a_blocked_entry_pulls_from_the_members_of_a_new_view() {
     let (mut bench, session) = Bench::serving();
     let token = Token { shard: SHARD, session, seq: 1 };
     let pull = |to| Output::ToPeer { to, message: PeerMessage::Pull { token } };
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), [pull(OTHER)]);
-    // The one who was asked is gone for good, and nobody says so but the view.
+    // The peer has failed permanently, and only the new view shows that.
     let joined = ReplicaId(77);
     let view = View { number: ViewNumber(9), members: vec![ME, joined] };
     assert_eq!(bench.write(Body::NewView(view)), [pull(joined)]);
 }
 
 #[test]
-fn one_that_knows_the_number_gives_the_records_and_says_when_they_are_settled() {
+fn a_donor_serves_a_numbered_append_and_acknowledges_it_when_settled() {
     let (mut bench, session) = Bench::serving();
     let token = Token { shard: SHARD, session, seq: 1 };
     bench.append(session, 1, "a");
@@ -269,7 +269,7 @@ fn one_that_knows_the_number_gives_the_records_and_says_when_they_are_settled() 
 }
 
 #[test]
-fn a_new_view_says_again_what_is_settled() {
+fn a_new_view_resends_settled_acknowledgements() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     let run = Assign::one(Token { shard: SHARD, session, seq: 1 }, COLOR, n(1, 0), 1);
@@ -279,54 +279,57 @@ fn a_new_view_says_again_what_is_settled() {
 }
 
 #[test]
-fn a_report_that_is_asked_for_again_counts_only_what_is_durable() {
+fn a_repeated_report_counts_only_durable_entries() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     bench.fence();
     let durable = Lsn(bench.lsn);
     bench.write(assign(session, 1, n(1, 0)));
-    let told = bench.leader(ToMember::Seal);
-    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
-        panic!("{told:?}")
+    let emitted = bench.leader(ToMember::Seal);
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
+        panic!("{emitted:?}")
     };
     assert_eq!((report.last, &report.entries[..]), ((Epoch(1), durable), &[][..]));
     assert!(bench.fence().contains(&to_leader(1, ToLeader::Acked(durable.next()))));
-    let told = bench.leader(ToMember::Seal);
-    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
-        panic!("{told:?}")
+    let emitted = bench.leader(ToMember::Seal);
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
+        panic!("{emitted:?}")
     };
     assert_eq!((report.last, report.entries.len()), ((Epoch(1), durable.next()), 1));
 }
 
 #[test]
-fn what_the_store_had_no_room_for_is_asked_for_again_after_a_moment() {
+fn records_refused_for_lack_of_space_are_requested_again_after_a_delay() {
     let (mut member, session) = Bench::serving();
     settled(&mut member, session, 3);
     let upto = Lsn(member.lsn);
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
+    copy(&mut learner, &mut member, sent);
     for what in &mut learner.written {
         if let Persist::Copy { records, .. } = what {
             records.clear();
         }
     }
     learner.step(Input::CopyRefused);
-    let told = [learner.fence(), learner.fence()].concat();
-    assert!(!told.contains(&to_leader(1, ToLeader::Learned { upto })) && learner.checkpoint.is_none(), "{told:?}");
+    let emitted = [learner.fence(), learner.fence()].concat();
+    assert!(
+        !emitted.contains(&to_leader(1, ToLeader::Learned { upto })) && learner.checkpoint.is_none(),
+        "{emitted:?}"
+    );
 
     assert_eq!(learner.step(Input::Tick), []);
     learner.now = learner.replica.next_deadline().unwrap();
-    let said = learner.step(Input::Tick);
-    copy(&mut learner, &mut member, said);
-    let told = [learner.fence(), learner.fence()].concat();
-    assert!(told.contains(&to_leader(1, ToLeader::Learned { upto })), "{told:?}");
+    let sent = learner.step(Input::Tick);
+    copy(&mut learner, &mut member, sent);
+    let emitted = [learner.fence(), learner.fence()].concat();
+    assert!(emitted.contains(&to_leader(1, ToLeader::Learned { upto })), "{emitted:?}");
     assert_eq!(learner.records, member.records);
 }
 
 #[test]
-fn a_learner_without_room_gives_up_what_it_has_staged() {
+fn a_learner_without_space_drops_its_staged_appends() {
     let ((mut member, session), (mut learner, _)) = (Bench::serving(), Bench::serving());
     settled(&mut member, session, 3);
     learner.append(session, 4, "four");
@@ -338,7 +341,7 @@ fn a_learner_without_room_gives_up_what_it_has_staged() {
     let [four, five] = [4, 5].map(|seq| refused(session, seq, AppendRefusal::NotReady));
     assert_eq!(learner.step(Input::CopyRefused), [dropped, four, five]);
     assert_eq!(learner.replica.summary().staged, 0);
-    assert_eq!(learner.fence(), [], "the one that was on its way is not reported");
+    assert_eq!(learner.fence(), [], "the append in flight is not reported");
 }
 
 #[test]
@@ -347,9 +350,9 @@ fn a_learner_tells_a_client_whose_session_was_closed_meanwhile() {
     member.commit(Body::CloseSession(session));
     learner.append(session, 1, "one");
     learner.fence();
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let told = copy(&mut learner, &mut member, said);
-    assert!(told.contains(&refused(session, 1, AppendRefusal::SessionExpired)), "{told:?}");
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let emitted = copy(&mut learner, &mut member, sent);
+    assert!(emitted.contains(&refused(session, 1, AppendRefusal::SessionExpired)), "{emitted:?}");
 }
 
 #[test]
@@ -365,22 +368,22 @@ fn no_append_stays_staged_behind_one_that_a_truncation_drops() {
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     assert_eq!(learner.seal(2).staged.len(), 1);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, sent);
     assert_eq!(learner.replica.summary().staged, 0);
 }
 
 #[test]
-fn what_an_earlier_copy_left_here_is_not_written_again() {
+fn records_of_an_earlier_copy_are_not_written_again() {
     let (mut member, session) = Bench::serving();
     settled(&mut member, session, 5);
     let mut learner = Bench::fresh();
     learner.seal(1);
     let mut copies = Vec::new();
     for epoch in [2, 3] {
-        // The records are there, and what says so is not: another leader had it begin again.
-        let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-        copy(&mut learner, &mut member, said);
+        // The records are stored but the checkpoint is not, and a new leader restarts the copy.
+        let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+        copy(&mut learner, &mut member, sent);
         copies.push(learner.written.iter().filter(|what| matches!(what, Persist::Copy { .. })).count());
         learner.written.retain(|what| !matches!(what, Persist::Checkpoint { .. }));
         learner.fence();
@@ -402,24 +405,24 @@ fn a_learner_without_room_for_its_state_stops() {
     let mut learner = Bench::fresh();
     learner.seal(1);
     assert_eq!(learner.step(Input::CheckpointRefused), [], "any other is tried again");
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
+    copy(&mut learner, &mut member, sent);
     learner.fence();
-    let told = learner.step(Input::CheckpointRefused);
-    assert!(matches!(&told[..], [Output::Stopped(_)]), "{told:?}");
+    let emitted = learner.step(Input::CheckpointRefused);
+    assert!(matches!(&emitted[..], [Output::Stopped(_)]), "{emitted:?}");
 }
 
 #[test]
-fn a_checkpoint_of_before_is_not_taken_for_the_copied_one() {
+fn an_earlier_checkpoint_is_not_mistaken_for_the_copied_one() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     member.commit(Body::CloseSession(session));
     let upto = Lsn(member.lsn);
     learner.step(Input::CheckpointWanted);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
+    copy(&mut learner, &mut member, sent);
     assert_eq!(learner.written.len(), 2);
-    // The first of them alone.
+    // Only the first write becomes durable.
     learner.durable += 1;
     let first = learner.durable;
     learner.written.remove(0);
@@ -428,7 +431,7 @@ fn a_checkpoint_of_before_is_not_taken_for_the_copied_one() {
 }
 
 #[test]
-fn what_is_taken_back_after_a_restart_is_dropped_as_its_digest_is_not_known() {
+fn an_append_truncated_after_a_restart_is_dropped_for_lack_of_its_digest() {
     let (mut member, _) = Bench::serving();
     let (mut learner, session) = Bench::serving();
     learner.append(session, 1, "mine");
@@ -439,15 +442,15 @@ fn what_is_taken_back_after_a_restart_is_dropped_as_its_digest_is_not_known() {
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     learner.seal(2);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let rest = copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let rest = copy(&mut learner, &mut member, sent);
     let token = Token { shard: SHARD, session, seq: 1 };
     assert!(rest.contains(&Output::DropStaged(vec![token])), "{rest:?}");
     assert_eq!(learner.fence(), [to_leader(2, ToLeader::Learned { upto: Lsn(member.lsn) })]);
 }
 
 #[test]
-fn what_was_copied_over_is_not_staged_after_a_crash() {
+fn a_copied_append_is_not_staged_after_a_crash() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.step(Input::CheckpointWanted);
@@ -460,23 +463,23 @@ fn what_was_copied_over_is_not_staged_after_a_crash() {
 }
 
 #[test]
-fn what_is_taken_back_before_it_is_durable_is_not_acknowledged() {
+fn an_entry_truncated_before_it_is_durable_is_not_acknowledged() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     member.commit(Body::NewView(view(2)));
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    // It crossed with an entry that is not durable, and not the member's.
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    // `Learn` raced with an entry that is not durable, and that the member lacks.
     learner.write(Body::CloseSession(session));
     learner.write(Body::CloseSession(session));
-    copy(&mut learner, &mut member, said);
-    let told = [learner.fence(), learner.fence()].concat();
+    copy(&mut learner, &mut member, sent);
+    let emitted = [learner.fence(), learner.fence()].concat();
     let acked =
         |output: &Output| matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::Acked(_), .. }));
-    assert!(!told.iter().any(acked), "{told:?}");
+    assert!(!emitted.iter().any(acked), "{emitted:?}");
 }
 
 #[test]
-fn what_is_settled_on_all_shards_waits_for_the_entries_that_it_counts_on() {
+fn a_stable_mark_waits_for_the_commit_announced_with_it() {
     let wide = Color::new(Position(0), true, 1).unwrap();
     let (mut bench, session) = Bench::serving();
     let commit = Lsn(bench.lsn + 1);
@@ -487,7 +490,7 @@ fn what_is_settled_on_all_shards_waits_for_the_entries_that_it_counts_on() {
 }
 
 #[test]
-fn what_was_staged_in_a_session_that_is_taken_back_is_dropped() {
+fn the_staged_appends_of_a_truncated_session_are_dropped() {
     let (mut member, _) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     // A session that only the learner has heard of, and an append in it.
@@ -496,13 +499,13 @@ fn what_was_staged_in_a_session_that_is_taken_back_is_dropped() {
     let append = make(session, 1, &["a"]);
     learner.append(session, 1, "a");
     learner.fence();
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    let rest = copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let rest = copy(&mut learner, &mut member, sent);
     assert!(rest.contains(&Output::DropStaged(vec![append.token()])), "{rest:?}");
 }
 
 #[test]
-fn a_view_of_the_past_lets_nobody_in() {
+fn an_outdated_view_does_not_make_a_learner_a_member() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     // The learner has an old view's entry that it does not know to be committed.
@@ -510,8 +513,8 @@ fn a_view_of_the_past_lets_nobody_in() {
     learner.fence();
     member.commit(Body::NewView(view(2)));
     member.commit(Body::CloseSession(session));
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, sent);
     learner.fence();
     let not_ready = learner.read(n(1, 0));
     assert!(matches!(
@@ -520,12 +523,12 @@ fn a_view_of_the_past_lets_nobody_in() {
     ));
 }
 
-fn is_turned_away(answers: &[Output]) -> bool {
+fn is_not_ready(answers: &[Output]) -> bool {
     matches!(answers, [Output::Answer { answer: Answer::Failed { why: Failure::NotReady(_), .. }, .. }])
 }
 
 #[test]
-fn one_that_went_down_outside_the_view_serves_nobody_either() {
+fn a_replica_that_stopped_outside_the_view_serves_no_clients() {
     let (mut bench, _) = Bench::serving();
     bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER] }));
     bench.step(Input::CheckpointWanted);
@@ -539,34 +542,34 @@ fn one_that_went_down_outside_the_view_serves_nobody_either() {
 }
 
 #[test]
-fn one_whose_log_says_that_it_is_no_member_serves_nobody_after_a_restart() {
+fn a_replica_whose_log_excludes_it_serves_no_clients_after_a_restart() {
     let body = Body::NewView(View { number: ViewNumber(2), members: vec![OTHER] });
     let entries = vec![Entry { lsn: Lsn(1), epoch: Epoch(1), body }];
     let mut bench = Bench::over(Recovered { entries, ..Recovered::default() });
-    assert!(is_turned_away(&bench.read(n(1, 0))));
+    assert!(is_not_ready(&bench.read(n(1, 0))));
 }
 
 #[test]
-fn one_that_learns_that_it_was_dropped_turns_away_who_waits() {
+fn a_replica_dropped_from_the_view_fails_its_waiting_readers() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 0), wait_micros: SECOND });
     bench.ask(Request::Subscribe { id: 10, color: COLOR, tag: None, from: n(1, 1), credit: 100 });
-    let told = bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER] }));
-    let turned_away = told.iter().filter(|output| is_turned_away(std::slice::from_ref(*output)));
-    assert_eq!(turned_away.count(), 2, "{told:?}");
+    let emitted = bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER] }));
+    let failed = emitted.iter().filter(|output| is_not_ready(std::slice::from_ref(*output)));
+    assert_eq!(failed.count(), 2, "{emitted:?}");
     assert_eq!(bench.fetch(), []);
 }
 
 #[test]
-fn one_that_copied_what_a_newer_leader_wrote_passes_by_what_the_old_one_says() {
+fn a_learner_with_entries_of_a_newer_leader_ignores_the_old_one() {
     let (mut member, session) = Bench::serving();
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(0) });
-    copy(&mut learner, &mut member, said);
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(0) });
+    copy(&mut learner, &mut member, sent);
     learner.fence();
     learner.fence();
     learner.lsn = member.lsn;
@@ -575,18 +578,18 @@ fn one_that_copied_what_a_newer_leader_wrote_passes_by_what_the_old_one_says() {
 }
 
 #[test]
-fn what_is_taken_back_is_reported_once_it_is_durable() {
+fn a_truncated_append_is_reported_once_it_is_durable() {
     let (mut member, _) = Bench::serving();
     let (mut learner, session) = Bench::serving();
     member.commit(Body::NewView(view(2)));
     member.know_color();
     learner.append(session, 1, "mine");
     learner.write(assign(session, 1, n(1, 0)));
-    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    copy(&mut learner, &mut member, said);
-    let told = learner.leader(ToMember::Seal);
-    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
-        panic!("{told:?}")
+    let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, sent);
+    let emitted = learner.leader(ToMember::Seal);
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
+        panic!("{emitted:?}")
     };
     assert_eq!(report.staged, []);
     let mine = staged_of(&make(session, 1, &["mine"]));
@@ -594,7 +597,7 @@ fn what_is_taken_back_is_reported_once_it_is_durable() {
 }
 
 #[test]
-fn a_session_that_is_closed_before_it_is_told_is_not_waited_for() {
+fn a_session_closed_before_its_acknowledgement_fails_the_request() {
     let (mut bench, _) = Bench::serving();
     let nonce = Uuid::from_u128(5);
     let ask = Request::OpenSession { id: 4, shard: SHARD, nonce };
@@ -602,26 +605,26 @@ fn a_session_that_is_closed_before_it_is_told_is_not_waited_for() {
     assert_eq!(bench.ask(ask.clone()), std::slice::from_ref(&asked));
     bench.write(Body::OpenSession { nonce });
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };
-    assert!(is_turned_away(&bench.commit(Body::CloseSession(session))));
+    assert!(is_not_ready(&bench.commit(Body::CloseSession(session))));
     assert_eq!(bench.ask(ask), [asked], "it is asked for anew");
 }
 
 #[test]
-fn of_a_long_backlog_only_the_start_is_asked_for_again() {
+fn only_the_start_of_a_long_backlog_is_pulled_again() {
     let (mut bench, session) = Bench::serving();
-    let pulls = |said: &[Output]| {
-        said.iter().filter(|it| matches!(it, Output::ToPeer { message: PeerMessage::Pull { .. }, .. })).count()
+    let pulls = |sent: &[Output]| {
+        sent.iter().filter(|it| matches!(it, Output::ToPeer { message: PeerMessage::Pull { .. }, .. })).count()
     };
     assert_eq!(pulls(&bench.write(Body::Assign(vec![conditions::run(session, 1, 4000, n(1, 0))]))), 4000);
     bench.now = bench.now.after(200_000);
     assert_eq!(pulls(&bench.step(Input::Tick)), 1024);
-    let said = bench.step(peer(PeerMessage::NotHere { token: conditions::token(session, 4000) }));
+    let sent = bench.step(peer(PeerMessage::NotHere { token: conditions::token(session, 4000) }));
     let message = PeerMessage::CopyRead { copy: 0, color: COLOR, from: n(1, 3999), upto: n(1, 4000) };
-    assert_eq!(said, [Output::ToPeer { to: OTHER, message }]);
+    assert_eq!(sent, [Output::ToPeer { to: OTHER, message }]);
 }
 
 #[test]
-fn one_that_has_nothing_to_copy_pulls_from_its_donor_too() {
+fn a_replica_with_nothing_to_copy_still_pulls_from_its_donor() {
     let (mut bench, session) = Bench::serving();
     let donor = ReplicaId(3);
     bench.commit(Body::NewView(View { members: vec![ReplicaId(1), ME, donor], ..view(2) }));

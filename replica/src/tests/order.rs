@@ -1,4 +1,4 @@
-//! What one session appends to one color is taken in its order.
+//! A session's appends to one color are accepted in order.
 
 use super::*;
 
@@ -16,7 +16,7 @@ impl Bench {
         self.step(Input::Append { from: CLIENT, request: Arc::new(request) })
     }
 
-    /// The store has no room for what it was given last.
+    /// Makes the store refuse its last write for lack of space.
     fn refuse_last(&mut self) -> Vec<Output> {
         let Some(Persist::Stage(append)) = self.written.pop() else { panic!("an append is staged") };
         self.durable += 1;
@@ -25,7 +25,7 @@ impl Bench {
 }
 
 #[test]
-fn behind_what_was_refused_nothing_of_its_color_is_taken() {
+fn a_refusal_blocks_later_appends_to_its_color() {
     let (mut bench, session) = Bench::serving();
     bench.replica = bench.replica.with_staged_limit(10);
     let busy = |seq| [refused(session, seq, AppendRefusal::Busy)];
@@ -33,7 +33,7 @@ fn behind_what_was_refused_nothing_of_its_color_is_taken() {
     assert_eq!(bench.append(session, 2, "1"), busy(2));
     assert_eq!(bench.append_blue(session, 3, "1"), [], "another color waits for nobody");
     assert_eq!(bench.append(session, 4, "1"), busy(4));
-    // Also what was not there yet, as long as one before it is missing.
+    // An append is refused for as long as an earlier one is missing.
     bench.replica = bench.replica.with_staged_limit(u64::MAX);
     assert_eq!(bench.append(session, 1, "12345678901"), []);
     assert_eq!(bench.append(session, 4, "1"), busy(4));
@@ -42,7 +42,7 @@ fn behind_what_was_refused_nothing_of_its_color_is_taken() {
 }
 
 #[test]
-fn what_its_client_has_given_up_is_in_nobody_s_way() {
+fn an_abandoned_append_blocks_nothing() {
     let (mut bench, session) = Bench::serving();
     bench.replica = bench.replica.with_staged_limit(3);
     assert_eq!(bench.append(session, 1, "1234"), [refused(session, 1, AppendRefusal::Busy)]);
@@ -51,7 +51,7 @@ fn what_its_client_has_given_up_is_in_nobody_s_way() {
 }
 
 #[test]
-fn behind_what_found_no_room_others_are_told_the_same() {
+fn appends_after_one_refused_as_full_get_the_same_refusal() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     assert_eq!(bench.refuse_last(), [refused(session, 1, AppendRefusal::Full)]);
@@ -61,16 +61,16 @@ fn behind_what_found_no_room_others_are_told_the_same() {
 }
 
 #[test]
-fn what_comes_behind_a_later_number_is_too_late() {
+fn an_append_overtaken_by_a_numbered_one_is_too_old() {
     let (mut bench, session) = Bench::serving();
-    // Another member has the first; this one got it from nobody.
+    // Another member has the first append, which never reached this one.
     bench.settle(session, 2, "b", n(1, 0));
     assert_eq!(bench.append(session, 1, "a"), [refused(session, 1, AppendRefusal::TooOld)]);
     assert_eq!(bench.append_blue(session, 1, "a"), [], "in another color it is not");
 }
 
 #[test]
-fn a_new_leader_does_not_hear_of_what_was_passed_over() {
+fn overtaken_appends_are_not_reported_to_a_new_leader() {
     let (mut bench, session) = Bench::serving();
     (1..=3).for_each(|seq| _ = bench.append(session, seq, "a"));
     bench.fence();
@@ -88,7 +88,7 @@ fn a_new_leader_does_not_hear_of_what_was_passed_over() {
 }
 
 #[test]
-fn a_late_request_over_an_older_connection_does_not_take_the_answers_there() {
+fn a_late_request_on_an_older_connection_does_not_redirect_answers() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     let (older, appends) = (ConnId(CLIENT.0 - 1), vec![blue(session, 2, "b")]);
@@ -99,7 +99,7 @@ fn a_late_request_over_an_older_connection_does_not_take_the_answers_there() {
 }
 
 #[test]
-fn what_is_pulled_is_staged_in_its_order() {
+fn pulled_appends_are_staged_in_order() {
     let (mut bench, session) = Bench::serving();
     let (from, token) = (ReplicaId(1), |seq| Token { shard: SHARD, session, seq });
     let pulled = |seq| Input::Peer { from, message: PeerMessage::Pulled(blue(session, seq, "a")) };

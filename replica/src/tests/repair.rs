@@ -1,4 +1,4 @@
-//! Records that are damaged here and whole on another member.
+//! Repairs of records that are damaged here and intact on another member.
 
 use super::conditions::{numbers, run, send, tagged};
 use super::*;
@@ -7,7 +7,7 @@ const OTHER: ReplicaId = ReplicaId(1);
 const THIRD: ReplicaId = ReplicaId(3);
 
 /// A member of a view of three with three settled records.
-fn three() -> (Bench, SessionId) {
+fn view_of_three() -> (Bench, SessionId) {
     let (mut bench, session) = Bench::serving();
     bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME, THIRD] }));
     for counter in 0..3 {
@@ -20,7 +20,7 @@ fn damage(counter: u32) -> Damage {
     super::damage((COLOR, n(1, counter)))
 }
 
-/// The name of the only question in `outputs`, who is asked, and for which numbers.
+/// The id, recipient and range of the only copy request in `outputs`.
 fn asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
     let mut asked = outputs.iter().filter_map(|output| match output {
         Output::ToPeer { to, message: PeerMessage::CopyRead { copy, color, from, upto } } => {
@@ -43,40 +43,41 @@ fn copied(copy: u64, counter: u32, payload: &str) -> PeerMessage {
     PeerMessage::Copied { copy, color: COLOR, records, covered: n(1, counter + 1), condition: None }
 }
 
-fn bad(copy: u64) -> PeerMessage {
+fn damaged_reply(copy: u64) -> PeerMessage {
     PeerMessage::CannotCopy { copy, why: "it is damaged".into(), damaged: true }
 }
 
-fn record_is(outputs: &[Output], counter: u32, payload: &str) {
+fn assert_has_record(outputs: &[Output], counter: u32, payload: &str) {
     let record = Record::new(payload.to_owned()).unwrap();
     assert!(outputs.contains(&answer(Answer::Record { id: 9, number: n(1, counter), record })), "{outputs:?}");
 }
 
 #[test]
 fn a_damaged_record_is_answered_from_another_member_and_written_again() {
-    let (mut bench, _) = three();
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let outputs = bench.read(n(1, 1));
     assert_eq!(outputs.len(), 2, "no answer yet: {outputs:?}");
     assert_eq!(outputs[0], Output::Damaged(damage(1)));
     let (copy, to, first, upto) = asked(&outputs);
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 2)));
-    // Others who want it wait for the same answer.
+    // Other readers wait for the same repair.
     assert_eq!(bench.read(n(1, 1)), []);
     let outputs = bench.step(from(OTHER, copied(copy, 1, "p1")));
-    record_is(&outputs, 1, "p1");
+    assert_has_record(&outputs, 1, "p1");
     assert_eq!(outputs.len(), 2, "both are answered: {outputs:?}");
     let record = Record::new("p1").unwrap();
     assert_eq!(bench.written, [Persist::Repair { color: COLOR, number: n(1, 1), record }]);
     bench.fence();
-    record_is(&bench.read(n(1, 1)), 1, "p1");
+    assert_has_record(&bench.read(n(1, 1)), 1, "p1");
     assert_eq!(bench.step(from(OTHER, copied(copy, 1, "p1"))), [], "once is enough");
 }
 
-/// The others may have lost it by the time that the read ends: they are not asked for what is whole here.
+/// The other members may have lost the record by the end of the read, so they are not asked for one that is intact
+/// here.
 #[test]
-fn what_was_repaired_since_it_was_read_is_read_again() {
-    let (mut bench, _) = three();
+fn a_record_repaired_during_a_read_is_read_again() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     assert_eq!(bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 }), []);
     let fetch = bench.fetches.pop().unwrap().id;
@@ -84,18 +85,18 @@ fn what_was_repaired_since_it_was_read_is_read_again() {
     bench.step(from(OTHER, copied(copy, 1, "p1")));
     bench.fence();
     assert_eq!(bench.step(Input::Fetched { fetch, result: Err(damage(1)) }), []);
-    record_is(&bench.fetch(), 1, "p1");
+    assert_has_record(&bench.fetch(), 1, "p1");
 }
 
 #[test]
-fn members_are_asked_in_turn_and_only_when_none_has_it_whole_is_it_lost() {
-    let (mut bench, _) = three();
+fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let (copy, to, ..) = asked(&bench.read(n(1, 1)));
     assert_eq!(to, OTHER);
-    let (again, to, ..) = asked(&bench.step(from(OTHER, bad(copy))));
+    let (again, to, ..) = asked(&bench.step(from(OTHER, damaged_reply(copy))));
     assert_eq!((again, to), (copy, THIRD));
-    // One who does not have it at all, though it is settled, has none that is whole.
+    // A member that lacks a settled record has no intact copy either.
     let none = PeerMessage::Copied { copy, color: COLOR, records: vec![], covered: n(1, 2), condition: None };
     let outputs = bench.step(from(THIRD, none));
     let [Output::Lost(lost), Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why) }, .. }] =
@@ -106,16 +107,16 @@ fn members_are_asked_in_turn_and_only_when_none_has_it_whole_is_it_lost() {
     assert!(why.contains("1/1.1") && why.contains("no other member"), "{why}");
     assert_eq!((lost.number, &lost.why), (n(1, 1), why));
     assert_eq!(bench.written, []);
-    // It is looked for again by the next read.
+    // The next read starts another repair.
     asked(&bench.read(n(1, 1)));
 }
 
 #[test]
-fn as_long_as_one_member_did_not_answer_the_client_is_told_to_try_again() {
-    let (mut bench, _) = three();
+fn the_client_is_told_to_retry_while_a_member_has_not_answered() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let (copy, ..) = asked(&bench.read(n(1, 1)));
-    assert_eq!(asked(&bench.step(from(OTHER, bad(copy)))).1, THIRD);
+    assert_eq!(asked(&bench.step(from(OTHER, damaged_reply(copy)))).1, THIRD);
     let mut seen = Vec::new();
     while seen.is_empty() {
         bench.now = bench.replica.next_deadline().unwrap();
@@ -127,7 +128,7 @@ fn as_long_as_one_member_did_not_answer_the_client_is_told_to_try_again() {
         panic!("{seen:?}")
     };
     assert!(why.contains("1/1.1"), "{why}");
-    // Nobody waits any more, and it is not asked for without end.
+    // With no reader waiting, the retries end.
     for _ in 0..20 {
         let Some(next) = bench.replica.next_deadline() else { break };
         bench.now = next;
@@ -137,19 +138,19 @@ fn as_long_as_one_member_did_not_answer_the_client_is_told_to_try_again() {
 }
 
 #[test]
-fn a_member_that_is_not_there_is_passed_over_and_a_late_answer_is_taken() {
-    let (mut bench, _) = three();
+fn an_unreachable_member_is_skipped_and_a_late_answer_is_accepted() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let (copy, ..) = asked(&bench.read(n(1, 1)));
     assert_eq!(asked(&bench.step(Input::PeerReplaced(OTHER))).1, THIRD);
     bench.now = bench.replica.next_deadline().unwrap();
     assert_eq!(bench.step(Input::Tick), [], "all were asked; they are asked again later");
-    record_is(&bench.step(from(THIRD, copied(copy, 1, "p1"))), 1, "p1");
+    assert_has_record(&bench.step(from(THIRD, copied(copy, 1, "p1"))), 1, "p1");
 }
 
 #[test]
-fn a_subscription_gets_what_is_repaired_and_goes_on() {
-    let (mut bench, _) = three();
+fn a_subscription_delivers_a_repaired_record_and_continues() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let subscribe = Request::Subscribe { id: 4, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
     let mut outputs = bench.ask(subscribe);
@@ -168,14 +169,14 @@ fn a_subscription_gets_what_is_repaired_and_goes_on() {
     assert_eq!(delivered, [n(1, 1), n(1, 2)]);
 }
 
-/// Somebody who begins to look for it now finds this damaged.
+/// The input for damage found by a scrub that starts now.
 fn found(bench: &Bench, damage: Damage) -> Input {
     Input::Damaged { damage, since: bench.replica.newest_fetch() }
 }
 
 #[test]
-fn what_was_found_before_it_was_repaired_is_asked_for_no_more() {
-    let (mut bench, _) = three();
+fn damage_found_before_its_repair_is_ignored() {
+    let (mut bench, _) = view_of_three();
     let late = found(&bench, damage(2));
     let (copy, ..) = asked(&bench.step(found(&bench, damage(2))));
     assert_eq!(bench.step(from(OTHER, copied(copy, 2, "p2"))), []);
@@ -184,12 +185,12 @@ fn what_was_found_before_it_was_repaired_is_asked_for_no_more() {
 }
 
 #[test]
-fn what_nobody_reads_is_repaired_too_and_what_is_not_settled_is_left_alone() {
-    let (mut bench, session) = three();
+fn scrubbed_damage_is_repaired_only_if_it_is_settled() {
+    let (mut bench, session) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 2)));
     let outputs = bench.step(found(&bench, damage(2)));
     let (copy, ..) = asked(&outputs);
-    assert_eq!(bench.step(found(&bench, damage(2))), [], "it is under way");
+    assert_eq!(bench.step(found(&bench, damage(2))), [], "the repair is in progress");
     assert_eq!(bench.step(from(OTHER, copied(copy, 2, "p2"))), []);
     assert_eq!(bench.written.len(), 1);
     bench.append(session, 4, "not committed");
@@ -199,8 +200,8 @@ fn what_nobody_reads_is_repaired_too_and_what_is_not_settled_is_left_alone() {
 }
 
 #[test]
-fn what_does_not_fit_the_question_is_not_taken() {
-    let (mut bench, _) = three();
+fn an_answer_that_does_not_match_the_request_is_rejected() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let (copy, ..) = asked(&bench.read(n(1, 1)));
     assert_eq!(bench.step(from(OTHER, copied(copy + 1, 1, "p1"))), []);
@@ -209,8 +210,8 @@ fn what_does_not_fit_the_question_is_not_taken() {
 }
 
 #[test]
-fn a_member_says_what_it_has_and_what_it_cannot_know() {
-    let (mut bench, _) = three();
+fn a_member_serves_repairs_only_for_intact_settled_untrimmed_records() {
+    let (mut bench, _) = view_of_three();
     let copy = 1 << 63 | 5;
     let ask = |bench: &mut Bench, first, upto| {
         let message = PeerMessage::CopyRead { copy, color: COLOR, from: first, upto };
@@ -228,14 +229,14 @@ fn a_member_says_what_it_has_and_what_it_cannot_know() {
     bench.damaged.insert((COLOR, n(1, 2)));
     let outputs = ask(&mut bench, n(1, 2), n(1, 3));
     assert_eq!(says(&outputs), Some(true), "it is damaged here, too");
-    assert_eq!(outputs.len(), 1, "members that ask for what all have damaged must come to an end: {outputs:?}");
+    assert_eq!(outputs.len(), 1, "a repair request must not start another repair: {outputs:?}");
     bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
-    assert_eq!(says(&ask(&mut bench, n(1, 1), n(1, 2))), Some(false), "what is trimmed it may not have any more");
+    assert_eq!(says(&ask(&mut bench, n(1, 1), n(1, 2))), Some(false), "it may have discarded trimmed records");
 }
 
 #[test]
-fn one_that_is_trimmed_meanwhile_is_not_written() {
-    let (mut bench, _) = three();
+fn a_record_trimmed_during_its_repair_is_not_written() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let (copy, ..) = asked(&bench.read(n(1, 1)));
     bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
@@ -248,12 +249,12 @@ fn one_that_is_trimmed_meanwhile_is_not_written() {
 
 /// The trim commits between the read of the damaged record and its end.
 #[test]
-fn one_that_was_trimmed_since_it_was_read_is_answered_as_such() {
+fn a_damaged_record_trimmed_during_a_read_is_answered_as_trimmed() {
     let read = Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 };
     let subscribe = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 1), credit: 1 << 20 };
-    // Behind the trim point is another record, or none.
+    // With and without a record above the trim point.
     for (request, upto) in [read, subscribe].into_iter().flat_map(|request| [(request.clone(), 1), (request, 2)]) {
-        let (mut bench, _) = three();
+        let (mut bench, _) = view_of_three();
         assert_eq!(bench.ask(request), []);
         let fetch = bench.fetches.pop().unwrap().id;
         bench.commit(Body::Trim { color: COLOR, upto: n(1, upto) });
@@ -267,7 +268,7 @@ fn one_that_was_trimmed_since_it_was_read_is_answered_as_such() {
 }
 
 #[test]
-fn a_member_that_is_alone_says_at_once_that_it_is_lost() {
+fn a_sole_member_reports_the_loss_at_once() {
     let mut bench = Bench::fresh();
     bench.seal(1);
     bench.commit(Body::NewView(View { number: ViewNumber(1), members: vec![ME] }));
@@ -289,8 +290,8 @@ fn a_member_that_is_alone_says_at_once_that_it_is_lost() {
 }
 
 #[test]
-fn one_that_has_to_learn_gives_it_up() {
-    let (mut bench, _) = three();
+fn a_replica_that_must_catch_up_aborts_its_repairs() {
+    let (mut bench, _) = view_of_three();
     bench.damaged.insert((COLOR, n(1, 1)));
     bench.read(n(1, 1));
     let outputs = bench.leader(ToMember::Learn { from: OTHER, behind: Lsn(1) });
@@ -315,7 +316,7 @@ fn settle_wide(bench: &mut Bench, session: SessionId, seq: u64, number: SeqNum) 
 }
 
 fn wide() -> Bench {
-    let (mut bench, session) = three();
+    let (mut bench, session) = view_of_three();
     settle_wide(&mut bench, session, 4, n(1, 1));
     settle_wide(&mut bench, session, 5, n(1, 3));
     bench
@@ -337,7 +338,7 @@ fn wide_copied(copy: u64, counters: &[u32]) -> PeerMessage {
     }
 }
 
-/// The question to another member in `outputs`: its name, who is asked, and for which numbers of the wide color.
+/// The id, recipient and range of the copy request for the wide color in `outputs`.
 fn wide_asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
     let asked = outputs.iter().find_map(|output| match output {
         Output::ToPeer { to, message: PeerMessage::CopyRead { copy, color: WIDE, from, upto } } => {
@@ -348,18 +349,18 @@ fn wide_asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
     asked.unwrap_or_else(|| panic!("nobody is asked in {outputs:?}"))
 }
 
-/// A damaged place of which it is not known which number it had: any from 1 up to 3.
-fn blurred() -> Damage {
+/// Damage whose exact number is unknown: any from 1 to 3.
+fn inexact_damage() -> Damage {
     Damage { color: WIDE, number: n(1, 1), end: n(1, 4), why: "file: a block is damaged".into() }
 }
 
-/// What the store finds for the only fetch is `blurred`.
-fn fetch_blurred(bench: &mut Bench) -> Vec<Output> {
+/// Fails the only fetch with `inexact_damage`.
+fn fail_fetch_inexactly(bench: &mut Bench) -> Vec<Output> {
     let [Fetch { id: fetch, query: Query { color: WIDE, .. }, .. }] = bench.fetches[..] else {
         panic!("{:?}", bench.fetches)
     };
     bench.fetches.clear();
-    bench.step(Input::Fetched { fetch, result: Err(blurred()) })
+    bench.step(Input::Fetched { fetch, result: Err(inexact_damage()) })
 }
 
 fn repairs(bench: &Bench) -> Vec<(Color, SeqNum, Record)> {
@@ -385,7 +386,7 @@ fn a_damaged_record_of_a_wide_color_is_repaired_among_numbers_of_another_shard()
     let (copy, to, first, upto) = wide_asked(&outputs);
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 2)));
     let outputs = bench.step(from(OTHER, wide_copied(copy, &[1])));
-    record_is(&outputs, 1, "w1");
+    assert_has_record(&outputs, 1, "w1");
     assert_eq!(repairs(&bench), [wide_record(1)]);
     bench.fence();
     // Its neighbours are as before: of another shard, and whole.
@@ -393,37 +394,37 @@ fn a_damaged_record_of_a_wide_color_is_repaired_among_numbers_of_another_shard()
         let mut outputs = bench.ask(read(n(1, number)));
         outputs.extend(bench.fetch());
         match right {
-            Some(payload) => record_is(&outputs, number, payload),
+            Some(payload) => assert_has_record(&outputs, number, payload),
             None => assert_eq!(outputs, [answer(Answer::Elsewhere { id: 9 })], "{number}"),
         }
     }
 }
 
 #[test]
-fn where_it_is_not_known_which_numbers_are_damaged_all_that_are_of_this_shard_are_written_again() {
+fn inexact_damage_rewrites_all_records_of_the_shard_in_its_range() {
     let mut bench = wide();
     wide_stable(&mut bench, 5);
     bench.ask(Request::Read { id: 9, color: WIDE, number: n(1, 1), wait_micros: SECOND });
-    let (copy, to, first, upto) = wide_asked(&fetch_blurred(&mut bench));
+    let (copy, to, first, upto) = wide_asked(&fail_fetch_inexactly(&mut bench));
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 4)));
-    // What is of none of these numbers is not taken, and the next is asked.
+    // An answer with a record outside the range is rejected, and the next member is asked.
     let stray = wide_copied(copy, &[1, 4]);
     assert_eq!(wide_asked(&bench.step(from(OTHER, stray))).1, THIRD);
     assert_eq!(bench.written, []);
     let outputs = bench.step(from(THIRD, wide_copied(copy, &[1, 3])));
-    record_is(&outputs, 1, "w1");
+    assert_has_record(&outputs, 1, "w1");
     assert_eq!(repairs(&bench), [wide_record(1), wide_record(3)]);
 }
 
 #[test]
-fn a_subscription_to_a_wide_color_goes_on_behind_what_was_repaired() {
+fn a_subscription_to_a_wide_color_continues_after_a_repair() {
     for there in [&[1, 3][..], &[]] {
         let mut bench = wide();
         wide_stable(&mut bench, 5);
         bench.ask(Request::Subscribe { id: 4, color: WIDE, tag: None, from: n(1, 1), credit: 1 << 20 });
-        let (copy, ..) = wide_asked(&fetch_blurred(&mut bench));
+        let (copy, ..) = wide_asked(&fail_fetch_inexactly(&mut bench));
         let mut outputs = bench.step(from(OTHER, wide_copied(copy, there)));
-        // Where nothing of this shard was damaged there is nothing to be written, and the read goes on behind it.
+        // If the range has no record of this shard, nothing is written, and the read continues after it.
         assert_eq!(repairs(&bench).len(), there.len());
         bench.fence();
         if there.is_empty() {
@@ -443,27 +444,27 @@ fn a_subscription_to_a_wide_color_goes_on_behind_what_was_repaired() {
 }
 
 #[test]
-fn damage_of_a_wide_color_waits_until_it_is_known_how_far_that_is_settled() {
+fn damage_in_a_wide_color_waits_for_the_stable_mark() {
     let mut bench = wide();
     // The leader has not said yet how far it is settled: it is asked, and nothing is written.
-    let outputs = bench.step(found(&bench, blurred()));
+    let outputs = bench.step(found(&bench, inexact_damage()));
     let follows = |output: &Output| {
         matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { color: WIDE, .. }, .. }))
     };
     let peers = |output: &Output| matches!(output, Output::ToPeer { .. });
     assert!(!outputs.iter().any(peers), "{outputs:?}");
     assert!(outputs.iter().all(follows), "{outputs:?}");
-    // Of what is settled by now.
+    // Only the settled part is requested.
     wide_stable(&mut bench, 2);
-    let (copy, _, first, upto) = wide_asked(&bench.step(found(&bench, blurred())));
+    let (copy, _, first, upto) = wide_asked(&bench.step(found(&bench, inexact_damage())));
     assert_eq!((first, upto), (n(1, 1), n(1, 2)));
     bench.step(from(OTHER, wide_copied(copy, &[1])));
     assert_eq!(repairs(&bench), [wide_record(1)]);
 }
 
 #[test]
-fn who_reads_by_tag_gets_what_was_sent_and_the_store_is_not_asked_for_it_again() {
-    let (mut bench, session) = three();
+fn a_read_by_tag_uses_the_repaired_record_without_another_fetch() {
+    let (mut bench, session) = view_of_three();
     for seq in 4..=5 {
         send(&mut bench, &tagged(session, seq, None, &["a"]));
     }

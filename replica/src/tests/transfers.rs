@@ -21,7 +21,7 @@ fn snapshot(bench: &mut Bench, id: u64, is_held: bool) -> bool {
 }
 
 #[test]
-fn an_append_is_refused_for_good_only_when_its_color_is_dropped() {
+fn an_append_is_refused_permanently_only_when_its_color_is_dropped() {
     use AppendRefusal::{Busy, NoSuchColor};
     for (phase, why) in
         [(Phase::Importing, Busy), (Phase::Closing, Busy), (Phase::Closed, Busy), (Phase::Dropped, NoSuchColor)]
@@ -48,7 +48,7 @@ fn a_staged_append_is_not_called_durable_once_its_color_closes_and_is_refused_wi
 }
 
 #[test]
-fn a_read_that_is_under_way_when_its_color_is_dropped_is_told_so() {
+fn a_read_in_flight_fails_when_its_color_is_dropped() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Tag::new("t").ok(), upto: n(1, 0), wait_micros: 0 });
@@ -77,7 +77,7 @@ fn a_repeated_snapshot_keeps_its_image() {
 }
 
 #[test]
-fn the_store_hears_of_a_trim_when_the_last_snapshot_is_released() {
+fn a_trim_reaches_the_store_when_the_last_snapshot_is_released() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     assert!(snapshot(&mut bench, 1, false) && snapshot(&mut bench, 2, false));

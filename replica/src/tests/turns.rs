@@ -1,4 +1,4 @@
-//! What is read for a client that does not take it.
+//! Backpressure: reads for a client whose send queue is full.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn got(outputs: Vec<Output>) -> BTreeMap<u64, usize> {
 }
 
 #[test]
-fn a_client_has_a_few_reads_at_a_time_and_gets_all_in_the_end() {
+fn a_client_has_few_reads_in_flight_and_all_are_answered() {
     let mut bench = asked(20);
     assert_eq!(bench.fetches.len(), 8);
     let got = got(bench.fetch());
@@ -59,7 +59,7 @@ fn nothing_is_read_for_a_full_client_and_others_are_served() {
     bench.step(Input::Request { from: OTHER, request });
     assert_eq!(got(bench.fetch()), BTreeMap::from([(1, 1)]));
 
-    // Two of them are over before there is room.
+    // Two subscriptions end before the queue drains.
     bench.ask(Request::Unsubscribe { id: 0 });
     bench.ask(Request::Unsubscribe { id: 5 });
     assert_eq!(bench.step(Input::Taken(CLIENT)), []);
@@ -69,7 +69,7 @@ fn nothing_is_read_for_a_full_client_and_others_are_served() {
 }
 
 #[test]
-fn what_was_trimmed_while_a_client_was_full_is_not_read() {
+fn records_trimmed_while_a_client_was_full_are_not_read() {
     let mut bench = asked(0);
     bench.fetch();
     bench.step(Input::Full(CLIENT));

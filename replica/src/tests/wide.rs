@@ -1,5 +1,5 @@
-//! Members of several shards of one wide color, under an owner and leaders that are played by hand, beside a model of the
-//! whole log: whatever the members answer, and the client makes of it, is what the model says.
+//! Members of several shards of one wide color, with a simulated owner and leaders, checked against a model of the
+//! whole log. Each member's answers, and the client's merged result, must agree with the model.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ enum Bug {
     ReadsBeyondStable,
 }
 
-/// Numbers on their way to a leader.
+/// Numbers in flight to a leader.
 #[derive(Clone, Copy)]
 struct Grant {
     first: SeqNum,
@@ -31,21 +31,21 @@ struct Grant {
     token: Option<Token>,
 }
 
-/// A number that was given.
-struct Given {
+/// An assigned number.
+struct AssignedNumber {
     shard: usize,
-    /// `None`: it names none.
+    /// `None` for a hole.
     record: Option<Record>,
     settled: bool,
 }
 
-/// The store looks when it is asked, or when it answers.
+/// The store reads either when it gets the fetch or when it answers.
 enum Read {
     Asked(Fetch),
     Found(Input),
 }
 
-/// Shards know nothing of each other, so all have the names of [`Bench`].
+/// Shards are independent, so all use the ids of [`Bench`].
 struct Shard {
     member: Bench,
     // Its leader.
@@ -73,7 +73,7 @@ enum Question {
 
 struct Asked {
     question: Question,
-    patient: bool,
+    may_wait: bool,
     /// The tail when it was asked.
     tail: SeqNum,
     answers: Vec<Option<Answer>>,
@@ -81,9 +81,9 @@ struct Asked {
 
 struct World {
     shards: Vec<Shard>,
-    given: BTreeMap<SeqNum, Given>,
+    assigned: BTreeMap<SeqNum, AssignedNumber>,
     tail: SeqNum,
-    /// The ends of epochs and what came after them.
+    /// Each epoch's end, and the next epoch.
     ends: Vec<(SeqNum, Epoch)>,
     /// The highest trim asked for.
     trimmed: Option<SeqNum>,
@@ -116,7 +116,7 @@ impl World {
     fn new(shards: usize, draw: u64) -> Self {
         let mut world = Self {
             shards: (0..shards).map(|_| Shard::new()).collect(),
-            given: BTreeMap::new(),
+            assigned: BTreeMap::new(),
             tail: SeqNum::first_of(Epoch(1)),
             ends: vec![],
             trimmed: None,
@@ -143,20 +143,20 @@ impl World {
 
     /// Everything below is settled on all shards.
     fn stable(&self) -> SeqNum {
-        self.given.iter().find(|(_, given)| !given.settled).map_or(self.tail, |(n, _)| *n)
+        self.assigned.iter().find(|(_, assigned)| !assigned.settled).map_or(self.tail, |(n, _)| *n)
     }
 
     fn own(&self, at: usize) -> impl DoubleEndedIterator<Item = SeqNum> {
-        let own = self.given.iter().filter(move |(_, given)| given.shard == at && given.record.is_some());
+        let own = self.assigned.iter().filter(move |(_, assigned)| assigned.shard == at && assigned.record.is_some());
         own.map(|(n, _)| *n)
     }
 
-    fn tell(&mut self, at: usize, input: Input) {
+    fn send_input(&mut self, at: usize, input: Input) {
         let outputs = self.shards[at].member.step(input);
-        self.carry_out(at, outputs);
+        self.apply_outputs(at, outputs);
     }
 
-    fn carry_out(&mut self, at: usize, outputs: Vec<Output>) {
+    fn apply_outputs(&mut self, at: usize, outputs: Vec<Output>) {
         for mut fetch in std::mem::take(&mut self.shards[at].member.fetches) {
             if !fetch.is_backward {
                 fetch.query.max_records = fetch.query.max_records.min(3);
@@ -178,24 +178,24 @@ impl World {
                     ToLeader::Sealed(report) => shard.report = Some(*report),
                     _ => {}
                 },
-                Output::Answer { answer, .. } => self.answered(at, answer),
+                Output::Answer { answer, .. } => self.check_answer(at, answer),
                 other => panic!("{other:?}"),
             }
         }
     }
 
     fn leader(&mut self, at: usize, message: ToMember) {
-        self.tell(at, Input::Leader(LeaderEnvelope { leader: leader(self.shards[at].epoch), message }));
+        self.send_input(at, Input::Leader(LeaderEnvelope { leader: leader(self.shards[at].epoch), message }));
     }
 
     /// Makes what a member wrote durable.
     fn fence(&mut self, at: usize) {
         let member = &mut self.shards[at].member;
-        let mends =
+        let is_recovery_write =
             |it: &Persist| matches!(it, Persist::Copy { .. } | Persist::Repair { .. } | Persist::Truncate { .. });
-        assert!(!member.written.iter().any(mends), "nobody has to catch up here");
+        assert!(!member.written.iter().any(is_recovery_write), "nobody has to catch up here");
         let outputs = member.fence();
-        self.carry_out(at, outputs);
+        self.apply_outputs(at, outputs);
     }
 
     fn write(&mut self, at: usize, body: Body) {
@@ -235,23 +235,23 @@ impl World {
                 _ => vec![],
             };
             for n in numbers.iter().flat_map(|(first, count)| (0..*count).map(|i| first.plus(i).unwrap())) {
-                self.given.get_mut(&n).unwrap().settled = true;
+                self.assigned.get_mut(&n).unwrap().settled = true;
             }
         }
         let commit = Lsn(self.shards[at].log.len() as u64);
         self.leader(at, ToMember::Entries { entries: vec![], commit });
         assert_eq!(self.shards[at].member.replica.commit(), commit);
         if self.bug == Some(Bug::OwnNumbersMoveStable) {
-            let last = self.own(at).rfind(|n| self.given[n].settled);
+            let last = self.own(at).rfind(|n| self.assigned[n].settled);
             let upto = last.map(|last| (COLOR, last.above())).into_iter().collect();
             self.leader(at, ToMember::Stable { upto, commit: Lsn(0) });
         }
     }
 
-    fn give(&mut self, at: usize, token: Option<Token>, records: Vec<Option<Record>>) {
+    fn grant(&mut self, at: usize, token: Option<Token>, records: Vec<Option<Record>>) {
         let (first, count) = (self.tail, records.len() as u32);
         for (i, record) in records.into_iter().enumerate() {
-            self.given.insert(first.plus(i as u32).unwrap(), Given { shard: at, record, settled: false });
+            self.assigned.insert(first.plus(i as u32).unwrap(), AssignedNumber { shard: at, record, settled: false });
         }
         self.tail = first.plus(count).unwrap();
         self.shards[at].queue.push_back(Grant { first, count, token });
@@ -265,9 +265,9 @@ impl World {
         let records: Vec<_> = (0..count).map(|i| Record::new(format!("{at}/{seq}/{i}")).unwrap()).collect();
         let append = Arc::new(Append::new(token, COLOR, None, records.clone()).unwrap());
         let request = AppendRequest { shard: token.shard, session, low: 1, members: vec![ME], appends: vec![append] };
-        self.tell(at, Input::Append { from: CLIENT, request: Arc::new(request) });
+        self.send_input(at, Input::Append { from: CLIENT, request: Arc::new(request) });
         self.fence(at);
-        self.give(at, Some(token), records.into_iter().map(Some).collect());
+        self.grant(at, Some(token), records.into_iter().map(Some).collect());
     }
 
     fn settle(&mut self, at: usize) {
@@ -291,8 +291,8 @@ impl World {
 
     fn fetch(&mut self, at: usize) {
         match self.shards[at].fetches.pop_front() {
-            Some(Read::Asked(fetch)) => self.tell(at, self.shards[at].member.look(&fetch)),
-            Some(Read::Found(input)) => self.tell(at, input),
+            Some(Read::Asked(fetch)) => self.send_input(at, self.shards[at].member.look(&fetch)),
+            Some(Read::Found(input)) => self.send_input(at, input),
             None => {}
         }
     }
@@ -300,33 +300,33 @@ impl World {
     fn subscribe(&mut self, at: usize) {
         let from = self.shards[at].delivered;
         let request = Request::Subscribe { id: SUBSCRIPTION, color: COLOR, tag: None, from, credit: 1 << 22 };
-        self.tell(at, Input::Request { from: CLIENT, request });
+        self.send_input(at, Input::Request { from: CLIENT, request });
     }
 
-    /// A number near one that was given.
+    /// A number near an assigned one.
     fn near(&mut self) -> SeqNum {
         let draw = self.draw() as usize;
-        let given = self.given.keys().nth(draw % (self.given.len() + 1)).copied().unwrap_or(self.tail);
-        SeqNum::from_raw(given.to_raw() + self.draw() % 3)
+        let assigned = self.assigned.keys().nth(draw % (self.assigned.len() + 1)).copied().unwrap_or(self.tail);
+        SeqNum::from_raw(assigned.to_raw() + self.draw() % 3)
     }
 
     fn ask(&mut self, what: u32) {
-        let (n, patient) = (self.near(), !self.draw().is_multiple_of(3));
-        self.ask_for(what, n, patient);
+        let (n, may_wait) = (self.near(), !self.draw().is_multiple_of(3));
+        self.ask_for(what, n, may_wait);
     }
 
-    fn ask_for(&mut self, what: u32, n: SeqNum, patient: bool) -> RequestId {
+    fn ask_for(&mut self, what: u32, n: SeqNum, may_wait: bool) -> RequestId {
         let id = 10 + self.asked.len() as u64;
-        let (color, tag, wait_micros) = (COLOR, None, if patient { LONG } else { 0 });
+        let (color, tag, wait_micros) = (COLOR, None, if may_wait { LONG } else { 0 });
         let (question, request) = match what % 3 {
             0 => (Question::Read(n), Request::Read { id, color, number: n, wait_micros }),
             1 => (Question::Next(n), Request::ReadNext { id, color, tag, from: n, wait_micros }),
             _ => (Question::Prev(n), Request::ReadPrev { id, color, tag, upto: n, wait_micros }),
         };
         let answers = vec![None; self.shards.len()];
-        self.asked.insert(id, Asked { question, patient, tail: self.tail, answers });
+        self.asked.insert(id, Asked { question, may_wait, tail: self.tail, answers });
         for at in 0..self.shards.len() {
-            self.tell(at, Input::Request { from: CLIENT, request: request.clone() });
+            self.send_input(at, Input::Request { from: CLIENT, request: request.clone() });
         }
         id
     }
@@ -337,7 +337,7 @@ impl World {
             self.trimmed = self.trimmed.max(Some(upto));
             for at in 0..self.shards.len() {
                 let request = Request::Trim { id: TRIM, color: COLOR, upto };
-                self.tell(at, Input::Request { from: CLIENT, request });
+                self.send_input(at, Input::Request { from: CLIENT, request });
             }
         }
     }
@@ -389,7 +389,7 @@ impl World {
         let at = usize::from(shard) % self.shards.len();
         match op {
             0..=19 => self.append(at, 1 + x % 3),
-            20..=24 => self.give(at, None, (0..=x % 3).map(|_| None).collect()),
+            20..=24 => self.grant(at, None, (0..=x % 3).map(|_| None).collect()),
             25..=39 => self.write_one(at),
             40..=49 => self.commit(at),
             50..=59 => self.settle(at),
@@ -399,7 +399,7 @@ impl World {
             80..=91 => self.ask(x),
             92..=93 => self.trim(),
             94..=95 => {
-                self.tell(at, Input::CheckpointWanted);
+                self.send_input(at, Input::CheckpointWanted);
                 self.fence(at);
             }
             96 => self.take_over(at),
@@ -407,7 +407,7 @@ impl World {
         }
     }
 
-    /// Everything gets where it is going; what was asked is answered and delivered.
+    /// Delivers all messages, then checks that every request was answered and every record delivered.
     fn finish(&mut self) {
         for _ in 0..2 {
             for at in 0..self.shards.len() {
@@ -436,17 +436,17 @@ impl World {
             assert_eq!(missing, None, "shard {at} delivers all of its own");
         }
         for asked in self.asked.values() {
-            self.merged(asked);
+            self.check_merged(asked);
         }
     }
 
-    /// A member's answer, when it comes.
-    fn answered(&mut self, at: usize, answer: Answer) {
+    /// Checks a member's answer against the model.
+    fn check_answer(&mut self, at: usize, answer: Answer) {
         let stable = self.stable();
         let is_own = |n: SeqNum, record: &Record| {
-            let given = &self.given[&n];
-            assert!(n < stable && given.settled, "{n} was shown before it and all below were settled");
-            assert_eq!((given.shard, given.record.as_ref()), (at, Some(record)));
+            let assigned = &self.assigned[&n];
+            assert!(n < stable && assigned.settled, "{n} was shown before it and all below were settled");
+            assert_eq!((assigned.shard, assigned.record.as_ref()), (at, Some(record)));
         };
         let id = match &answer {
             Answer::Record { id, .. } | Answer::Trimmed { id, .. } | Answer::NotYet { id, .. } => *id,
@@ -487,18 +487,21 @@ impl World {
                 assert!(n < stable && first(n) != Some(n), "{n} is here");
             }
             (Question::Read(n), Answer::Hole { .. }) => {
-                assert!(n < stable && self.given.get(&n).is_none_or(|given| given.record.is_none()), "{n} is no hole");
+                assert!(
+                    n < stable && self.assigned.get(&n).is_none_or(|assigned| assigned.record.is_none()),
+                    "{n} is no hole"
+                );
             }
             (Question::Read(n) | Question::Next(n), Answer::Trimmed { point, .. }) => assert!(n <= *point),
             (Question::Read(n), Answer::NotYet { tail, .. }) => {
-                assert!(*tail >= asked.tail && (n >= *tail || !asked.patient), "{n} is below {tail}");
+                assert!(*tail >= asked.tail && (n >= *tail || !asked.may_wait), "{n} is below {tail}");
             }
             (Question::Next(from), Answer::Record { number, record, .. }) => {
                 is_own(*number, record);
                 assert_eq!(Some(*number), first(from), "the next from {from}");
             }
             (Question::Next(from), Answer::NotYet { tail, .. }) => {
-                assert!(*tail <= self.tail && (*tail >= asked.tail || !asked.patient));
+                assert!(*tail <= self.tail && (*tail >= asked.tail || !asked.may_wait));
                 assert!(first(from).is_none_or(|n| n >= *tail), "there is one from {from} below {tail}");
             }
             (Question::Prev(upto), Answer::Record { number, record, .. }) => {
@@ -507,15 +510,15 @@ impl World {
             }
             (Question::Prev(upto), Answer::NothingBefore { .. }) => assert_eq!(last(upto), None, "up to {upto}"),
             (Question::Prev(upto), Answer::Trimmed { point, .. }) => assert!(last(upto) <= Some(*point)),
-            (Question::Prev(_), Answer::NotYet { .. }) => assert!(!asked.patient),
+            (Question::Prev(_), Answer::NotYet { .. }) => assert!(!asked.may_wait),
             (question, answer) => panic!("{question:?} is answered with {answer:?}"),
         }
         let answers = &mut self.asked.get_mut(&id).unwrap().answers[at];
         assert_eq!(answers.replace(answer), None, "it is answered once");
     }
 
-    /// What a client makes of the answers of all shards, where it has them.
-    fn merged(&self, asked: &Asked) {
+    /// Checks the merged answers of all shards, if all have answered.
+    fn check_merged(&self, asked: &Asked) {
         let Some(answers) = asked.answers.iter().cloned().collect::<Option<Vec<_>>>() else { return };
         if answers.iter().any(|answer| matches!(answer, Answer::Trimmed { .. })) {
             return;
@@ -528,7 +531,7 @@ impl World {
             })
             .collect();
         numbers.sort_unstable();
-        let records = || self.given.iter().filter(|(_, given)| given.record.is_some()).map(|(n, _)| *n);
+        let records = || self.assigned.iter().filter(|(_, assigned)| assigned.record.is_some()).map(|(n, _)| *n);
         let below = answers.iter().filter_map(|answer| match answer {
             Answer::NotYet { tail, .. } => Some(*tail),
             _ => None,
@@ -564,15 +567,15 @@ fn walk(shards: usize, seed: u64, steps: &[(u8, u8, u32)], bug: Option<Bug>) {
 
 proptest! {
     #[test]
-    fn what_all_shards_answer_is_what_the_model_says(
+    fn the_answers_of_all_shards_match_the_model(
         shards in 2usize..4, seed: u64, steps in prop::collection::vec((0u8..100, any::<u8>(), any::<u32>()), 1..300),
     ) {
         walk(shards, seed, &steps, None);
     }
 }
 
-/// How many of some walks notice a planted bug.
-fn noticed(bug: Bug) -> usize {
+/// The number of walks, out of 40, that detect a planted bug.
+fn detections(bug: Bug) -> usize {
     let found = (0..40u64).filter(|seed| {
         let mut draw = *seed;
         let mut next = || {
@@ -588,13 +591,13 @@ fn noticed(bug: Bug) -> usize {
 #[test]
 fn planted_bugs_are_noticed() {
     for bug in [Bug::OwnNumbersMoveStable, Bug::ReadsBeyondStable] {
-        let found = noticed(bug);
+        let found = detections(bug);
         assert!(found > 5, "{bug:?} is noticed by {found} of 40 walks");
     }
 }
 
 #[test]
-fn a_leader_is_asked_once_to_follow_a_color_that_is_subscribed_to_or_appended_to() {
+fn a_leader_is_asked_once_to_watch_a_color_in_use() {
     let mut world = World::new(1, 0);
     assert_eq!(std::mem::take(&mut world.shards[0].tails), [0]);
     world.append(0, 1);
@@ -609,7 +612,7 @@ fn a_leader_is_asked_once_to_follow_a_color_that_is_subscribed_to_or_appended_to
 }
 
 #[test]
-fn a_color_that_is_followed_is_reported_without_numbers_too() {
+fn a_watched_color_is_reported_even_without_numbers() {
     let mut world = World::new(2, 0);
     world.append(1, 2);
     world.write_one(1);
@@ -623,12 +626,12 @@ fn a_color_that_is_followed_is_reported_without_numbers_too() {
 }
 
 #[test]
-fn stable_waits_for_what_was_told_to_be_committed_before() {
+fn stable_waits_for_the_announced_commit() {
     let mut world = World::new(1, 0);
     world.append(0, 1);
     world.write_one(0);
     let commit = Lsn(world.shards[0].log.len() as u64);
-    world.given.values_mut().for_each(|given| given.settled = true);
+    world.assigned.values_mut().for_each(|assigned| assigned.settled = true);
     world.leader(0, ToMember::Entries { entries: vec![], commit });
     world.settle(0);
     assert_eq!(world.shards[0].member.replica.stable(COLOR), SeqNum::MIN, "the entry is not durable here");
@@ -637,7 +640,7 @@ fn stable_waits_for_what_was_told_to_be_committed_before() {
 }
 
 #[test]
-fn who_does_not_wait_is_told_how_far_this_shard_was_looked_through() {
+fn a_read_without_a_wait_reports_how_far_the_shard_was_searched() {
     let mut world = World::new(2, 0);
     for at in 0..2 {
         world.append(at, 1);
