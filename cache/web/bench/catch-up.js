@@ -1,4 +1,4 @@
-// What one missed put into a large map costs a cache that reconnects: bytes from the site, and time in a listener.
+// Measures a reconnect after one missed put into a large map: bytes received from the site, and time in a listener.
 
 import { open } from "flexlog-cache";
 import { WebSocket } from "ws";
@@ -6,12 +6,12 @@ import { shows } from "../tests/support/caches.js";
 import { startDemo } from "../tests/support/processes.js";
 
 const NAME = "list/catch-up";
-const PUTS_AT_ONCE = 1000;
+const PUTS_PER_TRANSACTION = 1000;
 
 /** @param {number} size */
 export async function catchUp(size) {
   let bytes = 0;
-  class Counting extends WebSocket {
+  class CountingSocket extends WebSocket {
     /** @param {string} url */
     constructor(url) {
       super(url);
@@ -21,13 +21,14 @@ export async function catchUp(size) {
   const demo = await startDemo(1);
   const options = { sites: demo.sites, token: await demo.token("user=ann") };
   const writer = await open({ ...options, WebSocket });
-  for (let from = 0; from < size; from += PUTS_AT_ONCE) {
+  for (let from = 0; from < size; from += PUTS_PER_TRANSACTION) {
     const commit = await writer.transact((tx) => {
-      for (let at = from; at < Math.min(size, from + PUTS_AT_ONCE); at += 1) tx.map(NAME).put(`id-${at}`, { done: false });
+      const end = Math.min(size, from + PUTS_PER_TRANSACTION);
+      for (let index = from; index < end; index += 1) tx.map(NAME).put(`id-${index}`, { done: false });
     });
     await commit.durable();
   }
-  const reader = await open({ ...options, WebSocket: Counting });
+  const reader = await open({ ...options, WebSocket: CountingSocket });
   await reader.hold(NAME);
   /** @type {Map<string, unknown>} */
   const shown = new Map();

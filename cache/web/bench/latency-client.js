@@ -1,15 +1,16 @@
-// `latency-client.js PEER writer|reader URL GIVEN` sends its parent the reader's GIVEN. On each request the writer then
-// puts the time under one of 100 keys, and the reader reports the age of each value that arrives.
+// `latency-client.js PEER writer|reader URL ARGUMENT` first sends its parent the reader's ARGUMENT: a token or a
+// document's URL. On each request the writer then puts the time under one of 100 keys, and the reader reports the age
+// of each value that arrives.
 
 import { WebSocket } from "ws";
 import { now } from "./numbers.js";
 
 /** @import { Peer } from "./main.js" */
 
-const [peer, role, url = "", given = ""] = process.argv.slice(2);
+const [peer, role, url = "", argument = ""] = process.argv.slice(2);
 
 /** @param {unknown} time */
-function seen(time) {
+function reportAge(time) {
   if (role === "reader" && typeof time === "number") process.send?.(now() - time);
 }
 
@@ -17,19 +18,21 @@ function seen(time) {
 const clients = {
   async flexlog() {
     const { open } = await import("flexlog-cache");
-    const cache = await open({ sites: [url], token: given, WebSocket });
+    const cache = await open({ sites: [url], token: argument, WebSocket });
     await cache.hold("list/");
-    cache.on("list/", (view, names) => names.forEach((name) => seen(view.register(name))));
-    return { set: (key, time) => cache.transact((tx) => tx.register(`list/${key}`).put(time)), forReader: given };
+    cache.on("list/", (view, names) => names.forEach((name) => reportAge(view.register(name))));
+    return { set: (key, time) => cache.transact((tx) => tx.register(`list/${key}`).put(time)), forReader: argument };
   },
 
   async yjs() {
-    const [Y, { WebsocketProvider }] = [await import("yjs"), await import("y-websocket")];
+    const Y = await import("yjs");
+    const { WebsocketProvider } = await import("y-websocket");
     const doc = new Y.Doc();
     const map = doc.getMap("m");
-    const provider = new WebsocketProvider(url, "room", doc, { WebSocketPolyfill: /** @type {any} */ (WebSocket), disableBc: true });
+    const options = { WebSocketPolyfill: /** @type {any} */ (WebSocket), disableBc: true };
+    const provider = new WebsocketProvider(url, "room", doc, options);
     await new Promise((resolve) => provider.once("sync", resolve));
-    map.observe((event) => event.keysChanged.forEach((key) => seen(map.get(key))));
+    map.observe((event) => event.keysChanged.forEach((key) => reportAge(map.get(key))));
     return { set: (key, time) => map.set(key, time) };
   },
 
@@ -39,21 +42,23 @@ const clients = {
     const repo = new Repo({ network: [new WebSocketClientAdapter(url)] });
     await repo.networkSubsystem.whenReady();
     /** @type {import("@automerge/automerge-repo").DocHandle<Record<string, number>>} */
-    const handle = isValidAutomergeUrl(given) ? await repo.find(given) : repo.create({});
-    handle.on("change", ({ patches, doc }) => patches.forEach((patch) => seen(doc[String(patch.path[0])])));
+    const handle = isValidAutomergeUrl(argument) ? await repo.find(argument) : repo.create({});
+    handle.on("change", ({ patches, doc }) => patches.forEach((patch) => reportAge(doc[String(patch.path[0])])));
     return { set: (key, time) => handle.change((doc) => void (doc[key] = time)), forReader: handle.url };
   },
 
   async loro() {
     Object.assign(globalThis, { WebSocket });
-    const [{ LoroWebsocketClient }, { LoroAdaptor }] = [await import("loro-websocket"), await import("loro-adaptors/loro")];
-    const [client, adaptor] = [new LoroWebsocketClient({ url }), new LoroAdaptor()];
+    const { LoroWebsocketClient } = await import("loro-websocket");
+    const { LoroAdaptor } = await import("loro-adaptors/loro");
+    const client = new LoroWebsocketClient({ url });
+    const adaptor = new LoroAdaptor();
     await client.waitConnected();
     await (await client.join({ roomId: "room", crdtAdaptor: adaptor })).waitForReachingServerVersion();
     const doc = adaptor.getDoc();
     const map = doc.getMap("m");
     doc.subscribe(({ events }) => {
-      for (const { diff } of events) if (diff.type === "map") Object.values(diff.updated).forEach(seen);
+      for (const { diff } of events) if (diff.type === "map") Object.values(diff.updated).forEach(reportAge);
     });
     return { set: (key, time) => (map.set(key, time), doc.commit()) };
   },

@@ -1,4 +1,4 @@
-// A peer's own server: `latency-server.js PEER FOLDER` prints `ready URL`.
+// Runs the sync server of Yjs, Automerge or Loro: `latency-server.js PEER FOLDER` prints `ready URL`.
 
 import { once } from "node:events";
 import net from "node:net";

@@ -1,4 +1,4 @@
-// What a page downloads for each peer with its client for WebSockets: scripts and WebAssembly, minified and gzipped.
+// The download size of each library with its WebSocket client: scripts and WebAssembly, minified and gzipped.
 
 import fs from "node:fs";
 import path from "node:path";
@@ -7,7 +7,7 @@ import { build } from "esbuild";
 import { PACKAGE } from "../tests/support/processes.js";
 
 const OWN_WASM = "dist/core_bg.wasm";
-/** Each `wasm` is left out of the scripts, and counted as the file that it is. */
+/** The `wasm` files are not bundled into the scripts, but counted separately. */
 const PAGES = {
   flexlog: { imports: ["flexlog-cache"], external: ["yjs"], wasm: [OWN_WASM] },
   "flexlog with Yjs": { imports: ["flexlog-cache", "yjs"], external: [], wasm: [OWN_WASM] },
@@ -27,9 +27,10 @@ const PAGES = {
 /** @param {keyof typeof PAGES} page */
 export async function packageBytes(page) {
   const { imports, external, wasm } = PAGES[page];
-  const contents = imports.map((name, at) => `export * as module${at} from "${name}";`).join("");
+  const contents = imports.map((name, index) => `export * as module${index} from "${name}";`).join("");
   const stdin = { contents, resolveDir: PACKAGE };
   const { outputFiles } = await build({ stdin, external, bundle: true, minify: true, format: "esm", write: false });
-  const files = [...outputFiles.map((file) => file.contents), ...wasm.map((file) => fs.readFileSync(path.join(PACKAGE, file)))];
+  const modules = wasm.map((file) => fs.readFileSync(path.join(PACKAGE, file)));
+  const files = [...outputFiles.map((file) => file.contents), ...modules];
   return files.reduce((sum, file) => sum + gzipSync(file, { level: 9 }).length, 0);
 }

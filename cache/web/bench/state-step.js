@@ -11,19 +11,21 @@ import { stores } from "./stores.js";
 const task = JSON.parse(process.argv[3] ?? "");
 const store = await stores[task.peer](task);
 
-/** Mulberry32: the same places for all. */
+/** Yields positions and letters. Mulberry32 with a fixed seed gives every library the same positions. */
 function* letters() {
-  for (let [at, seed] = [0, 7]; at < task.size; at += 1) {
-    let mixed = (seed += 0x6d2b79f5);
+  let seed = 7;
+  for (let index = 0; index < task.size; index += 1) {
+    seed += 0x6d2b79f5;
+    let mixed = seed;
     mixed = Math.imul(mixed ^ (mixed >>> 15), mixed | 1);
     mixed ^= mixed + Math.imul(mixed ^ (mixed >>> 7), mixed | 61);
-    const share = ((mixed ^ (mixed >>> 14)) >>> 0) / 2 ** 32;
-    yield /** @type {const} */ ([Math.floor(share * (at + 1)), String.fromCharCode(97 + (at % 26))]);
+    const fraction = ((mixed ^ (mixed >>> 14)) >>> 0) / 2 ** 32;
+    yield /** @type {const} */ ([Math.floor(fraction * (index + 1)), String.fromCharCode(97 + (index % 26))]);
   }
 }
 
 function* entries() {
-  for (let at = 0; at < task.size; at += 1) yield /** @type {const} */ ([`key${at}`, `value${at}`]);
+  for (let index = 0; index < task.size; index += 1) yield /** @type {const} */ ([`key${index}`, `value${index}`]);
 }
 
 function memory() {
@@ -34,24 +36,24 @@ function memory() {
 
 async function make() {
   await store.begin?.();
-  const begun = now();
+  const startedAt = now();
   if (task.shape === "text") store.write(letters());
   else store.put(entries());
-  const made = now();
+  const madeAt = now();
   let saves = await store.save();
-  const saved = now();
+  const savedAt = now();
   saves = (await store.settle?.()) ?? saves;
   fs.writeFileSync(task.file, v8.serialize(saves));
   const bytes = saves.reduce((sum, save) => sum + save.length, 0);
-  return { "make, ms": made - begun, "save, ms": saved - made, "stored, MB": bytes / 1e6 };
+  return { "make, ms": madeAt - startedAt, "save, ms": savedAt - madeAt, "stored, MB": bytes / 1e6 };
 }
 
 async function load() {
   const before = memory();
   const saves = v8.deserialize(fs.readFileSync(task.file));
-  const begun = now();
+  const startedAt = now();
   assert.equal(await store.load(saves), task.size);
-  return { "load and read, ms": now() - begun, "memory when loaded, MB": memory() - before };
+  return { "load and read, ms": now() - startedAt, "memory when loaded, MB": memory() - before };
 }
 
 process.stdout.write(JSON.stringify(await (process.argv[2] === "make" ? make() : load())), () => process.exit());

@@ -21,7 +21,8 @@ export async function state(peer, shape, size) {
   const task = { peer, shape, size, file: path.join(folder(), "saves"), sites: demo?.sites ?? [], token };
   const program = path.join(import.meta.dirname, "state-step.js");
   /** @param {"make" | "load"} name */
-  const step = async (name) => JSON.parse(await run(process.execPath, ["--expose-gc", program, name, JSON.stringify(task)]));
+  const step = async (name) =>
+    JSON.parse(await run(process.execPath, ["--expose-gc", program, name, JSON.stringify(task)]));
   const results = { ...(await step("make")), ...(await step("load")) };
   await demo?.kill();
   return results;

@@ -1,4 +1,4 @@
-// What `state-step.js` measures, for each peer.
+// The operations that `state-step.js` measures, implemented for each library.
 
 /** @import { Peer } from "./main.js" */
 /** @import { Task } from "./state.js" */
@@ -9,19 +9,20 @@
  * @property {(letters: Iterable<readonly [number, string]>) => void} write
  * @property {(entries: Iterable<readonly [string, string]>) => void} put
  * @property {() => Uint8Array[] | Promise<Uint8Array[]>} save
- * @property {() => Promise<Uint8Array[]>} [settle] Not timed. Gives what is stored in the end.
+ * @property {() => Promise<Uint8Array[]>} [settle] Not timed. Returns the final stored data.
  * @property {(saves: [Uint8Array]) => number | Promise<number>} load Reads everything, and returns its length.
  */
 
-/** Entries that stay below the 1 MB of a transaction. */
+/** The number of entries per transaction, which keeps each below the 1 MB limit. */
 const BATCH = 10_000;
 
 /** @type {Record<Peer, (task: Task) => Promise<Store>>} */
 export const stores = {
   // Writes and saves offline. The stored and loaded state is the same disk, after a site has accepted all writes.
   async flexlog({ shape, sites, token }) {
-    const [{ open }, { WebSocket }] = [await import("flexlog-cache"), await import("ws")];
-    const { MemoryDisk, reaches } = await import("../tests/support/caches.js");
+    const { open } = await import("flexlog-cache");
+    const { WebSocket } = await import("ws");
+    const { MemoryDisk, waitForStatus } = await import("../tests/support/caches.js");
     // As the peers' imports do, this loads all code before anything is measured.
     if (shape === "text") await import("yjs");
     await (await open({ sites, token, WebSocket })).close();
@@ -36,19 +37,19 @@ export const stores = {
         await cache.hold("list/");
         if (shape === "text") doc = await cache.text("list/t");
         cache.disconnect();
-        await reaches(cache, (status) => status.offline && status.saved);
+        await waitForStatus(cache, (status) => status.offline && status.saved);
       },
       write(letters) {
-        for (const [at, letter] of letters) doc.getText("t").insert(at, letter);
+        for (const [index, letter] of letters) doc.getText("t").insert(index, letter);
         // This commits the edits.
         doc.destroy();
       },
       put(entries) {
         const all = [...entries];
-        for (let at = 0; at < all.length; at += BATCH) {
+        for (let index = 0; index < all.length; index += BATCH) {
           void cache.transact((tx) => {
             const map = tx.map("list/m");
-            for (const [key, value] of all.slice(at, at + BATCH)) {
+            for (const [key, value] of all.slice(index, index + BATCH)) {
               if (shape === "map") map.put(key, value);
               else tx.register(`list/${key}`).put(value);
             }
@@ -56,12 +57,12 @@ export const stores = {
         }
       },
       async save() {
-        await reaches(cache, (status) => status.saved);
+        await waitForStatus(cache, (status) => status.saved);
         return disk.saves;
       },
       async settle() {
         cache.connect();
-        await reaches(cache, (status) => status.undurable === 0);
+        await waitForStatus(cache, (status) => status.undurable === 0);
         await cache.close();
         return disk.saves;
       },
@@ -85,7 +86,7 @@ export const stores = {
     const doc = new Y.Doc();
     return {
       write(letters) {
-        for (const [at, letter] of letters) doc.getText("t").insert(at, letter);
+        for (const [index, letter] of letters) doc.getText("t").insert(index, letter);
       },
       put(entries) {
         doc.transact(() => {
@@ -105,11 +106,11 @@ export const stores = {
     let doc = A.from({ t: "", m: /** @type {Record<string, string>} */ ({}) });
     return {
       write(letters) {
-        for (const [at, letter] of letters) doc = A.change(doc, (open) => A.splice(open, ["t"], at, 0, letter));
+        for (const [index, letter] of letters) doc = A.change(doc, (draft) => A.splice(draft, ["t"], index, 0, letter));
       },
       put(entries) {
-        doc = A.change(doc, (open) => {
-          for (const [key, value] of entries) open.m[key] = value;
+        doc = A.change(doc, (draft) => {
+          for (const [key, value] of entries) draft.m[key] = value;
         });
       },
       save: () => [A.save(doc)],
@@ -125,8 +126,8 @@ export const stores = {
     let doc = new LoroDoc();
     return {
       write(letters) {
-        for (const [at, letter] of letters) {
-          doc.getText("t").insert(at, letter);
+        for (const [index, letter] of letters) {
+          doc.getText("t").insert(index, letter);
           doc.commit();
         }
       },

@@ -8,7 +8,7 @@ import { yCollab, yUndoManagerKeymap } from "y-codemirror.next";
 
 /**
  * @typedef {object} Notes
- * @property {string} name Of the text.
+ * @property {string} name The text's name.
  * @property {string} user
  * @property {HTMLElement} parent
  * @property {(users: string[]) => void} onUsers Called with the other users who have the notes open.

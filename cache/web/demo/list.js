@@ -77,11 +77,12 @@ function showList(cache, view) {
  * @param {string[]} sites
  */
 function showStatus(status, sites) {
-  let place = status.offline ? "Offline" : "Connecting";
-  if (status.site) place = `Online at site ${sites.indexOf(status.site) + 1}`;
+  let connection = status.offline ? "Offline" : "Connecting";
+  if (status.site) connection = `Online at site ${sites.indexOf(status.site) + 1}`;
   const line = element("status", HTMLElement);
-  const disk = status.saved ? "saved" : "saving";
-  const text = [place, user, `${status.unsent} unsent`, status.diskProblem ? `not saved: ${status.diskProblem}` : disk];
+  let disk = status.saved ? "saved" : "saving";
+  if (status.diskProblem) disk = `not saved: ${status.diskProblem}`;
+  const text = [connection, user, `${status.unsent} unsent`, disk];
   // A user who went offline on purpose needs no explanation.
   if (status.offline && navigator.onLine && !offline.checked) text.push(status.siteProblem ?? "");
   line.textContent = text.filter(Boolean).join(" · ");

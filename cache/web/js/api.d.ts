@@ -1,38 +1,38 @@
-// The interface of the package. The modules beside this file are checked against it.
+// The package's public types. The modules in this folder are type-checked against them.
 
 // @ts-ignore Yjs is optional; without it `Doc` is `any`.
 import type { Doc } from "yjs";
 
-/** A value: plain objects and arrays at most 100 deep, finite numbers, and strings without lone surrogates. */
+/** Plain objects and arrays nested at most 100 deep, finite numbers, and strings without lone surrogates. */
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json };
 
 /** A value to write. A property that is `undefined` needs the option `omitUndefined`. */
 export type JsonInput = Json | readonly JsonInput[] | { readonly [key: string]: JsonInput | undefined };
 
-/** 64 bits with a sign. What is read is a bigint only beyond 2^53. */
+/** A signed 64-bit integer. Reads return a bigint only beyond 2^53. */
 export type Integer = number | bigint;
 
 export type ErrorCode =
-  | "invalid" // a name, a value, an option, or a use of the interface
+  | "invalid" // an invalid name, value or option, or a misuse of the API
   | "offline"
   | "denied"
   | "full"
   | "too-large"
-  | "refused" // it was committed, and rolled back
-  | "procedure" // the procedure's own reason
+  | "refused" // the transaction was committed locally and then rolled back
+  | "procedure" // the procedure returned an error
   | "closed"
-  | "damaged" // the disk, or an update of a text
-  | "newer" // a later release wrote the disk
+  | "damaged" // the disk or a text update is corrupt
+  | "newer" // a newer release wrote the disk
   | "disk"
-  | "undurable" // a disk is not deleted, as it has such writes
+  | "undurable" // the disk was not deleted, because it has writes that are not durable
   | "setup" // the WebAssembly module or Yjs cannot be loaded
-  | "miss"; // only within a transaction or a listener: let it pass
+  | "miss"; // a cache miss inside a transaction or listener; let it propagate
 
 /** The class of all errors that the package throws. */
 export class CacheError extends Error {
   constructor(code: ErrorCode, message: string, options?: { cause?: unknown });
   readonly code: ErrorCode;
-  /** With the code `refused`: what was rolled back. */
+  /** With the code `refused`: the writes that were rolled back. */
   writes?: RefusedWrite[] | undefined;
 }
 
@@ -50,13 +50,13 @@ export type RefusedWrite = { name: string } & (
   | { type: "delete" }
 );
 
-/** A disk other than the browser's. Only one cache at a time may use it. */
+/** Custom storage, used instead of IndexedDB. Only one cache at a time may use it. */
 export interface Disk {
-  /** The last whole save and all after it, in order. */
+  /** Returns the last whole save and all later saves, in order. */
   load(): Promise<Uint8Array[]>;
   /**
-   * Resolves once the bytes outlast a crash. Whole ones replace all earlier ones, in one step. With them the disk has so many
-   * transactions that are not durable.
+   * Resolves once the bytes would survive a crash. A whole save atomically replaces all earlier saves. `undurable` is
+   * the number of transactions on the disk, after this save, that are not durable.
    */
   save(bytes: Uint8Array, isWhole: boolean, undurable: number): Promise<void>;
 }
@@ -64,9 +64,12 @@ export interface Disk {
 export interface Options {
   /** The sites' `ws:` or `wss:` addresses, the preferred one first. */
   sites: readonly string[];
-  /** Asked for at each connection, once its socket is open. At most 128 KiB, within a minute. */
+  /** Requested for each connection, once its socket is open. It must arrive within a minute, and be at most 128 KiB. */
   token: string | (() => string | Promise<string>);
-  /** The name of a disk in the browser, one for each user. Its tabs are one cache. Without a disk, what is unsent ends with the page. */
+  /**
+   * The name of a browser disk, one for each user, or custom storage. Tabs that open the same name share one cache.
+   * Without a disk, unsent writes are lost when the page closes.
+   */
   disk?: string | Disk;
   /** The number of objects cached in addition to the held ones; 512 by default. */
   capacity?: number;
@@ -74,7 +77,7 @@ export interface Options {
   omitUndefined?: boolean;
   /** For runtimes without a global WebSocket, such as Node 20: the class from the package `ws`. */
   WebSocket?: new (url: string) => object;
-  /** The file `flexlog-cache/core.wasm`, for bundlers that do not bring it along: its address or its bytes. */
+  /** The URL or the bytes of `flexlog-cache/core.wasm`, for bundlers that do not include it automatically. */
   wasm?: string | URL | BufferSource;
 }
 
@@ -88,7 +91,7 @@ export interface Max {
   raise(to: Integer): void;
 }
 
-/** Of concurrent values one wins. */
+/** Holds one value. If writes are concurrent, one of them wins. */
 export interface Register {
   get(): Json | undefined;
   put(value: JsonInput): void;
@@ -96,30 +99,30 @@ export interface Register {
 
 /** An add wins over a concurrent remove. */
 export interface SharedSet {
-  /** In the order of their JSON. */
+  /** Returns the members, sorted by their JSON. */
   get(): Json[];
   has(member: JsonInput): boolean;
   add(member: JsonInput): void;
-  /** Returns whether it was there. */
+  /** Returns whether the member was present. */
   remove(member: JsonInput): boolean;
 }
 
-/** Of concurrent values of a key one wins, and any wins over a concurrent remove. */
+/** If puts to a key are concurrent, one of them wins. A put wins over a concurrent remove. */
 export interface SharedMap {
   entries(): Map<string, Json>;
   get(key: string): Json | undefined;
   put(key: string, value: JsonInput): void;
-  /** Returns whether it was there. */
+  /** Returns whether the key was present. */
   remove(key: string): boolean;
 }
 
 export interface Item {
-  /** Stays the same when the item is moved or updated, and is never used again. */
+  /** Stays the same when the item is moved or updated, and is never reused. */
   id: string;
   value: Json;
 }
 
-/** Of concurrent moves or updates of an item one wins, and a removal wins over both. */
+/** If moves or updates of an item are concurrent, one of them wins. A removal wins over both. */
 export interface SharedList {
   get(): Item[];
   length(): number;
@@ -130,13 +133,13 @@ export interface SharedList {
   insert(index: number, value: JsonInput): string;
   /** Appends an item, and returns its id. */
   push(value: JsonInput): string;
-  /** `index` is the item's index afterwards. This and the next two return whether the item was in the list. */
+  /** `index` is the item's index afterwards. `move`, `update` and `remove` return whether the item was in the list. */
   move(id: string, index: number): boolean;
   update(id: string, value: JsonInput): boolean;
   remove(id: string): boolean;
 }
 
-/** Valid while its function runs. A scope is a name, or a prefix that ends in `/`. */
+/** Valid only while the function passed to `transact` runs. A scope is a name, or a prefix that ends in `/`. */
 export interface Transaction {
   counter(name: string): Counter;
   max(name: string): Max;
@@ -146,18 +149,18 @@ export interface Transaction {
   list(name: string): SharedList;
   /**
    * Lets this and later transactions use a name without waiting for a site. If the cache lacks it, it reads as empty
-   * until it arrives, and what was written meanwhile is merged with what the site has.
+   * until it arrives, and writes made in the meantime are merged with the site's state.
    */
   create(name: string): void;
-  /** Deletes all types under a name, as far as this transaction sees them. It needs the object. */
+  /** Deletes all types under a name, as far as this transaction sees them. Fetches the object if it is missing. */
   delete(name: string): void;
-  /** The names within a scope that have anything under them, in order. */
+  /** Returns the names of the non-empty objects in a scope, sorted. */
   names(scope: string): string[];
-  /** Fetches those that are missing in one round trip. */
+  /** Fetches the missing scopes in one round trip. */
   need(...scopes: string[]): void;
 }
 
-/** Valid while its listener runs. */
+/** A read-only view of the cache. Valid only while its listener runs. */
 export interface View {
   counter(name: string): Integer;
   max(name: string): Integer | undefined;
@@ -178,11 +181,11 @@ export interface View {
   need(...scopes: string[]): void;
 }
 
-/** All parts of an object that have changed, and possibly more. In a listener's first call, all that it has. */
+/** The changed parts of an object, and possibly some unchanged ones. In a listener's first call, all parts. */
 export interface Changed {
-  /** Of the map. */
+  /** The map's keys. */
   keys: string[];
-  /** Of the set. */
+  /** The set's members. */
   members: Json[];
   /** The ids of the list's items. */
   items: string[];
@@ -195,18 +198,18 @@ export type Listener = (view: View, names: string[], changed: (name: string) => 
 export interface Peer {
   /** Unique under its name. It changes when the peer reconnects. */
   id: number;
-  /** The user, as the site has verified it. */
+  /** The user, as authenticated by the site. */
   who: string;
   state: Json;
 }
 
-/** State that the others under its name at the same site see while the cache is connected. It is never stored. */
+/** State that peers with the same name and site see while the cache is connected. It is never stored. */
 export interface Presence {
   /** At most 8 KiB of JSON. `null` withdraws the state, and the presence only watches. */
   set(state: JsonInput): void;
-  /** The others, those of the same cache included. It is the same array until they change. */
+  /** Returns the peers, including those in the same cache. The array keeps its identity until they change. */
   get(): Peer[];
-  /** Calls the listener after each change of `get()`. Returns a function that ends this. */
+  /** Calls the listener after each change of `get()`. Returns a function that unsubscribes. */
   subscribe(listener: (peers: Peer[]) => void): () => void;
   leave(): void;
 }
@@ -215,11 +218,11 @@ export interface Commit<T> {
   /** The function's return value. */
   value: T;
   /**
-   * Resolves once it is on the disk or durable; without a disk, at once. This and `durable` reject with `disk` if it can
-   * be neither saved nor sent for some seconds. It then stays queued in memory.
+   * Resolves once the transaction is on the disk or durable; without a disk, immediately. This and `durable` reject
+   * with `disk` if it can be neither saved nor sent for several seconds. It then stays queued in memory.
    */
   saved(): Promise<void>;
-  /** Resolves once enough sites have it; rejects if it is refused. */
+  /** Resolves once enough sites have the transaction; rejects if it is refused. */
   durable(): Promise<void>;
 }
 
@@ -236,13 +239,13 @@ export interface Status {
   unsent: number;
   /** Transactions that are not known to be at enough sites. */
   undurable: number;
-  /** Whether all that the cache has is on the disk. */
+  /** Whether the cache's entire state is on the disk. */
   saved: boolean;
-  /** Why saving fails. */
+  /** The reason why saves are failing. */
   diskProblem: string | null;
-  /** Why the cache is not connected, or its site accepts no writes. */
+  /** The reason why the cache is not connected, or why its site accepts no writes. */
   siteProblem: string | null;
-  /** From the call of `close` on, or once any tab has deleted the disk. */
+  /** True once `close` has been called, or once any tab has deleted the disk. */
   closed: boolean;
 }
 
@@ -252,7 +255,7 @@ export interface Events {
   refused: { names: string[]; error: CacheError; writes: RefusedWrite[] };
   /** The cache is connected to another site, or to its first. */
   moved: { site: string };
-  /** Some of what the cache has shown was lost with sites. */
+  /** Sites were lost, and with them some writes that the cache had already shown. */
   rewound: null;
   status: Status;
   /** An error with no caller, such as a listener's exception. It is logged unless `preventDefault` is called. */
@@ -272,15 +275,15 @@ export interface CacheEventTarget extends EventTarget {
 
 export interface Cache extends CacheEventTarget {
   /**
-   * Runs a function at once, and commits all of its writes or none. If it misses an object, that is fetched and the function runs
-   * again, so it should do nothing but read and write. It cannot be async.
+   * Runs a function immediately, and commits all of its writes or none. After a cache miss the object is fetched and
+   * the function runs again, so it should have no other side effects. It cannot be async.
    */
   transact<T>(run: (tx: Transaction) => T): Promise<Commit<T>>;
   /** Resolves once the scope is in the cache, and keeps it there. */
   hold(scope: string): Promise<Hold>;
   /**
-   * Holds a scope, and calls the listener once it is there, with all names in it, and then with those that have changed. If the
-   * listener misses an object, that is fetched and it is called again. Returns what ends this.
+   * Holds a scope, and calls the listener with all of its names once it is cached, and then with the changed names.
+   * After a cache miss the object is fetched and the listener is called again. Returns a function that unsubscribes.
    */
   on(scope: string, listener: Listener): () => void;
   /** Runs a procedure at the home site, after everything that this cache has seen and written. */
@@ -294,12 +297,12 @@ export interface Cache extends CacheEventTarget {
   /** Joins a name, at first without a state. If the site refuses the presence, the cache emits `error`. */
   presence(name: string): Presence;
   readonly status: Status;
-  /** Reconnects at once, with a new token of this tab. */
+  /** Reconnects immediately, with a new token from this tab. */
   reconnect(): void;
-  /** Takes all tabs of the disk offline, until any calls `connect` or this one closes. */
+  /** Takes all tabs of the disk offline, until any tab calls `connect` or this one closes. */
   disconnect(): void;
   connect(): void;
-  /** Resolves once all is on the disk. It does not wait for sites. */
+  /** Resolves once all changes are on the disk. It does not wait for sites. */
   close(): Promise<void>;
 }
 
@@ -307,7 +310,7 @@ export interface Cache extends CacheEventTarget {
 export function open(options: Options): Promise<Cache>;
 
 /**
- * Deletes a disk of the browser, and closes the caches of all tabs that use it. Without `force` it fails with `undurable` while any
- * tab, open or closed, has writes there that are not durable.
+ * Deletes a browser disk, and closes the caches of all tabs that use it. Without `force` it fails with `undurable`
+ * while any tab, open or closed, has writes there that are not durable.
  */
 export function deleteDisk(name: string, options?: { force?: boolean }): Promise<void>;

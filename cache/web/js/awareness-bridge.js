@@ -11,11 +11,11 @@ import { CacheError, messageOf } from "./error.js";
 
 /** @typedef {{ clientID: number, who: string, json: string }} Remote */
 
-/** Yjs draws its client ids below this. */
+/** Yjs generates only client ids below this. */
 const FIRST_SPARE_ID = 2 ** 32;
 
-/** Keeps an awareness's remote states equal to a presence's peers. */
-class Remotes {
+/** Mirrors a presence's peers into an awareness's remote states. */
+class RemoteStates {
   #awareness;
   /** @type {Map<number, Remote>} By peer id, which the site assigns and no user can forge. */
   #byPeer = new Map();
@@ -89,9 +89,9 @@ class Remotes {
  *
  * @param {Awareness} awareness
  * @param {Presence} presence
- * @param {(cause: unknown) => void} onFailure Called once for a run of failures.
+ * @param {(cause: unknown) => void} onFailure Called only for the first of consecutive failures.
  */
-function sender(awareness, presence, onFailure) {
+function createSender(awareness, presence, onFailure) {
   let sent = "null";
   let isFailing = false;
   return () => {
@@ -127,15 +127,15 @@ export function bridge(AwarenessClass, cache, name, doc) {
   // oxlint-disable-next-line no-underscore-dangle -- y-protocols has no other way to stop its timer
   clearInterval(awareness._checkInterval);
 
-  const send = sender(awareness, presence, (cause) => {
+  const send = createSender(awareness, presence, (cause) => {
     if (cache.status.closed) return;
-    const message = `the awareness state of '${name}' is not sent (${messageOf(cause)}): keep it to 8 KiB of JSON`;
+    const message = `the awareness state of '${name}' is not sent (${messageOf(cause)}): limit it to 8 KiB of JSON`;
     const error = new CacheError(cause instanceof CacheError ? cause.code : "invalid", message, { cause });
     const isUnhandled = cache.dispatchEvent(new CustomEvent("error", { detail: error, cancelable: true }));
     // oxlint-disable-next-line no-console -- like the cache's other unhandled errors
     if (isUnhandled) console.error(error);
   });
-  const remotes = new Remotes(awareness);
+  const remotes = new RemoteStates(awareness);
   const unsubscribe = presence.subscribe((peers) => remotes.update(peers));
   awareness.on("update", send);
   awareness.on("destroy", () => {

@@ -1,5 +1,5 @@
-// Checks the fields of a remote awareness state that editor bindings use unchecked. A malformed position makes them
-// throw, which disables all cursors, and they copy colours into `style` attributes.
+// Validates the fields of a remote awareness state that editor bindings trust. A malformed position makes them
+// throw, which disables all cursors, and they copy colors into `style` attributes.
 
 /** @import { Doc } from "yjs" */
 
@@ -25,7 +25,7 @@ const isIdOrNull = (id) => id === null || (isObject(id) && isUnsigned(id["client
  * @param {unknown} value
  * @param {Doc} doc
  */
-function position(value, doc) {
+function sanitizePosition(value, doc) {
   if (!isObject(value)) return undefined;
   const { type = null, tname = null, item = null, assoc = 0 } = value;
   if (!isIdOrNull(type) || !isIdOrNull(item) || typeof assoc !== "number") return undefined;
@@ -43,7 +43,7 @@ function sanitizeRange(range, doc) {
   const checked = { ...range };
   for (const end of ["anchor", "head"]) {
     if (range[end] == null) continue;
-    checked[end] = position(range[end], doc);
+    checked[end] = sanitizePosition(range[end], doc);
     if (checked[end] === undefined) return null;
   }
   return checked;

@@ -2,12 +2,12 @@
 
 // @ts-ignore The package is optional for users of `flexlog-cache/react`.
 import type { Awareness } from "y-protocols/awareness";
-// @ts-ignore The same.
+// @ts-ignore Yjs is optional too.
 import type { Doc } from "yjs";
 import type { Cache } from "./api.js";
 
 export type CacheAwareness = Awareness & {
-  /** The user behind a remote state, as the site has verified it. The state itself is whatever that user sent. */
+  /** The user behind a remote state, as authenticated by the site. The state itself is whatever that user sent. */
   who(clientID: number): string | undefined;
 };
 

@@ -1,6 +1,6 @@
 // The public `Cache`: a driver with its listeners, texts, presences and events.
 
-import { attempt, transaction } from "./draft.js";
+import { runOnce, transaction } from "./draft.js";
 import { Driver } from "./driver.js";
 import { invalid } from "./error.js";
 import { Holds } from "./holds.js";
@@ -28,7 +28,7 @@ export class Cache extends Target {
   #presences;
   #encode;
   #part;
-  #listening = new AbortController();
+  #globalListeners = new AbortController();
   #isTransacting = false;
   #isLocked = false;
   /** @type {Promise<void> | undefined} */
@@ -53,7 +53,7 @@ export class Cache extends Target {
         this.#watchers.deliver();
         this.#presences.deliver();
       },
-      hasEdits: () => this.#texts.havePending(),
+      hasEdits: () => this.#texts.hasPending(),
       emit: this.#emit,
     });
     this.#encode = settings.omitUndefined ? canonicalWithoutUndefined : canonical;
@@ -62,7 +62,8 @@ export class Cache extends Target {
     this.#texts = new Texts(this.#driver, this.#emit);
     if (disk instanceof Part) {
       this.#part = disk;
-      this.#driver.tabs = new Tabs(core, this.#driver, disk, settings, this.#emit, (name) => this.#presences.changed(name));
+      const onPresenceChanged = (/** @type {string} */ name) => this.#presences.changed(name);
+      this.#driver.tabs = new Tabs(core, this.#driver, disk, settings, this.#emit, onPresenceChanged);
       disk.database.onLost = () => this.#driver.diskLost();
       disk.database.onDeleted = () => {
         if (this.#driver.tabs) this.#driver.tabs.problem = "the disk was deleted";
@@ -71,14 +72,16 @@ export class Cache extends Target {
         this.close().catch(() => {});
       };
     }
-    const options = { signal: this.#listening.signal };
+    const options = { signal: this.#globalListeners.signal };
     const onNetworkChange = () => this.#driver.tabs?.isFollowing || this.reconnect();
     for (const type of ["online", "offline"]) globalThis.addEventListener?.(type, onNetworkChange, options);
-    // A phone may end a hidden page without `pagehide`.
-    for (const type of ["pagehide", "visibilitychange"]) globalThis.addEventListener?.(type, () => this.#texts.commit(), options);
+    // A mobile browser may discard a hidden page without `pagehide`.
+    for (const type of ["pagehide", "visibilitychange"]) {
+      globalThis.addEventListener?.(type, () => this.#texts.commit(), options);
+    }
   }
 
-  /** Once a site has said that the token is another user's, documents are destroyed and listeners fail. */
+  /** Destroys documents and fails listeners once a site reports that the token belongs to another user. */
   #hideIfLocked() {
     const isLocked = this.#driver.isOpen && this.#driver.core.isLocked();
     if (isLocked && !this.#isLocked) this.#texts.discardAll();
@@ -99,7 +102,7 @@ export class Cache extends Target {
       await cache.#driver.tabs?.start();
       return cache;
     } catch (error) {
-      cache.#listening.abort();
+      cache.#globalListeners.abort();
       await cache.#driver.close();
       await cache.#driver.tabs?.close();
       throw error;
@@ -119,20 +122,20 @@ export class Cache extends Target {
    * @returns {Promise<Commit<T>>}
    */
   async transact(run) {
-    if (typeof run !== "function") throw invalid("transact was given no function: give it tx => ...");
-    if (this.#isTransacting) throw invalid("transact was called within a transaction: use that one's tx");
+    if (typeof run !== "function") throw invalid("transact expects a function: pass tx => ...");
+    if (this.#isTransacting) throw invalid("transact was called within a transaction: use the outer transaction's tx");
     const driver = this.#driver;
     const holds = new Holds(driver);
     try {
       for (;;) {
-        const outcome = attempt(driver.core, (core) => this.#run(run, transaction(core, this.#encode, driver)));
+        const outcome = runOnce(driver.core, (core) => this.#run(run, transaction(core, this.#encode, driver)));
         if ("value" in outcome) {
           const { value, ticket } = outcome;
           if (ticket > 0) driver.schedule();
           return { value, saved: () => driver.saved(ticket), durable: () => driver.durable(ticket) };
         }
         holds.add(outcome.needs);
-        await holds.arrival();
+        await holds.untilCached();
       }
     } finally {
       holds.release();
@@ -149,9 +152,9 @@ export class Cache extends Target {
     try {
       const value = run(tx);
       if (!(value instanceof Promise)) return value;
-      // It rejects when it next uses the transaction, and the caller gets the reason below.
+      // The promise rejects at its next use of the transaction. The caller gets the error below instead.
       value.catch(() => {});
-      throw invalid("the function of a transaction is async: await before transact, not within it");
+      throw invalid("the transaction's function is async: await before calling transact, not inside it");
     } finally {
       this.#isTransacting = false;
     }
@@ -162,7 +165,7 @@ export class Cache extends Target {
     const holds = new Holds(this.#driver);
     holds.add([checkName(scope)]);
     try {
-      await holds.arrival();
+      await holds.untilCached();
     } catch (error) {
       holds.release();
       throw error;
@@ -175,7 +178,7 @@ export class Cache extends Target {
    * @param {Listener} listener
    */
   on(scope, listener) {
-    if (typeof listener !== "function") throw invalid("on was given no listener: give it (view, names) => ...");
+    if (typeof listener !== "function") throw invalid("on expects a listener: pass (view, names) => ...");
     return this.#watchers.add(checkName(scope), listener);
   }
 
@@ -199,7 +202,7 @@ export class Cache extends Target {
    * @param {{ create?: boolean }} [options]
    */
   async text(name, options) {
-    if (options?.create) attempt(this.#driver.core, (core) => core().create(checkName(name)));
+    if (options?.create) runOnce(this.#driver.core, (core) => core().create(checkName(name)));
     return this.#texts.open(checkName(name));
   }
 
@@ -223,9 +226,9 @@ export class Cache extends Target {
 
   close() {
     if (this.#closing) return this.#closing;
-    this.#listening.abort();
+    this.#globalListeners.abort();
     this.#texts.commit();
-    // A listener for a refusal may have closed it.
+    // A `refused` listener may have closed the cache during that commit.
     if (this.#closing) return this.#closing;
     this.#closing = this.#driver.close().finally(async () => {
       await this.#driver.tabs?.close();

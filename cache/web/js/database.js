@@ -2,15 +2,15 @@
 //
 // | store | key | value |
 // |---|---|---|
-// | saves | [part, place] | the bytes of a save |
+// | saves | [part, index] | the bytes of a save |
 // | saves | [part + "/fences", epoch] | no bytes; it exists once the writer of that epoch was replaced |
-// | parts | part | { id, used, undurable }: the time of its last save, and its transactions that are not durable |
+// | parts | part | { id, used, undurable }: the time of its last save, and its count of undurable transactions |
 
 import { CacheError } from "./error.js";
 
 const VERSION = 1;
-/** Milliseconds to wait for other tabs, which cannot close the database while they are frozen. */
-const PATIENCE = 20_000;
+/** The time to wait for other tabs, which cannot close the database while they are frozen. */
+const BLOCKED_TIMEOUT_MS = 20_000;
 const STORES = ["saves", "parts"];
 
 /** @param {string} disk */
@@ -21,7 +21,7 @@ const databaseName = (disk) => `flexlog-cache/${disk}`;
  * @param {IDBRequest<T>} request
  * @returns {Promise<T>}
  */
-function outcome(request) {
+function resultOf(request) {
   return new Promise((resolve, reject) => {
     request.addEventListener("success", () => resolve(request.result));
     request.addEventListener("error", () => reject(request.error));
@@ -32,21 +32,21 @@ function outcome(request) {
  * @param {IDBOpenDBRequest} request
  * @returns {Promise<IDBDatabase>}
  */
-function unlessBlocked(request) {
+function resultOrTimeout(request) {
   return new Promise((resolve, reject) => {
-    let isLate = false;
+    let hasTimedOut = false;
     const timer = setTimeout(() => {
-      isLate = true;
+      hasTimedOut = true;
       reject(new CacheError("disk", "another tab keeps it open: close the other tabs of this site"));
-    }, PATIENCE);
-    outcome(request)
-      .then((connection) => (isLate ? connection?.close() : resolve(connection)), reject)
+    }, BLOCKED_TIMEOUT_MS);
+    resultOf(request)
+      .then((connection) => (hasTimedOut ? connection?.close() : resolve(connection)), reject)
       .finally(() => clearTimeout(timer));
   });
 }
 
 /** @param {string} part */
-const savesOf = (part) => IDBKeyRange.bound([part, 0], [part, Infinity]);
+const keyRangeOf = (part) => IDBKeyRange.bound([part, 0], [part, Infinity]);
 
 /** @param {string} part */
 const fencesOf = (part) => `${part}/fences`;
@@ -54,7 +54,7 @@ const fencesOf = (part) => `${part}/fences`;
 const NO_BYTES = new Uint8Array();
 
 /**
- * Aborts the transaction with a `ConstraintError` if the epoch is over. Unlike a read, this needs no further step by
+ * Aborts the transaction with a `ConstraintError` if the epoch is fenced. Unlike a read, this needs no further step by
  * the page, which might freeze and block all others.
  *
  * @param {IDBObjectStore} saves
@@ -68,16 +68,16 @@ function requireEpoch(saves, part, epoch) {
 
 /** @param {string} disk */
 export async function deleteDatabase(disk) {
-  await unlessBlocked(indexedDB.deleteDatabase(databaseName(disk)));
+  await resultOrTimeout(indexedDB.deleteDatabase(databaseName(disk)));
 }
 
 export class Database {
-  /** Called when any tab deletes the disk, or a later release takes it over. */
+  /** Called when any tab deletes the disk, or a newer release upgrades it. */
   onDeleted = () => {};
   /** Called when the browser has closed the connection. */
   onLost = () => {};
-  /** How often the browser has closed the connection, as it does when it drops the data. */
-  losses = 0;
+  /** The number of times that the browser has closed the connection, as it does when it evicts the data. */
+  connectionLosses = 0;
   /** @type {IDBDatabase | undefined} */
   #connection;
   #isClosed = false;
@@ -94,8 +94,9 @@ export class Database {
       request.result.createObjectStore("saves");
       request.result.createObjectStore("parts", { keyPath: "id" });
     });
-    const connection = await unlessBlocked(request).catch((error) => {
-      throw error?.name === "VersionError" ? new CacheError("newer", "a later release wrote it: update the cache") : error;
+    const connection = await resultOrTimeout(request).catch((error) => {
+      if (error?.name !== "VersionError") throw error;
+      throw new CacheError("newer", "a later release wrote it: update the cache");
     });
     connection.addEventListener("versionchange", () => {
       connection.close();
@@ -104,11 +105,12 @@ export class Database {
     });
     connection.addEventListener("close", () => {
       this.#connection = undefined;
-      this.losses += 1;
+      this.connectionLosses += 1;
       this.onLost();
     });
     if (this.#isClosed) connection.close();
-    return (this.#connection = connection);
+    this.#connection = connection;
+    return connection;
   }
 
   get isClosed() {
@@ -121,8 +123,9 @@ export class Database {
    * @param {(store: IDBObjectStore) => IDBRequest<T>} query
    */
   async #query(store, query) {
-    const transaction = (this.#connection ?? (await this.#connect())).transaction(store);
-    const result = outcome(query(transaction.objectStore(store)));
+    const connection = this.#connection ?? (await this.#connect());
+    const transaction = connection.transaction(store);
+    const result = resultOf(query(transaction.objectStore(store)));
     // Without this, a page that freezes before the result blocks the writes of all others.
     transaction.commit();
     return result;
@@ -138,7 +141,7 @@ export class Database {
     return (await this.#parts()).toSorted((a, b) => b.used - a.used).map((part) => part.id);
   }
 
-  /** The transactions in all parts that are not durable. */
+  /** Counts the transactions that are not durable, across all parts. */
   async undurable() {
     return (await this.#parts()).reduce((sum, part) => sum + part.undurable, 0);
   }
@@ -148,45 +151,45 @@ export class Database {
    * @returns {Promise<unknown[]>}
    */
   read(part) {
-    return this.#query("saves", (saves) => saves.getAll(savesOf(part)));
+    return this.#query("saves", (saves) => saves.getAll(keyRangeOf(part)));
   }
 
   /**
-   * Ends the current epoch of a part, or all of them, and returns the next.
+   * Fences a part's current epoch, and returns the next. Without earlier writers it clears all fences, and returns 0.
    *
    * @param {string} part
    * @param {boolean} hasWriters Whether earlier writers may still be running.
    */
   async fence(part, hasWriters) {
-    const fences = savesOf(fencesOf(part));
+    const fences = keyRangeOf(fencesOf(part));
     const epoch = await this.#query("saves", (saves) => saves.count(fences));
     if (!hasWriters) {
-      if (epoch > 0) await this.#change((saves) => saves.delete(fences));
+      if (epoch > 0) await this.#update((saves) => saves.delete(fences));
       return 0;
     }
-    await this.#change((saves) => saves.put(NO_BYTES, [fencesOf(part), epoch])).catch((error) => {
-      // Each write repeats the fence, so a full disk has it with the first that succeeds.
+    await this.#update((saves) => saves.put(NO_BYTES, [fencesOf(part), epoch])).catch((error) => {
+      // Each write repeats the fence, so on a full disk the first successful write stores it.
       if (error?.name !== "QuotaExceededError") throw error;
     });
     return epoch + 1;
   }
 
   /**
-   * The save at place 0 replaces all others.
+   * Stores a save. One at index 0 replaces all others.
    *
    * @param {string} part
    * @param {number} epoch
-   * @param {number} place
+   * @param {number} index
    * @param {Uint8Array} bytes
    * @param {number} undurable
    */
-  async write(part, epoch, place, bytes, undurable) {
+  async write(part, epoch, index, bytes, undurable) {
     try {
-      await this.#change((saves, parts) => {
+      await this.#update((saves, parts) => {
         requireEpoch(saves, part, epoch);
         if (epoch > 0) saves.put(NO_BYTES, [fencesOf(part), epoch - 1]);
-        if (place === 0) saves.delete(savesOf(part));
-        saves.put(bytes, [part, place]);
+        if (index === 0) saves.delete(keyRangeOf(part));
+        saves.put(bytes, [part, index]);
         parts.put({ id: part, used: Date.now(), undurable });
       });
     } catch (error) {
@@ -199,20 +202,21 @@ export class Database {
 
   /**
    * @param {string} part
-   * @param {number} [epoch] If other tabs may write the part.
+   * @param {number} [epoch] Required if other tabs may write the part.
    */
   async delete(part, epoch) {
     // A transaction that adds nothing succeeds on a full disk, so the fence is read beforehand.
     if (epoch !== undefined && (await this.read(fencesOf(part))).length > epoch) return;
-    await this.#change((saves, parts) => {
-      saves.delete(savesOf(part));
+    await this.#update((saves, parts) => {
+      saves.delete(keyRangeOf(part));
       parts.delete(part);
     });
   }
 
   /** @param {(saves: IDBObjectStore, parts: IDBObjectStore) => void} change */
-  async #change(change) {
-    const transaction = (this.#connection ?? (await this.#connect())).transaction(STORES, "readwrite", { durability: "strict" });
+  async #update(change) {
+    const connection = this.#connection ?? (await this.#connect());
+    const transaction = connection.transaction(STORES, "readwrite", { durability: "strict" });
     try {
       change(transaction.objectStore("saves"), transaction.objectStore("parts"));
     } catch (error) {
@@ -223,7 +227,9 @@ export class Database {
     transaction.commit();
     await new Promise((resolve, reject) => {
       transaction.addEventListener("complete", resolve);
-      transaction.addEventListener("abort", () => reject(transaction.error ?? new Error("the browser has aborted the write")));
+      transaction.addEventListener("abort", () => {
+        reject(transaction.error ?? new Error("the browser aborted the write"));
+      });
     });
   }
 

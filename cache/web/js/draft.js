@@ -1,4 +1,4 @@
-// One run of a user's function on the core, and what the function is given: a transaction, or a view that only reads.
+// Runs a user's function on the core, and builds its argument: a transaction or a read-only view.
 
 import { invalid } from "./error.js";
 import { checkIndex, checkName, checkText, fromInteger, toInteger } from "./values.js";
@@ -7,21 +7,22 @@ import { checkIndex, checkName, checkText, fromInteger, toInteger } from "./valu
 /** @import { Item, Json, Transaction, View } from "./api.js" */
 /** @import { Encode } from "./values.js" */
 
-/** @typedef {() => Core} Access Throws once the function has ended. */
+/** @typedef {() => Core} Access Returns the core, or throws once the user's function has returned. */
 
 /**
- * Returns the function's value and the ticket, which is 0 without writes; or after a miss the scopes to hold for the next run.
+ * Returns the function's value and the commit's ticket, which is 0 without writes. After a cache miss, returns the
+ * scopes to hold for the next run instead.
  *
  * @template T
  * @param {Core} core
  * @param {(access: Access) => T} run
  * @returns {{ value: T, ticket: number } | { needs: string[] }}
  */
-export function attempt(core, run) {
-  let isOver = false;
+export function runOnce(core, run) {
+  let isFinished = false;
   const access = () => {
-    if (isOver) throw invalid("a transaction or a view is used after its function has returned: read and write within it");
-    return core;
+    if (!isFinished) return core;
+    throw invalid("a transaction or view was used after its function returned: read and write inside the function");
   };
   core.begin();
   let missed;
@@ -29,16 +30,16 @@ export function attempt(core, run) {
     const value = run(access);
     missed = core.missed();
     if (missed === undefined) {
-      isOver = true;
+      isFinished = true;
       return { value, ticket: core.commit() };
     }
   } catch (error) {
     // After a miss the function may throw anything.
-    missed = isOver ? undefined : core.missed();
+    missed = isFinished ? undefined : core.missed();
     if (missed === undefined) throw error;
   } finally {
-    if (!isOver) core.abort();
-    isOver = true;
+    if (!isFinished) core.abort();
+    isFinished = true;
   }
   return { needs: JSON.parse(missed) };
 }
@@ -51,10 +52,10 @@ const parse = (json) => (json === undefined ? undefined : JSON.parse(json));
 
 /**
  * @param {Access} core
- * @param {Encode} canonical
+ * @param {Encode} encode
  * @returns {View}
  */
-export function view(core, canonical) {
+export function view(core, encode) {
   /** @type {(name: string, from: number, count: number) => Item[]} */
   const items = (name, from, count) => JSON.parse(core().items(checkName(name), checkIndex(from), count));
   return {
@@ -66,12 +67,12 @@ export function view(core, canonical) {
     register: (name) => parse(core().register(checkName(name))),
     set: (name) => JSON.parse(core().entries(checkName(name), false)),
     map(name) {
-      const inTurn = JSON.parse(core().entries(checkName(name), true));
+      const flat = JSON.parse(core().entries(checkName(name), true));
       const map = new Map();
-      for (let at = 0; at < inTurn.length; at += 2) map.set(inTurn[at], inTurn[at + 1]);
+      for (let index = 0; index < flat.length; index += 2) map.set(flat[index], flat[index + 1]);
       return map;
     },
-    has: (name, member) => core().get(checkName(name), false, canonical(member)) !== undefined,
+    has: (name, member) => core().get(checkName(name), false, encode(member)) !== undefined,
     get: (name, key) => parse(core().get(checkName(name), true, checkText(key, "the key"))),
     list: (name) => items(name, 0, 2 ** 31),
     length: (name) => core().listLength(checkName(name)),
@@ -94,12 +95,12 @@ export function view(core, canonical) {
 
 /**
  * @param {Access} core
- * @param {Encode} canonical
+ * @param {Encode} encode
  * @param {{ schedule(): void }} driver
  * @returns {Transaction}
  */
-export function transaction(core, canonical, driver) {
-  const read = view(core, canonical);
+export function transaction(core, encode, driver) {
+  const read = view(core, encode);
   return {
     counter: (name) => ({
       get: () => read.counter(name),
@@ -111,18 +112,18 @@ export function transaction(core, canonical, driver) {
     }),
     register: (name) => ({
       get: () => read.register(name),
-      put: (value) => core().assign(checkName(name), canonical(value)),
+      put: (value) => core().assign(checkName(name), encode(value)),
     }),
     set: (name) => ({
       get: () => read.set(name),
       has: (member) => read.has(name, member),
-      add: (member) => core().put(checkName(name), false, canonical(member), ""),
-      remove: (member) => core().remove(checkName(name), false, canonical(member)),
+      add: (member) => core().put(checkName(name), false, encode(member), ""),
+      remove: (member) => core().remove(checkName(name), false, encode(member)),
     }),
     map: (name) => ({
       entries: () => read.map(name),
       get: (key) => read.get(name, key),
-      put: (key, value) => core().put(checkName(name), true, checkText(key, "the key"), canonical(value)),
+      put: (key, value) => core().put(checkName(name), true, checkText(key, "the key"), encode(value)),
       remove: (key) => core().remove(checkName(name), true, checkText(key, "the key")),
     }),
     list: (name) => ({
@@ -130,10 +131,10 @@ export function transaction(core, canonical, driver) {
       length: () => read.length(name),
       at: (index) => read.at(name, index),
       indexOf: (id) => read.indexOf(name, id),
-      insert: (index, value) => core().insert(checkName(name), checkIndex(index), canonical(value)),
-      push: (value) => core().insert(checkName(name), read.length(name), canonical(value)),
+      insert: (index, value) => core().insert(checkName(name), checkIndex(index), encode(value)),
+      push: (value) => core().insert(checkName(name), read.length(name), encode(value)),
       move: (id, index) => core().moveItem(checkName(name), checkText(id, "the id"), checkIndex(index)),
-      update: (id, value) => core().updateItem(checkName(name), checkText(id, "the id"), canonical(value)),
+      update: (id, value) => core().updateItem(checkName(name), checkText(id, "the id"), encode(value)),
       remove: (id) => core().removeItem(checkName(name), checkText(id, "the id")),
     }),
     create(name) {

@@ -13,15 +13,15 @@ import { Sockets } from "./sockets.js";
 /** @import { Tabs } from "./tabs.js" */
 
 /**
- * @typedef {object} Outputs What the core calls; see `src/driver.rs`.
+ * @typedef {object} Outputs The callbacks that the core invokes; see `src/driver.rs`.
  * @property {(connection: number, site: number) => void} dial
  * @property {(connection: number, frame: Uint8Array) => void} send
  * @property {(connection: number) => void} close
  * @property {(bytes: Uint8Array, isWhole: boolean) => void} save
  * @property {(names: string) => void} changed
- * @property {(name: string, keys: string) => void} keys Before the `changed` with that name.
+ * @property {(name: string, keys: string) => void} keys Precedes the `changed` call that lists this name.
  * @property {(...write: Parameters<typeof refusedWrite>) => void} undone
- * @property {(ticket: number, error: CacheError) => void} refused After one `undone` for each of its writes.
+ * @property {(ticket: number, error: CacheError) => void} refused Follows one `undone` call for each of its writes.
  * @property {(name: string) => void} presence
  * @property {(site: number) => void} moved
  * @property {() => void} rewound
@@ -30,16 +30,18 @@ import { Sockets } from "./sockets.js";
  * @property {(call: number, value: string) => void} answered
  * @property {(call: number, error: CacheError) => void} failed
  * @property {(unsent: number, undurable: number, saved: number, durable: number, isSaved: boolean) => void} progress
- * @property {(site: number | undefined, offline: boolean, disk?: string, problemSite?: number, problem?: string) => void} health
+ * @property {(
+ *   site: number | undefined, offline: boolean, disk?: string, problemSite?: number, problem?: string
+ * ) => void} health
  *
  * @typedef {object} Owner Receives the events. The first five are called while the core is borrowed.
- * @property {(names: string) => void} [changed] With a JSON array.
- * @property {(name: string, keys: string) => void} [keys] With a JSON array of fields of `Changed` and keys in turn.
+ * @property {(names: string) => void} [changed] `names` is a JSON array.
+ * @property {(name: string, keys: string) => void} [keys] `keys` is a flat JSON array of pairs: `Changed` field, key.
  * @property {(name: string) => void} [presence]
  * @property {(name: string, update: Uint8Array) => void} [edited] The bytes are valid only during the call.
  * @property {(name: string) => void} [discarded]
- * @property {() => void} [deliver] After each round of outputs.
- * @property {() => boolean} [hasEdits] That are not committed yet.
+ * @property {() => void} [deliver] Called after each round of outputs.
+ * @property {() => boolean} [hasEdits] Whether any text has uncommitted edits.
  * @property {Emit} emit
  *
  * @typedef {{ isDone: () => boolean, resolve: () => void, reject: (error: unknown) => void }} Waiter
@@ -47,9 +49,9 @@ import { Sockets } from "./sockets.js";
  * @typedef {<K extends keyof Events>(type: K, detail: Events[K]) => void} Emit
  */
 
-const MAX_TIMEOUT = 2 ** 31 - 1;
-/** Milliseconds. Sites send a frame every second, and followers wait longer than this before they take over. */
-const MAX_PAUSE = 2500;
+const MAX_TIMEOUT_MS = 2 ** 31 - 1;
+/** Sites send a frame every second, and followers wait longer than this before they take over. */
+const MAX_PAUSE_MS = 2500;
 
 export const now = () => performance.now();
 
@@ -78,7 +80,7 @@ export class Driver {
   /** @type {string | undefined} */
   #lastSite;
   /** @type {string | undefined} */
-  #stall;
+  #stallReason;
   sockets;
   #outputs;
   /** @type {"open" | "closing" | "closed"} */
@@ -88,14 +90,14 @@ export class Driver {
   #isSaving = false;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
-  #timerAt = Infinity;
+  #timerDeadline = Infinity;
   /** @type {(() => void)[]} */
   #events = [];
   /** @type {Set<Waiter>} */
   #waiters = new Set();
-  /** @type {Set<Waiter>} There may be very many, so they are checked only when tickets have moved. */
+  /** @type {Set<Waiter>} There may be very many, so they are checked only when tickets have changed. */
   #commitWaiters = new Set();
-  #haveTicketsMoved = false;
+  #haveTicketsChanged = false;
   /** @type {Map<number, { resolve: (value: Json) => void, reject: (error: unknown) => void }>} */
   #calls = new Map();
   /** @type {Map<number, CacheError>} By ticket. */
@@ -130,10 +132,10 @@ export class Driver {
       opened: (connection, token) => this.ifOpen(() => core.opened(now(), connection, token)),
       frame: (connection, frame) => {
         // Another tab may have taken over during a pause, and sent this one's queue. Only a welcome reports that.
-        if (this.tabs?.hasFollowers && now() - this.#flushedAt > MAX_PAUSE) this.reconnect();
+        if (this.tabs?.hasFollowers && now() - this.#flushedAt > MAX_PAUSE_MS) this.reconnect();
         else this.ifOpen(() => core.frame(now(), connection, frame));
       },
-      closed: (connection, why) => this.ifOpen(() => core.closed(now(), connection, why)),
+      closed: (connection, reason) => this.ifOpen(() => core.closed(now(), connection, reason)),
     });
     this.#outputs = this.#makeOutputs(network.sites);
     this.schedule();
@@ -144,11 +146,12 @@ export class Driver {
    * @returns {Outputs}
    */
   #makeOutputs(sites) {
-    const [owner, status] = [this.#owner, this.#status];
+    const owner = this.#owner;
+    const status = this.#status;
     /** @type {Emit} */
     const emit = (type, detail) => void this.#events.push(() => owner.emit(type, detail));
     /** @param {number} call */
-    const endCall = (call) => {
+    const takeCall = (call) => {
       const caller = this.#calls.get(call);
       this.#calls.delete(call);
       return caller;
@@ -176,17 +179,18 @@ export class Driver {
         error.writes = writes;
         emit("refused", { names: [...new Set(writes.map((write) => write.name))], error, writes });
         this.#refusals.set(ticket, error);
-        this.#haveTicketsMoved = true;
+        this.#haveTicketsChanged = true;
       },
-      answered: (call, value) => endCall(call)?.resolve(JSON.parse(value)),
-      failed: (call, error) => endCall(call)?.reject(error),
+      answered: (call, value) => takeCall(call)?.resolve(JSON.parse(value)),
+      failed: (call, error) => takeCall(call)?.reject(error),
       progress: (unsent, undurable, saved, durable, isSaved) => {
         const leader = this.tabs?.leaderStatus;
         this.isSaved = isSaved;
         status.unsent = leader ? Math.max(undurable - (leader.undurable - leader.unsent), 0) : unsent;
         status.undurable = undurable;
         status.saved = isSaved && leader?.saved !== false && !owner.hasEdits?.();
-        this.#haveTicketsMoved ||= (this.#hasDisk && saved !== this.#tickets.saved) || durable !== this.#tickets.durable;
+        const hasSavedChanged = this.#hasDisk && saved !== this.#tickets.saved;
+        this.#haveTicketsChanged ||= hasSavedChanged || durable !== this.#tickets.durable;
         this.#tickets = { saved, durable };
       },
       health: (site, offline, diskProblem, problemSite, problem) => {
@@ -199,7 +203,7 @@ export class Driver {
   }
 
   /** Updates the status. A follower reports the connection and the disk of its leader. */
-  #report() {
+  #updateStatus() {
     this.#core.report(this.#outputs);
     const leader = this.tabs?.leaderStatus;
     if (!leader) return;
@@ -220,7 +224,7 @@ export class Driver {
   }
 
   /**
-   * For a tab that begins or ceases to lead. The outcome of a save in flight is ignored.
+   * Called when a tab gains or loses leadership. The outcome of a save in flight is ignored.
    *
    * @param {Pick<Disk, "save"> | undefined} disk
    */
@@ -238,7 +242,7 @@ export class Driver {
     return this.#phase === "open";
   }
 
-  /** A caller that changes it must call `schedule`. */
+  /** Throws unless the cache is open. A caller that changes the core must call `schedule`. */
   get core() {
     if (this.#phase !== "open") throw closed();
     return this.#core;
@@ -264,18 +268,18 @@ export class Driver {
     const deadline = this.#core.drive(now(), this.#outputs);
     if (this.#phase === "open") this.#owner.deliver?.();
     this.#wakeAt(deadline);
-    this.#report();
+    this.#updateStatus();
     this.tabs?.afterOutputs();
-    this.#stall = this.tabs?.problem ?? (this.#status.diskProblem === null ? undefined : this.#core.stall());
-    this.#haveTicketsMoved ||= this.#stall !== undefined;
+    this.#stallReason = this.tabs?.problem ?? (this.#status.diskProblem === null ? undefined : this.#core.stall());
+    this.#haveTicketsChanged ||= this.#stallReason !== undefined;
     this.#notify();
   };
 
   #notify() {
     for (const emit of this.#events.splice(0)) emit();
     settle(this.#waiters);
-    if (this.#haveTicketsMoved) settle(this.#commitWaiters);
-    this.#haveTicketsMoved = false;
+    if (this.#haveTicketsChanged) settle(this.#commitWaiters);
+    this.#haveTicketsChanged = false;
     const keys = /** @type {(keyof Status)[]} */ (Object.keys(this.#status));
     if (keys.some((key) => this.#status[key] !== this.#emittedStatus[key])) {
       this.#emittedStatus = { ...this.#status };
@@ -289,14 +293,14 @@ export class Driver {
    * @param {number} deadline
    */
   #wakeAt(deadline) {
-    if (deadline >= this.#timerAt) return;
+    if (deadline >= this.#timerDeadline) return;
     clearTimeout(this.#timer);
-    this.#timerAt = deadline;
+    this.#timerDeadline = deadline;
     const wake = () => {
-      this.#timerAt = Infinity;
+      this.#timerDeadline = Infinity;
       this.schedule();
     };
-    this.#timer = setTimeout(wake, Math.min(Math.max(Math.ceil(deadline - now()), 0), MAX_TIMEOUT));
+    this.#timer = setTimeout(wake, Math.min(Math.max(Math.ceil(deadline - now()), 0), MAX_TIMEOUT_MS));
   }
 
   /**
@@ -307,7 +311,7 @@ export class Driver {
     this.#isSaving = true;
     const disk = this.#disk;
     let problem;
-    // The status is brought up to date right after the outputs.
+    // The status is updated right after the outputs.
     const undurable = Promise.resolve().then(() => this.#status.undurable);
     try {
       const stored = await (isLarge(bytes) ? pack(bytes) : bytes);
@@ -325,12 +329,12 @@ export class Driver {
 
   /** @returns {Status} */
   get status() {
-    if (this.#phase !== "closed") this.#report();
+    if (this.#phase !== "closed") this.#updateStatus();
     return { ...this.#status };
   }
 
   /**
-   * Checks after each round of outputs, and rejects if the check throws.
+   * Resolves once `isDone` returns true, and rejects if it throws. It is checked after each round of outputs.
    *
    * @param {() => boolean} isDone
    * @returns {Promise<void>}
@@ -343,7 +347,7 @@ export class Driver {
 
   /** @param {number} ticket */
   saved(ticket) {
-    return this.until(() => !this.#hasDisk || this.#isKept(ticket), this.#commitWaiters);
+    return this.until(() => !this.#hasDisk || this.#isSavedOrDurable(ticket), this.#commitWaiters);
   }
 
   /**
@@ -351,9 +355,9 @@ export class Driver {
    *
    * @param {number} ticket
    */
-  #isKept(ticket) {
+  #isSavedOrDurable(ticket) {
     if (ticket <= Math.max(this.#tickets.saved, this.#tickets.durable)) return true;
-    if (this.#stall !== undefined) throw new CacheError("disk", this.#stall);
+    if (this.#stallReason !== undefined) throw new CacheError("disk", this.#stallReason);
     return false;
   }
 
@@ -362,7 +366,7 @@ export class Driver {
     return this.until(() => {
       const refusal = this.#refusals.get(ticket);
       if (refusal) throw refusal;
-      return this.#isKept(ticket) && ticket <= this.#tickets.durable;
+      return this.#isSavedOrDurable(ticket) && ticket <= this.#tickets.durable;
     }, this.#commitWaiters);
   }
 
@@ -392,13 +396,14 @@ export class Driver {
     this.reconnect();
   }
 
-  /** To be called once. Takes no more input, and saves and sends what there is. */
+  /** Stops accepting input, and saves and sends the pending changes. Must be called only once. */
   async close() {
     this.#phase = "closing";
     this.#status.closed = true;
     this.schedule();
     await Promise.resolve();
-    const hasFailed = () => (this.tabs?.isFollowing ? this.#stall !== undefined : this.#status.diskProblem !== null);
+    const hasFailed = () =>
+      this.tabs?.isFollowing ? this.#stallReason !== undefined : this.#status.diskProblem !== null;
     await this.until(() => !this.#isSaving && (this.isSaved || hasFailed()));
     this.#phase = "closed";
     clearTimeout(this.#timer);
@@ -407,14 +412,13 @@ export class Driver {
     this.#status.site = null;
     this.#notify();
     for (const { reject } of [...this.#waiters, ...this.#commitWaiters]) reject(closed());
-    for (const { reject } of this.#calls.values()) {
-      reject(new CacheError("closed", "the cache was closed during a call, which may still run: read what it writes"));
-    }
+    const message = "the cache was closed during a call, which may still run: check the objects that it writes";
+    for (const { reject } of this.#calls.values()) reject(new CacheError("closed", message));
     this.#waiters.clear();
     this.#commitWaiters.clear();
     this.#calls.clear();
     if (!this.isSaved) {
-      throw new CacheError("disk", `the cache is closed without its last changes on the disk: ${this.#status.diskProblem}`);
+      throw new CacheError("disk", `the cache closed without saving its last changes: ${this.#status.diskProblem}`);
     }
   }
 }

@@ -1,4 +1,4 @@
-// The one class of all errors. The WebAssembly module makes them too.
+// The package's only error class. The WebAssembly module also creates instances of it.
 
 /** @import { ErrorCode, RefusedWrite } from "./api.js" */
 

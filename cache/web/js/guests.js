@@ -1,4 +1,4 @@
-// What the leading tab does for the others: it holds their scopes, joins their presences, and knows who is disconnected.
+// The leader tab's state for its followers: the scopes that they hold, their presences, and which are disconnected.
 
 import { now } from "./driver.js";
 import { CacheError, messageOf } from "./error.js";
@@ -40,7 +40,9 @@ export class Guests {
    * @param {string} tab
    */
   add(tab) {
-    return !this.#requests.has(tab) && Boolean(this.#requests.set(tab, new Map()));
+    if (this.#requests.has(tab)) return false;
+    this.#requests.set(tab, new Map());
+    return true;
   }
 
   /**
@@ -83,7 +85,7 @@ export class Guests {
     }
   }
 
-  /** The views of presences that have changed since the last call. */
+  /** Returns the presence views that have changed since the last call. */
   takeViews() {
     for (const presence of this.arePeersStale ? this.#presences.values() : []) {
       const problem = this.#core.presenceProblem(presence.id);
@@ -91,7 +93,9 @@ export class Guests {
       const reported = peers + problem?.message;
       if (reported === presence.reported) continue;
       presence.reported = reported;
-      this.#views.push([presence.tab, presence.key, problem ? { peers, problem: [problem.code, problem.message] } : { peers }]);
+      /** @type {PresenceView} */
+      const view = problem ? { peers, problem: [problem.code, problem.message] } : { peers };
+      this.#views.push([presence.tab, presence.key, view]);
     }
     this.arePeersStale = false;
     return this.#views.splice(0);

@@ -1,4 +1,4 @@
-// Scopes that are held together, and released together.
+// A group of scopes that are kept in the cache, and released together.
 
 import { now } from "./driver.js";
 
@@ -12,7 +12,7 @@ export class Holds {
   /** @type {string[]} */
   #held = [];
   /** @type {Set<string>} */
-  #asked = new Set();
+  #requested = new Set();
 
   /** @param {Driver} driver */
   constructor(driver) {
@@ -22,28 +22,28 @@ export class Holds {
   /** @param {string[]} scopes */
   add(scopes) {
     for (const scope of scopes) {
-      if (this.#asked.has(scope)) continue;
+      if (this.#requested.has(scope)) continue;
       this.#held.push(this.#driver.core.hold(now(), scope));
       this.#driver.tabs?.request(`hold ${this.#key} ${scope}`, { scope });
-      this.#asked.add(scope);
+      this.#requested.add(scope);
     }
     this.#driver.schedule();
   }
 
-  /** Throws if one cannot be fetched. */
-  areThere() {
+  /** Returns whether all scopes are cached. Throws if one cannot be fetched. */
+  areCached() {
     return this.#held.every((scope) => this.#driver.core.has(scope));
   }
 
-  arrival() {
-    return this.#driver.until(() => this.areThere());
+  untilCached() {
+    return this.#driver.until(() => this.areCached());
   }
 
   release() {
     if (this.#held.length === 0) return;
     const held = this.#held.splice(0);
-    for (const scope of this.#asked) this.#driver.tabs?.request(`hold ${this.#key} ${scope}`);
-    this.#asked.clear();
+    for (const scope of this.#requested) this.#driver.tabs?.request(`hold ${this.#key} ${scope}`);
+    this.#requested.clear();
     this.#driver.ifOpen((core) => {
       for (const scope of held) core.release(scope);
       core.shrink(now());

@@ -17,18 +17,21 @@ export { CacheError };
  * @param {api.Options} options
  * @returns {Settings}
  */
-function settingsOf(options) {
+function parseOptions(options) {
   const { sites, token, disk, capacity = 512, WebSocket = globalThis.WebSocket } = options ?? {};
   if (!Array.isArray(sites) || sites.length === 0 || !sites.every((site) => /^wss?:\/\//.test(site))) {
-    throw invalid('the option sites is no list of addresses: give one like ["wss://example.org/cache"]');
+    throw invalid('invalid option sites: expected a list of addresses such as ["wss://example.org/cache"]');
   }
   if (typeof token !== "string" && typeof token !== "function") {
-    throw invalid("the option token is missing: give a string, or a function that fetches one");
+    throw invalid("the option token is missing: pass a string, or a function that fetches one");
   }
-  const isDisk = typeof disk === "string" ? disk !== "" : typeof disk?.load === "function" && typeof disk.save === "function";
-  if (disk !== undefined && !isDisk) throw invalid("the option disk is no disk: give a name, or an object with load and save");
-  if (!(capacity >= 0)) throw invalid(`the option capacity is ${capacity}: give a number of objects`);
-  if (!WebSocket) throw invalid("there is no WebSocket here: give the class of the package ws as the option WebSocket");
+  const isDisk =
+    typeof disk === "string" ? disk !== "" : typeof disk?.load === "function" && typeof disk.save === "function";
+  if (disk !== undefined && !isDisk) {
+    throw invalid("invalid option disk: expected a name, or an object with load and save");
+  }
+  if (!(capacity >= 0)) throw invalid(`invalid option capacity ${capacity}: expected a number of objects`);
+  if (!WebSocket) throw invalid("WebSocket is undefined: set the option WebSocket to the class from the package ws");
   return {
     sites: sites.map(String),
     token: typeof token === "string" ? () => token : token,
@@ -39,18 +42,19 @@ function settingsOf(options) {
 }
 
 /**
- * @param {string} what
+ * @param {string} context
  * @param {unknown} cause
  */
-function diskError(what, cause) {
-  if (cause instanceof CacheError) return new CacheError(cause.code, `${what}: ${cause.message}`);
-  return new CacheError("disk", `${what} (${messageOf(cause)}): check that storage is allowed and has room`, { cause });
+function diskError(context, cause) {
+  if (cause instanceof CacheError) return new CacheError(cause.code, `${context}: ${cause.message}`);
+  const advice = "check that storage is allowed and has free space";
+  return new CacheError("disk", `${context} (${messageOf(cause)}): ${advice}`, { cause });
 }
 
 function checkBrowser() {
   if (!globalThis.indexedDB || !globalThis.navigator?.locks) {
-    const advice = "serve the page over https or from localhost; outside of a browser give an object with load and save";
-    throw new CacheError("disk", `a disk with a name needs IndexedDB and Web Locks: ${advice}`);
+    const advice = "serve the page over https or from localhost; outside a browser, pass an object with load and save";
+    throw new CacheError("disk", `a named disk needs IndexedDB and Web Locks: ${advice}`);
   }
 }
 
@@ -71,7 +75,10 @@ async function openInBrowser(settings, name) {
     } catch (error) {
       // Other parts may have writes to send. The damaged one is then reported as an `error` event.
       const id = error instanceof CacheError && error.code === "damaged" ? part?.id : undefined;
-      if (id !== undefined && damaged.add(id) && (await database.parts()).some((other) => !damaged.has(other))) continue;
+      if (id !== undefined) {
+        damaged.add(id);
+        if ((await database.parts()).some((other) => !damaged.has(other))) continue;
+      }
       database.close();
       throw diskError(`the disk '${name}' cannot be opened`, error);
     }
@@ -82,17 +89,21 @@ async function openInBrowser(settings, name) {
 async function checkDurable(name) {
   const database = new Database(name);
   const count = await database.undurable().finally(() => database.close());
-  if (count > 0) throw new CacheError("undurable", `${count} writes on it are not durable: let a tab send them, or give { force: true }`);
+  if (count > 0) {
+    const advice = "let a tab send them, or pass { force: true }";
+    throw new CacheError("undurable", `${count} writes on it are not durable: ${advice}`);
+  }
 }
 
 /** @type {typeof api.open} */
 export async function open(options) {
-  const settings = settingsOf(options);
+  const settings = parseOptions(options);
   const { disk, wasm } = options;
   await loadModule(wasm);
   if (typeof disk === "string") return openInBrowser(settings, disk);
   try {
-    return new Cache(startCore(settings, disk && (await unpack(await disk.load()))), settings, disk);
+    const saves = disk && (await unpack(await disk.load()));
+    return new Cache(startCore(settings, saves), settings, disk);
   } catch (error) {
     throw diskError("the disk cannot be opened", error);
   }
@@ -100,7 +111,7 @@ export async function open(options) {
 
 /** @type {typeof api.deleteDisk} */
 export async function deleteDisk(name, { force = false } = {}) {
-  if (typeof name !== "string") throw invalid("deleteDisk was given no name: give that of the option disk");
+  if (typeof name !== "string") throw invalid("deleteDisk expects a name: pass the value of the option disk");
   checkBrowser();
   try {
     if (!force) await checkDurable(name);

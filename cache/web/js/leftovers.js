@@ -1,5 +1,5 @@
 // Collects parts that no tab has open, such as those of an earlier release. The leader merges each into its cache. If
-// that takes a site, it runs the part as a second cache until all of it is durable. Then it deletes the part.
+// that needs a site, it runs the part as a second cache until all of it is durable. Then it deletes the part.
 
 import { Driver, now } from "./driver.js";
 import { CacheError, messageOf } from "./error.js";
@@ -13,8 +13,8 @@ import { freeParts, Part } from "./parts.js";
 
 /** @typedef {{ part: Part, saves: Uint8Array[] }} Leftover */
 
-/** Milliseconds between scans. A part must be free in two in a row, so that a tab that reloads gets its own back. */
-const PERIOD = 2000;
+/** A part is collected only if it is free in two consecutive scans, so that a reloading tab gets its own back. */
+const SCAN_INTERVAL_MS = 2000;
 
 export class Leftovers {
   #database;
@@ -26,9 +26,9 @@ export class Leftovers {
   #channel;
   /** @type {string[]} */
   #freeAtLastScan = [];
-  /** @type {Set<string>} These are left unchanged. */
+  /** @type {Set<string>} Parts that are damaged or in a newer format. They are left unchanged. */
   #unreadable = new Set();
-  /** @type {Set<string>} These wait for a site. */
+  /** @type {Set<string>} Parts that cannot be merged without a site. */
   #unmerged = new Set();
   /** @type {Set<Promise<void>>} */
   #running = new Set();
@@ -46,7 +46,7 @@ export class Leftovers {
     this.#settings = settings;
     this.#driver = driver;
     this.#emit = emit;
-    this.#timer = setInterval(() => void this.#scan(), PERIOD);
+    this.#timer = setInterval(() => void this.#scan(), SCAN_INTERVAL_MS);
     this.#channel = new BroadcastChannel(database.name);
     this.#channel.addEventListener("message", () => this.pause());
   }
@@ -60,7 +60,7 @@ export class Leftovers {
   static async read(database, select = (free) => free) {
     /** @type {Leftover[]} */
     const leftovers = [];
-    // A disk that fails shows in the cache's status, and the next scan tries again.
+    // A disk failure appears in the cache's status, and the next scan tries again.
     for (const id of select(await freeParts(database).catch(() => []))) {
       const part = await Part.lock(database, id);
       try {
@@ -88,7 +88,7 @@ export class Leftovers {
   }
 
   /**
-   * Merges at once what can be merged.
+   * Starts collecting the parts. Those that need no site are merged immediately.
    *
    * @param {Leftover[]} leftovers
    */
@@ -114,21 +114,24 @@ export class Leftovers {
         if (!this.#isStopped) await this.#database.delete(part.id);
       } else {
         this.#unmerged.add(part.id);
-        if (driver.status.site !== null && (await this.#drain(part, saves, signal))) await this.#database.delete(part.id);
+        const isDrained = driver.status.site !== null && (await this.#drain(part, saves, signal));
+        if (isDrained) await this.#database.delete(part.id);
       }
     } catch (cause) {
       const code = cause instanceof CacheError ? cause.code : "disk";
       if (code === "damaged" || code === "newer") this.#unreadable.add(part.id);
-      const message = `what a closed tab has left on the disk cannot be sent: ${messageOf(cause)}`;
-      // Later, so that the application can listen after `open`.
-      if (!signal.aborted && driver.isOpen) setTimeout(() => this.#emit("error", new CacheError(code, message, { cause })));
+      const message = `the writes that a closed tab left on the disk cannot be sent: ${messageOf(cause)}`;
+      // Deferred, so that the application can add a listener after `open`.
+      if (!signal.aborted && driver.isOpen) {
+        setTimeout(() => this.#emit("error", new CacheError(code, message, { cause })));
+      }
     } finally {
       await part.release();
     }
   }
 
   /**
-   * Returns whether all of the part is durable.
+   * Runs the part as a second cache to send its writes. Returns whether all of them are durable.
    *
    * @param {Part} part
    * @param {Uint8Array[]} saves
@@ -148,7 +151,7 @@ export class Leftovers {
     return driver.status.undurable === 0;
   }
 
-  /** Stops the second caches, and releases their parts. A later scan takes them again. */
+  /** Stops the second caches, and releases their parts. A later scan locks them again. */
   pause() {
     if (this.#isStopped) return;
     this.#pause.abort();

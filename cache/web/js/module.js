@@ -12,8 +12,9 @@ let loading;
 export function loadModule(wasm) {
   loading ??= instantiate(wasm).catch((cause) => {
     loading = undefined;
-    const advice = "serve flexlog-cache/core.wasm, and give its address as the option wasm";
-    throw new CacheError("setup", `the WebAssembly module cannot be loaded (${messageOf(cause)}): ${advice}`, { cause });
+    const advice = "serve flexlog-cache/core.wasm, and pass its URL as the option wasm";
+    const message = `the WebAssembly module cannot be loaded (${messageOf(cause)}): ${advice}`;
+    throw new CacheError("setup", message, { cause });
   });
   return loading;
 }
@@ -22,8 +23,9 @@ export function loadModule(wasm) {
 async function instantiate(wasm) {
   const source = wasm ?? new URL("../dist/core_bg.wasm", import.meta.url);
   // Node does not fetch files, and bundlers would fail on an import of its modules.
-  const files = source instanceof URL && source.protocol === "file:" && globalThis.process?.getBuiltinModule("node:fs");
-  return init({ module_or_path: files ? files.readFileSync(source) : source });
+  const isFile = source instanceof URL && source.protocol === "file:";
+  const fs = isFile && globalThis.process?.getBuiltinModule("node:fs");
+  return init({ module_or_path: fs ? fs.readFileSync(source) : source });
 }
 
 /** @param {Uint8Array[]} saves */
@@ -35,7 +37,7 @@ export function savesOf(saves) {
 
 /**
  * @param {{ sites: readonly string[], capacity: number }} settings
- * @param {Uint8Array[] | undefined} saves None without a disk.
+ * @param {Uint8Array[] | undefined} saves `undefined` without a disk.
  */
 export function startCore({ sites, capacity }, saves) {
   const seed = crypto.getRandomValues(new Uint8Array(16));

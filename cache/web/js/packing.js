@@ -1,4 +1,4 @@
-// Deflates large saves. The core's own begin with their format, which is never 0; a deflated one has a 0 in front.
+// Compresses large saves. A plain save starts with its format number, which is never 0; a deflated one starts with 0.
 
 const MIN_BYTES = 32 << 10;
 const DEFLATED = 0;
@@ -6,28 +6,29 @@ const DEFLATED = 0;
 /**
  * @param {Uint8Array} bytes
  * @param {CompressionStream | DecompressionStream} stream
- * @param {number[]} front
+ * @param {number[]} prefix
  */
-async function pass(bytes, stream, front) {
-  const [writer, reader] = [stream.writable.getWriter(), stream.readable.getReader()];
+async function transform(bytes, stream, prefix) {
+  const writer = stream.writable.getWriter();
+  const reader = stream.readable.getReader();
   // The reader fails with the same error.
   Promise.all([writer.write(/** @type {Uint8Array<ArrayBuffer>} */ (bytes)), writer.close()]).catch(() => {});
-  const chunks = [Uint8Array.from(front)];
+  const chunks = [Uint8Array.from(prefix)];
   for (let read = await reader.read(); !read.done; read = await reader.read()) chunks.push(read.value);
-  const whole = new Uint8Array(chunks.reduce((sum, chunk) => sum + chunk.length, 0));
-  let at = 0;
+  const result = new Uint8Array(chunks.reduce((sum, chunk) => sum + chunk.length, 0));
+  let offset = 0;
   for (const chunk of chunks) {
-    whole.set(chunk, at);
-    at += chunk.length;
+    result.set(chunk, offset);
+    offset += chunk.length;
   }
-  return whole;
+  return result;
 }
 
 /** @param {Uint8Array} save */
 export const isLarge = (save) => save.length >= MIN_BYTES;
 
 /** @param {Uint8Array} save */
-export const pack = (save) => pass(save, new CompressionStream("deflate"), [DEFLATED]);
+export const pack = (save) => transform(save, new CompressionStream("deflate"), [DEFLATED]);
 
 /**
  * A stored value that is not a save becomes an empty one, which the core refuses as damaged.
@@ -39,7 +40,7 @@ export function unpack(stored) {
     stored.map((save) => {
       if (!(save instanceof Uint8Array)) return new Uint8Array();
       if (save[0] !== DEFLATED) return save;
-      return pass(save.subarray(1), new DecompressionStream("deflate"), []).catch(() => new Uint8Array());
+      return transform(save.subarray(1), new DecompressionStream("deflate"), []).catch(() => new Uint8Array());
     }),
   );
 }

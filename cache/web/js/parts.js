@@ -3,17 +3,18 @@
 
 /** @import { Database } from "./database.js" */
 
-/** Milliseconds to wait for a shared lock behind an exclusive request, which an earlier release gives up after 1 s. */
-const PATIENCE = 3000;
-/** The core tries so many checkpoints in a row, of which the last has no objects. */
+/** The time to wait for a shared lock behind an exclusive request, which an earlier release abandons after 1 s. */
+const LOCK_TIMEOUT_MS = 3000;
+/** The number of consecutive checkpoints that the core tries. The last one contains no objects. */
 const CHECKPOINT_ATTEMPTS = 3;
 
 export class Part {
-  #place = 0;
-  #losses;
+  #nextIndex = 0;
+  /** The database's `connectionLosses` at the last load or whole save. */
+  #knownLosses;
   #epoch = 0;
   #failedCheckpoints = 0;
-  /** The transactions in the last save that were not durable. */
+  /** The number of transactions that were not durable at the last save. */
   undurable = Infinity;
 
   /**
@@ -26,11 +27,11 @@ export class Part {
     this.id = id;
     this.name = lockName(database, id);
     this.release = release;
-    this.#losses = database.losses;
+    this.#knownLosses = database.connectionLosses;
   }
 
   /**
-   * Resolves to nothing if the lock is not available.
+   * Resolves to `undefined` if the lock is not available.
    *
    * @param {Database} database
    * @param {string} id
@@ -42,7 +43,13 @@ export class Part {
       /** @type {Promise<unknown>} */
       const released = navigator.locks.request(lockName(database, id), options, (lock) => {
         if (!lock) return resolve(undefined);
-        return new Promise((unlock) => resolve(new Part(database, id, () => (unlock(undefined), released))));
+        return new Promise((unlock) => {
+          const release = () => {
+            unlock(undefined);
+            return released;
+          };
+          resolve(new Part(database, id, release));
+        });
       });
       released.catch((error) => (options.signal?.aborted ? resolve(undefined) : reject(error)));
     });
@@ -64,8 +71,8 @@ export class Part {
 
   async load() {
     const saves = await this.database.read(this.id);
-    this.#place = saves.length;
-    this.#losses = this.database.losses;
+    this.#nextIndex = saves.length;
+    this.#knownLosses = this.database.connectionLosses;
     return saves;
   }
 
@@ -76,19 +83,19 @@ export class Part {
    */
   async save(bytes, isWhole, undurable) {
     if (isWhole) {
-      this.#place = 0;
-      this.#losses = this.database.losses;
+      this.#nextIndex = 0;
+      this.#knownLosses = this.database.connectionLosses;
     }
     // After a failure the core writes a checkpoint.
-    if (this.#losses !== this.database.losses) throw new Error("the browser has dropped the disk");
+    if (this.#knownLosses !== this.database.connectionLosses) throw new Error("the browser has dropped the disk");
     try {
-      await this.database.write(this.id, this.#epoch, this.#place++, bytes, undurable);
+      await this.database.write(this.id, this.#epoch, this.#nextIndex++, bytes, undurable);
       this.undurable = undurable;
       this.#failedCheckpoints = 0;
     } catch (error) {
       const isFull = error instanceof Error && error.name === "QuotaExceededError";
       if (isFull && isWhole) this.#failedCheckpoints += 1;
-      // Not even the queue fits beside the old saves. If sites have all that is in those, the queue is worth more.
+      // Not even the queue fits beside the old saves. If those are all durable, delete them to make space.
       if (this.#failedCheckpoints >= CHECKPOINT_ATTEMPTS && this.undurable === 0 && undurable > 0 && isFull) {
         await this.database.delete(this.id, this.#epoch);
       }
@@ -104,7 +111,7 @@ export class Part {
 const lockName = (database, id) => `${database.name}/${id}`;
 
 /**
- * The parts that no tab holds or waits for.
+ * Returns the ids of the parts that no tab holds or waits for.
  *
  * @param {Database} database
  */
@@ -129,11 +136,11 @@ export async function joinPart(database, skipped) {
     const id = name.slice(prefix.length);
     // An id with a slash belongs to a disk whose name begins with this one's.
     if (mode !== "shared" || !name.startsWith(prefix) || id.includes("/") || skipped.has(id)) continue;
-    const part = await Part.lock(database, id, { mode, signal: AbortSignal.timeout(PATIENCE) });
+    const part = await Part.lock(database, id, { mode, signal: AbortSignal.timeout(LOCK_TIMEOUT_MS) });
     if (part) return part;
   }
-  for (let at = 0; ; at += 1) {
-    const id = ids[at] ?? `shared-${at - ids.length}`;
+  for (let index = 0; ; index += 1) {
+    const id = ids[index] ?? `shared-${index - ids.length}`;
     const part = !skipped.has(id) && (await Part.lock(database, id, { mode: "shared", ifAvailable: true }));
     if (part) return part;
   }

@@ -1,4 +1,4 @@
-// The presences of `cache.presence`. The core has their states, and restores them at each connection.
+// The presences of `cache.presence`. The core stores their states, and restores them at each connection.
 
 import { now } from "./driver.js";
 import { CacheError, invalid } from "./error.js";
@@ -12,10 +12,10 @@ import { CacheError, invalid } from "./error.js";
  * @property {string} name
  * @property {number} id
  * @property {Set<(peers: Peer[]) => void>} listeners
- * @property {string} json The peers as the core last wrote them.
+ * @property {string} json The peers as the core last serialized them.
  * @property {Peer[]} peers The same array as long as `json` is the same.
- * @property {Peer[] | undefined} reported What the listeners were last given.
- * @property {string | undefined} problem The last one that was emitted.
+ * @property {Peer[] | undefined} reported The peers that were last passed to the listeners.
+ * @property {string | undefined} problem The message of the last error that was emitted.
  */
 
 /** @param {number} id */
@@ -63,7 +63,7 @@ export class Presences {
       },
       get: () => this.#read(member),
       subscribe: (listener) => {
-        if (typeof listener !== "function") throw invalid("subscribe was given no listener: give it peers => ...");
+        if (typeof listener !== "function") throw invalid("subscribe expects a listener: pass peers => ...");
         member.listeners.add(listener);
         return () => void member.listeners.delete(listener);
       },
@@ -79,11 +79,11 @@ export class Presences {
     const fromLeader = this.#driver.tabs?.views.get(keyOf(member.id))?.peers;
     const json = this.#driver.isOpen ? (fromLeader ?? this.#driver.core.peers(member.id)) : "[]";
     if (json !== member.json) {
-      const inTurn = JSON.parse(json);
+      const flat = JSON.parse(json);
       member.json = json;
       member.peers = [];
-      for (let at = 0; at < inTurn.length; at += 3) {
-        member.peers.push({ id: inTurn[at], who: inTurn[at + 1], state: inTurn[at + 2] });
+      for (let index = 0; index < flat.length; index += 3) {
+        member.peers.push({ id: flat[index], who: flat[index + 1], state: flat[index + 2] });
       }
     }
     return member.peers;

@@ -1,5 +1,5 @@
-// What the hooks read from a view. A reader returns its previous value if the content is the same, and otherwise reuses
-// the unchanged parts, so that React can compare by identity.
+// Readers compute the hooks' values from a view. A reader returns its previous value if the content is the same, and
+// otherwise reuses the unchanged parts, so that React can compare by identity.
 
 import { invalid } from "./error.js";
 

@@ -73,7 +73,7 @@ export const viewSource = (scope, read) => (cache, publish) => {
     try {
       latest = ready(read(view, latest.value, changed));
     } catch (error) {
-      // The cache fetches what is missing, and calls again.
+      // The cache fetches the missing objects, and calls the listener again.
       if (error instanceof CacheError && error.code === "miss") throw error;
       latest = failed(error);
     }
@@ -110,7 +110,7 @@ export const statusSource = (field) => (cache, publish) => {
   /** @param {CustomEvent<Status>} event */
   const onStatus = (event) => show(event.detail);
   cache.addEventListener("status", onStatus);
-  // The status may be ahead of the events, and change back without one, so it is read after those that are due.
+  // The status may be ahead of the events, and change back without one, so it is read after pending events.
   let isStopped = false;
   queueMicrotask(() => isStopped || show(cache.status));
   return () => {

@@ -7,8 +7,8 @@ import type { Cache, Integer, Item, Json, JsonInput, Peer, Status, View } from "
 import type { CacheAwareness } from "./awareness.js";
 
 /**
- * The same object until it changes. It is `loading` on the server, in the first render, and after a change of the
- * hook's arguments. After the errors `offline` and `denied` the hook tries again at each connection.
+ * A hook's result, which keeps its identity until it changes. It is `loading` on the server, in the first render, and
+ * after the hook's arguments change. After the errors `offline` and `denied` the hook retries at each connection.
  */
 export type Result<T> =
   | { loading: true; value: undefined; error: undefined }
@@ -43,11 +43,11 @@ export function useMapValue(name: string, key: string): Result<Json | undefined>
 /** Unchanged items keep their identity, also when they move. */
 export function useList(name: string): Result<readonly Item[]>;
 
-/** The cache's status, or `undefined` until it is open. With a field, changes of the others cause no render. */
+/** The cache's status, or `undefined` until it is open. With a field, changes to other fields cause no render. */
 export function useStatus(): Status | undefined;
 export function useStatus<K extends keyof Status>(field: K): Status[K] | undefined;
 
-/** The others under a name. They see `state` while the component is mounted; without one it only watches. */
+/** The peers under a name. They see `state` while the component is mounted; without a state it only watches. */
 export function usePresence(name: string, state?: JsonInput): Result<readonly Peer[]>;
 
 export interface LiveText {
@@ -57,6 +57,6 @@ export interface LiveText {
 
 /**
  * A live document and its awareness, which need the packages `yjs` and `y-protocols`. Both are destroyed on unmount,
- * and replaced if the cache destroys the document. `create` is that of `Cache.text`.
+ * and replaced if the cache destroys the document. `create` works as in `Cache.text`.
  */
 export function useText(name: string, options?: { create?: boolean }): Result<LiveText>;

@@ -42,17 +42,17 @@ export function CacheProvider({ cache, children }) {
   return createElement(Context.Provider, { value }, children);
 }
 
-function useOpening() {
-  const opening = useContext(Context);
-  if (!opening) throw invalid("a hook of the cache is used outside a provider: wrap the component in <CacheProvider>");
-  return opening;
+function useCacheResult() {
+  const cacheResult = useContext(Context);
+  if (!cacheResult) throw invalid("a cache hook was used outside a provider: wrap the component in <CacheProvider>");
+  return cacheResult;
 }
 
 /**
  * A store for one component. Its source runs only while React subscribes, so a discarded render holds nothing.
  *
  * @template T
- * @param {api.Result<Cache>} opening
+ * @param {api.Result<Cache>} cacheResult
  * @param {Source<T>} source
  */
 function createStore({ value: cache, error }, source) {
@@ -86,8 +86,8 @@ const serverSnapshot = () => LOADING;
  * @returns {api.Result<T>}
  */
 function useSource(source, deps) {
-  const opening = useOpening();
-  const store = useMemo(() => createStore(opening, source), [opening, ...deps]);
+  const cacheResult = useCacheResult();
+  const store = useMemo(() => createStore(cacheResult, source), [cacheResult, ...deps]);
   return useSyncExternalStore(store.subscribe, store.get, serverSnapshot);
 }
 
@@ -95,7 +95,7 @@ const subscribeToNothing = () => () => {};
 
 /** @type {typeof api.useCache} */
 export function useCache() {
-  const cache = useOpening().value;
+  const cache = useCacheResult().value;
   // Hydration must render what the server did, even if the cache is open by then.
   return useSyncExternalStore(subscribeToNothing, () => cache, () => undefined);
 }
@@ -133,7 +133,7 @@ export function useStatus(field) {
 /** @type {typeof api.usePresence} */
 export function usePresence(name, state = null) {
   const own = useRef(/** @type {OwnPresence} */ ({ state: null, send: undefined })).current;
-  // By content, since the state is usually a new object in each render.
+  // Compared by content, since the state is usually a new object in each render.
   const json = JSON.stringify(state);
   useEffect(() => {
     own.state = state;

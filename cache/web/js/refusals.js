@@ -5,7 +5,7 @@ import { fromInteger } from "./values.js";
 /** @import { RefusedWrite } from "./api.js" */
 
 /**
- * @param {string} kind The type, and after a space the operation.
+ * @param {string} kind The type and the operation, separated by a space.
  * @param {string} name
  * @param {string} key A map's key or an item's id.
  * @param {string} json Empty if the operation has no value.
@@ -19,6 +19,7 @@ export function refusedWrite(kind, name, key, json, update) {
   if (type === "text") write.update = update.slice();
   if (type === "map") write.key = key;
   if (type === "list") write.id = key;
-  if (json !== "") write.value = type === "counter" || type === "max" ? fromInteger(BigInt(json)) : JSON.parse(json);
+  const isInteger = type === "counter" || type === "max";
+  if (json !== "") write.value = isInteger ? fromInteger(BigInt(json)) : JSON.parse(json);
   return /** @type {RefusedWrite} */ (write);
 }

@@ -1,4 +1,4 @@
-// The WebSockets of one core, by connection number. Events of one that the core has closed are ignored.
+// The WebSockets of one core, by connection number. Events from a socket that the core has closed are ignored.
 
 import { messageOf } from "./error.js";
 
@@ -12,18 +12,18 @@ import { messageOf } from "./error.js";
  * @property {(connection: number) => void} awaitsToken
  * @property {(connection: number, token: string) => void} opened
  * @property {(connection: number, frame: Uint8Array) => void} frame
- * @property {(connection: number, why: string) => void} closed
+ * @property {(connection: number, reason: string) => void} closed
  */
 
-/** A site closes a socket without a token after 10 s, so after a token that took longer than this, another is opened. */
-const FRESH_SOCKET = 3000;
-const FAILED = "the connection has failed: check the address, and that the site is up";
+/** A site closes a socket that sends no token for 10 s, so a new one is opened if the token takes longer than this. */
+const SLOW_TOKEN_MS = 3000;
+const CONNECTION_FAILED = "the connection has failed: check the address, and that the site is up";
 
 /** The claims that differ between two tokens with the same user and rights. */
 const VOLATILE_CLAIMS = ["exp", "iat", "nbf", "jti"];
 
 /**
- * Equal for tokens that a site treats alike.
+ * Returns a string that is equal for tokens that a site treats alike.
  *
  * @param {string} token
  */
@@ -37,13 +37,13 @@ export function identityOf(token) {
 }
 
 export class Sockets {
-  /** @type {string | undefined} Of the last token. */
+  /** @type {string | undefined} The identity of the last token. */
   identity;
   /** Whether the last connection that ended had reached its site, so that the token may be the cause. */
   wasRejected = false;
   /** @type {Set<number>} */
   #reached = new Set();
-  /** While this is set, each attempt fails. */
+  /** While this is set, every connection attempt fails. */
   isOff = false;
   #network;
   #receiver;
@@ -76,27 +76,29 @@ export class Sockets {
    */
   async #connect(connection, site) {
     if (!this.#sockets.has(connection)) return;
-    if (this.isOff) return this.#fail(connection, "the cache was told to work offline: call connect()");
+    if (this.isOff) return this.#fail(connection, "disconnect() was called: call connect()");
     let socket = await this.#open(connection, site);
     if (!this.#sockets.has(connection)) return;
-    // Only now, so that an outage of the site does not load the token's issuer.
+    // The token is requested only now, so that a site outage puts no load on the token's issuer.
     this.#receiver.awaitsToken(connection);
     this.#reached.add(connection);
-    const asked = performance.now();
-    const token = await this.#token();
+    const requestedAt = performance.now();
+    const token = await this.#fetchToken();
     if (!this.#sockets.has(connection)) return;
-    if (performance.now() - asked > FRESH_SOCKET) {
+    if (performance.now() - requestedAt > SLOW_TOKEN_MS) {
       socket.close();
       socket = await this.#open(connection, site);
       if (!this.#sockets.has(connection)) return;
     }
-    if (socket.readyState !== socket.OPEN) return this.#fail(connection, FAILED);
+    if (socket.readyState !== socket.OPEN) return this.#fail(connection, CONNECTION_FAILED);
     socket.addEventListener("message", ({ data }) => {
-      // The core reports an empty frame as one of another protocol, which a text message is.
+      // A text message becomes an empty frame, which the core reports as a protocol mismatch.
       const frame = new Uint8Array(typeof data === "string" ? 0 : data);
       if (this.#sockets.has(connection)) this.#receiver.frame(connection, frame);
     });
-    for (const type of ["error", "close"]) socket.addEventListener(type, () => this.#fail(connection, FAILED));
+    for (const type of ["error", "close"]) {
+      socket.addEventListener(type, () => this.#fail(connection, CONNECTION_FAILED));
+    }
     this.identity = identityOf(token);
     this.#receiver.opened(connection, token);
   }
@@ -112,28 +114,28 @@ export class Sockets {
     socket.binaryType = "arraybuffer";
     return new Promise((resolve, reject) => {
       socket.addEventListener("open", () => resolve(socket));
-      for (const type of ["error", "close"]) socket.addEventListener(type, () => reject(new Error(FAILED)));
+      for (const type of ["error", "close"]) socket.addEventListener(type, () => reject(new Error(CONNECTION_FAILED)));
     });
   }
 
-  async #token() {
+  async #fetchToken() {
     try {
       const token = await this.#network.token();
-      if (typeof token !== "string") throw new TypeError("it gave no string");
+      if (typeof token !== "string") throw new TypeError("it did not return a string");
       return token.trim();
     } catch (cause) {
-      throw new Error(`the function for the token has failed: ${messageOf(cause)}`, { cause });
+      throw new Error(`the token function failed: ${messageOf(cause)}`, { cause });
     }
   }
 
   /**
    * @param {number} connection
-   * @param {string} why
+   * @param {string} reason
    */
-  #fail(connection, why) {
+  #fail(connection, reason) {
     if (!this.#sockets.has(connection)) return;
     this.close(connection);
-    this.#receiver.closed(connection, why);
+    this.#receiver.closed(connection, reason);
   }
 
   /**

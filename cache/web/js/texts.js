@@ -1,7 +1,7 @@
 // Live Yjs documents. Each is a new Y.Doc with its own client id, and is destroyed once it has edits that the cache
 // will never have. Destroying leaves a document readable, which is how an application gets refused content back.
 
-import { attempt } from "./draft.js";
+import { runOnce } from "./draft.js";
 import { CacheError, messageOf } from "./error.js";
 import { Holds } from "./holds.js";
 
@@ -9,12 +9,12 @@ import { Holds } from "./holds.js";
 
 /** @typedef {Pick<typeof import("yjs"), "Doc" | "applyUpdate" | "mergeUpdates" | "transact">} Yjs */
 
-/** The edits of so many milliseconds are one transaction. */
-const BATCH_MILLIS = 200;
+/** Edits within this interval are committed as one transaction. */
+const BATCH_INTERVAL_MS = 200;
 /** A larger edit is a transaction of its own, which may be as large as an object. */
 const MAX_BATCH_BYTES = 256 << 10;
 /** The time that Yjs takes to merge updates grows with the square of their number. */
-const MERGED_AT_ONCE = 32;
+const MAX_MERGE_INPUTS = 32;
 
 /** @returns {Promise<Yjs>} */
 async function importYjs() {
@@ -33,10 +33,10 @@ async function importYjs() {
  * @returns {Uint8Array}
  */
 function merge(Y, updates) {
-  if (updates.length <= MERGED_AT_ONCE) return Y.mergeUpdates(updates);
+  if (updates.length <= MAX_MERGE_INPUTS) return Y.mergeUpdates(updates);
   const merged = [];
-  for (let at = 0; at < updates.length; at += MERGED_AT_ONCE) {
-    merged.push(Y.mergeUpdates(updates.slice(at, at + MERGED_AT_ONCE)));
+  for (let start = 0; start < updates.length; start += MAX_MERGE_INPUTS) {
+    merged.push(Y.mergeUpdates(updates.slice(start, start + MAX_MERGE_INPUTS)));
   }
   return merge(Y, merged);
 }
@@ -61,7 +61,7 @@ function* batches(updates) {
 }
 
 /**
- * Why an edit was not committed, in words for the user of an editor.
+ * Converts a failed commit's error into one that an editor can show to its user.
  *
  * @param {string} name
  * @param {unknown} cause
@@ -80,7 +80,7 @@ function commitError(name, cause) {
  * @param {Uint8Array} a
  * @param {Uint8Array | undefined} b
  */
-const areEqual = (a, b) => a.length === b?.length && a.every((byte, at) => byte === b[at]);
+const areEqual = (a, b) => a.length === b?.length && a.every((byte, index) => byte === b[index]);
 
 class LiveText {
   #Y;
@@ -89,7 +89,7 @@ class LiveText {
   #emit;
   /** @type {Uint8Array[]} Edits that are not committed. */
   #pending = [];
-  /** @type {Uint8Array[]} Own commits that the core has yet to report. The document has them already. */
+  /** @type {Uint8Array[]} This document's commits that the core has not echoed yet. They are already applied. */
   #committed = [];
   /** @type {Uint8Array[]} */
   #incoming = [];
@@ -139,16 +139,16 @@ class LiveText {
     this.#pending.push(update);
     if (this.#isDiscarded) return;
     if (this.#timer !== undefined) {
-      // The status must say that something is not saved.
+      // The status must report the unsaved edit.
       if (this.#pending.length === 1) this.#driver.schedule();
       return;
     }
-    this.#timer = setTimeout(this.#endBatch, BATCH_MILLIS);
-    // Not now, since Yjs is in the middle of a transaction, and the cache may be.
+    this.#timer = setTimeout(this.#endBatch, BATCH_INTERVAL_MS);
+    // Deferred, since Yjs is in the middle of a transaction, and the cache may be too.
     void Promise.resolve().then(() => this.commit());
   }
 
-  /** If Yjs throws while it reports an update, it never reports another, and later edits would be lost in silence. */
+  /** If Yjs throws while it reports an update, it never reports another, and later edits would be silently lost. */
   #checkTransactionEnded = () => {
     this.#isCheckScheduled = false;
     if (!this.#isInTransaction || this.#isDiscarded) return;
@@ -164,7 +164,7 @@ class LiveText {
   }
 
   #endBatch = () => {
-    this.#timer = this.#pending.length > 0 ? setTimeout(this.#endBatch, BATCH_MILLIS) : undefined;
+    this.#timer = this.#pending.length > 0 ? setTimeout(this.#endBatch, BATCH_INTERVAL_MS) : undefined;
     this.commit();
   };
 
@@ -174,7 +174,7 @@ class LiveText {
     try {
       for (const batch of batches(this.#pending)) {
         const update = merge(this.#Y, batch);
-        attempt(this.#driver.core, (core) => core().edit(this.#name, update));
+        runOnce(this.#driver.core, (core) => core().edit(this.#name, update));
         this.#committed.push(update);
         committed += batch.length;
       }
@@ -197,7 +197,7 @@ class LiveText {
     this.#isDiscarded = true;
   }
 
-  /** The core hands back the edits that it has rolled back; these are the ones that it never had. */
+  /** Reports the edits that never reached the core. The core itself reports those that it rolls back. */
   #reportUncommitted() {
     if (this.#failure === undefined && this.#pending.length === 0) return;
     const name = this.#name;
@@ -234,8 +234,8 @@ class LiveText {
         try {
           this.#Y.applyUpdate(this.doc, update);
         } catch (cause) {
-          const why = messageOf(cause);
-          const message = `an update of the text '${this.#name}' is left out (${why}): check who writes it`;
+          const reason = messageOf(cause);
+          const message = `an update of the text '${this.#name}' was skipped (${reason}): check its writers`;
           this.#emit("error", new CacheError("damaged", message, { cause }));
         }
       }
@@ -268,13 +268,13 @@ export class Texts {
   async open(name) {
     const holds = new Holds(this.#driver);
     try {
-      const read = () => attempt(this.#driver.core, (core) => core().updates(name));
+      const read = () => runOnce(this.#driver.core, (core) => core().updates(name));
       holds.add([name]);
       const Y = await importYjs();
       let outcome = read();
       while ("needs" in outcome) {
         holds.add(outcome.needs);
-        await holds.arrival();
+        await holds.untilCached();
         outcome = read();
       }
       const text = new LiveText(Y, name, this.#driver, this.#emit, outcome.value);
@@ -311,7 +311,7 @@ export class Texts {
     for (const text of this.#live.keys()) text.deliver();
   }
 
-  havePending() {
+  hasPending() {
     return [...this.#live.keys()].some((text) => text.hasPending);
   }
 

@@ -1,5 +1,5 @@
-// Checks what users pass, and makes values canonical JSON (RFC 8785), so that equal values are equal texts in every
-// language.
+// Validates users' arguments, and encodes values as canonical JSON (RFC 8785), so that equal values have the same
+// encoding in every language.
 
 import { invalid } from "./error.js";
 
@@ -12,14 +12,14 @@ function describe(value) {
 }
 
 /**
- * On its way to UTF-8 a lone surrogate would silently become another character.
+ * Requires a well-formed string. Encoding as UTF-8 would silently turn a lone surrogate into another character.
  *
  * @param {unknown} text
- * @param {string} what
+ * @param {string} label
  */
-export function checkText(text, what) {
-  if (typeof text !== "string") throw invalid(`${what} is ${describe(text)}: give a string`);
-  if (!text.isWellFormed()) throw invalid(`${what} has a lone surrogate: mend it with toWellFormed()`);
+export function checkText(text, label) {
+  if (typeof text !== "string") throw invalid(`${label} is ${describe(text)}: expected a string`);
+  if (!text.isWellFormed()) throw invalid(`${label} has a lone surrogate: repair it with toWellFormed()`);
   return text;
 }
 
@@ -31,7 +31,7 @@ export function toInteger(value) {
   if (Number.isSafeInteger(value)) return BigInt(Number(value));
   if (typeof value === "bigint" && BigInt.asIntN(64, value) === value) return value;
   const shown = typeof value === "bigint" ? value : describe(value);
-  throw invalid(`${shown} is no integer of 64 bits: give a whole number, beyond 2^53 as a BigInt`);
+  throw invalid(`${shown} is not a 64-bit integer: pass a whole number, as a BigInt if it is beyond 2^53`);
 }
 
 /** @param {bigint} value */
@@ -46,48 +46,52 @@ export function fromInteger(value) {
  */
 export function checkIndex(index) {
   if (Number.isInteger(index) && Number(index) >= 0) return Math.min(Number(index), 2 ** 31);
-  throw invalid(`the index is ${describe(index)}: give a whole number from 0 on`);
+  throw invalid(`the index is ${describe(index)}: expected a non-negative integer`);
 }
 
 /** @typedef {(value: unknown) => string} Encode */
 
 /** @type {Encode} */
-export const canonical = (value) => write(value, [], false);
+export const canonical = (value) => serialize(value, [], false);
 
 /** @type {Encode} Leaves out properties that are `undefined`. */
-export const canonicalWithoutUndefined = (value) => write(value, [], true);
+export const canonicalWithoutUndefined = (value) => serialize(value, [], true);
 
 /**
  * @param {unknown} value
- * @param {(string | number)[]} path Where it is within the whole.
+ * @param {(string | number)[]} path The keys that lead from the root to `value`.
  * @param {boolean} omitsUndefined
  * @returns {string}
  */
-function write(value, path, omitsUndefined) {
+function serialize(value, path, omitsUndefined) {
   if (typeof value === "string") {
-    return JSON.stringify(value.isWellFormed() ? value : checkText(value, place(path)));
+    return JSON.stringify(value.isWellFormed() ? value : checkText(value, describePath(path)));
   }
   if (value === null || typeof value === "boolean" || Number.isFinite(value)) return String(value);
   if (!Array.isArray(value) && !isPlain(value)) {
     const option = value === undefined && typeof path.at(-1) === "string" ? ", or set the option omitUndefined" : "";
-    throw invalid(`${place(path)} is ${describe(value)}, which JSON does not have: convert it, or leave it out${option}`);
+    const advice = `convert it, or leave it out${option}`;
+    throw invalid(`${describePath(path)} is ${describe(value)}, which JSON cannot represent: ${advice}`);
   }
-  if (path.length === MAX_DEPTH) throw invalid(`the value is more than ${MAX_DEPTH} deep, or contains itself: flatten it`);
-  /** @type {(key: string | number, inner: unknown) => string} */
-  const writeAt = (key, inner) => {
+  if (path.length === MAX_DEPTH) {
+    throw invalid(`the value is more than ${MAX_DEPTH} deep, or contains itself: flatten it`);
+  }
+  /** @type {(key: string | number, child: unknown) => string} */
+  const serializeChild = (key, child) => {
     path.push(key);
-    const text = write(inner, path, omitsUndefined);
+    const text = serialize(child, path, omitsUndefined);
     path.pop();
     return text;
   };
-  if (Array.isArray(value)) return `[${Array.from(value, (inner, at) => writeAt(at, inner)).join()}]`;
-  // The default order is that of UTF-16 code units, which the RFC asks for.
+  if (Array.isArray(value)) return `[${Array.from(value, (child, index) => serializeChild(index, child)).join()}]`;
+  // The default order is that of UTF-16 code units, which the RFC requires.
   const keys = Object.keys(value).filter((key) => !omitsUndefined || value[key] !== undefined).toSorted();
-  return `{${keys.map((key) => `${JSON.stringify(checkText(key, "a key"))}:${writeAt(key, value[key])}`).join()}}`;
+  const members = keys.map((key) => `${JSON.stringify(checkText(key, "a key"))}:${serializeChild(key, value[key])}`);
+  return `{${members.join()}}`;
 }
 
 /**
- * Also those of another frame, whose `Object.prototype` is another.
+ * Whether a value is a plain object. Also accepts objects from other frames, which have their own `Object.prototype`.
  *
  * @param {unknown} value
  * @returns {value is Record<string, unknown>}
@@ -99,4 +103,4 @@ function isPlain(value) {
 }
 
 /** @param {(string | number)[]} path */
-const place = (path) => (path.length ? `the value at ${path.join(".")}` : "the value");
+const describePath = (path) => (path.length ? `the value at ${path.join(".")}` : "the value");

@@ -1,7 +1,7 @@
 // The listeners of `cache.on`. Each is called at most once for a round of outputs, with all that has changed since its
 // last call.
 
-import { attempt, view } from "./draft.js";
+import { runOnce, view } from "./draft.js";
 import { CacheError } from "./error.js";
 import { Holds } from "./holds.js";
 
@@ -14,20 +14,24 @@ import { Holds } from "./holds.js";
  * @property {string} scope
  * @property {Listener} listener
  * @property {Holds} hold
- * @property {Holds} missed What its last call has missed.
- * @property {Set<string> | undefined} names None before its first call, which gets all.
- * @property {Map<string, string[]>} keys By name, as the core wrote them. They are parsed only if the listener asks.
- * @property {boolean} isChanged Since its last call. Then it may no longer need what it missed.
- * @property {boolean} isFailing So that a failure is reported once.
+ * @property {Holds} missed The scopes that its last call missed.
+ * @property {Set<string> | undefined} names The changed names; `undefined` before the first call, which gets all.
+ * @property {Map<string, string[]>} keys The changed keys by name, as JSON. They are parsed only on demand.
+ * @property {boolean} isChanged Whether the scope changed since the last call, which may make `missed` obsolete.
+ * @property {boolean} isFailing Set once a failure is reported, so that it is not reported again.
  */
 
 /**
- * @param {View} given
+ * @param {View} currentView
  * @param {string} name
  * @returns {Changed}
  */
-function allKeys(given, name) {
-  return { keys: [...given.map(name).keys()], members: given.set(name), items: given.list(name).map((item) => item.id) };
+function allKeys(currentView, name) {
+  return {
+    keys: [...currentView.map(name).keys()],
+    members: currentView.set(name),
+    items: currentView.list(name).map((item) => item.id),
+  };
 }
 
 /**
@@ -38,10 +42,14 @@ function parseKeys(lists) {
   /** @type {Record<keyof Changed, Set<string>>} */
   const found = { keys: new Set(), members: new Set(), items: new Set() };
   for (const list of lists) {
-    const inTurn = JSON.parse(list);
-    for (let at = 0; at < inTurn.length; at += 2) found[/** @type {keyof Changed} */ (inTurn[at])].add(inTurn[at + 1]);
+    const flat = JSON.parse(list);
+    for (let index = 0; index < flat.length; index += 2) {
+      const field = /** @type {keyof Changed} */ (flat[index]);
+      found[field].add(flat[index + 1]);
+    }
   }
-  return { keys: [...found.keys], members: Array.from(found.members, (json) => JSON.parse(json)), items: [...found.items] };
+  const members = Array.from(found.members, (json) => JSON.parse(json));
+  return { keys: [...found.keys], members, items: [...found.items] };
 }
 
 export class Watchers {
@@ -69,10 +77,20 @@ export class Watchers {
    * @param {Watcher["listener"]} listener
    */
   add(scope, listener) {
-    const [hold, missed] = [new Holds(this.#driver), new Holds(this.#driver)];
+    const hold = new Holds(this.#driver);
+    const missed = new Holds(this.#driver);
     hold.add([scope]);
     /** @type {Watcher} */
-    const watcher = { scope, listener, hold, missed, names: undefined, keys: new Map(), isChanged: true, isFailing: false };
+    const watcher = {
+      scope,
+      listener,
+      hold,
+      missed,
+      names: undefined,
+      keys: new Map(),
+      isChanged: true,
+      isFailing: false,
+    };
     const watchers = this.#byScope.get(scope) ?? new Set();
     this.#byScope.set(scope, watchers.add(watcher));
     this.#due.add(watcher);
@@ -90,7 +108,7 @@ export class Watchers {
   changed(names) {
     if (this.#byScope.size === 0) return;
     for (const name of /** @type {string[]} */ (JSON.parse(names))) {
-      this.#around(name, (watcher) => {
+      this.#forEachWatcher(name, (watcher) => {
         watcher.names?.add(name);
         watcher.isChanged = true;
         this.#due.add(watcher);
@@ -103,8 +121,11 @@ export class Watchers {
    * @param {string} keys
    */
   keys(name, keys) {
-    this.#around(name, (watcher) => {
-      if (watcher.names && !watcher.keys.get(name)?.push(keys)) watcher.keys.set(name, [keys]);
+    this.#forEachWatcher(name, (watcher) => {
+      if (!watcher.names) return;
+      const lists = watcher.keys.get(name);
+      if (lists) lists.push(keys);
+      else watcher.keys.set(name, [keys]);
     });
   }
 
@@ -114,11 +135,11 @@ export class Watchers {
    * @param {string} name
    * @param {(watcher: Watcher) => void} visit
    */
-  #around(name, visit) {
+  #forEachWatcher(name, visit) {
     this.#byScope.get(name)?.forEach(visit);
     this.#byScope.get("/")?.forEach(visit);
-    for (let at = name.indexOf("/"); at >= 0; at = name.indexOf("/", at + 1)) {
-      this.#byScope.get(name.slice(0, at + 1))?.forEach(visit);
+    for (let slash = name.indexOf("/"); slash >= 0; slash = name.indexOf("/", slash + 1)) {
+      this.#byScope.get(name.slice(0, slash + 1))?.forEach(visit);
     }
   }
 
@@ -142,10 +163,11 @@ export class Watchers {
   /** @param {Watcher} watcher */
   #isReady(watcher) {
     try {
-      return watcher.hold.areThere() && (watcher.isChanged || watcher.missed.areThere());
+      return watcher.hold.areCached() && (watcher.isChanged || watcher.missed.areCached());
     } catch (error) {
-      // A site or a new token may bring it later, so the listener goes on waiting.
-      if (watcher.isFailing || (error instanceof CacheError && ["offline", "closed"].includes(error.code))) return false;
+      // A connection or a new token may make the scope available later, so the listener keeps waiting.
+      const isExpected = error instanceof CacheError && ["offline", "closed"].includes(error.code);
+      if (watcher.isFailing || isExpected) return false;
       watcher.isFailing = true;
       this.#emit("error", error);
       return false;
@@ -154,18 +176,19 @@ export class Watchers {
 
   /** @param {Watcher} watcher */
   #call(watcher) {
-    watcher.isChanged = watcher.isFailing = false;
+    watcher.isChanged = false;
+    watcher.isFailing = false;
     try {
-      const outcome = attempt(this.#driver.core, (core) => {
-        // Not before the first call, which needs no keys from the core, and may follow a large fetch.
+      const outcome = runOnce(this.#driver.core, (core) => {
+        // Not enabled before the first call, which needs no keys from the core, and may follow a large fetch.
         core().reportKeys(true);
-        const given = view(core, this.#encode);
+        const currentView = view(core, this.#encode);
         const { names, keys } = watcher;
         /** @param {string} name */
-        const changed = (name) => (names ? parseKeys(keys.get(name) ?? []) : allKeys(given, name));
-        watcher.listener(given, names ? [...names].toSorted() : given.names(watcher.scope), changed);
+        const changed = (name) => (names ? parseKeys(keys.get(name) ?? []) : allKeys(currentView, name));
+        watcher.listener(currentView, names ? [...names].toSorted() : currentView.names(watcher.scope), changed);
       });
-      // A listener that has ended itself is not due.
+      // A listener that has unsubscribed itself is no longer due.
       if ("needs" in outcome && this.#due.has(watcher)) {
         const earlier = watcher.missed;
         watcher.missed = new Holds(this.#driver);

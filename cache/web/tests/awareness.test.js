@@ -108,11 +108,11 @@ test("a claimed client id replaces no state, and malformed fields are dropped", 
     const user = { name: { toString: null }, color: "red; position: fixed" };
     eve.presence("list/4").set({ yjsClient, state: { user, cursor: { anchor: valid, head: malformed[index] ?? {} } } });
   }
-  const sound = { user: { name: "eve", color: "#fff" }, cursor: { anchor: valid, head: valid }, pointer: { x: 1 } };
-  eve.presence("list/4").set({ yjsClient: 1, state: sound });
+  const intact = { user: { name: "eve", color: "#fff" }, cursor: { anchor: valid, head: valid }, pointer: { x: 1 } };
+  eve.presence("list/4").set({ yjsClient: 1, state: intact });
 
   await eventually(() => statesOf(ann.awareness, "eve").length === 5);
-  assert.deepEqual(statesOf(ann.awareness, "eve"), [...malformed.map(() => ({ user: {}, cursor: null })), sound]);
+  assert.deepEqual(statesOf(ann.awareness, "eve"), [...malformed.map(() => ({ user: {}, cursor: null })), intact]);
   assert.deepEqual(ann.awareness.getLocalState(), { user: { name: "ann" } });
   assert.deepEqual(ann.awareness.getStates().get(bob.id), { user: { name: "bob" } });
 });

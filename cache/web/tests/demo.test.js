@@ -41,7 +41,7 @@ async function expectList(page, items, bought) {
  */
 const expectStatus = (page, status) => page.getByRole("status").filter({ hasText: status }).waitFor();
 
-test("two users change a list, one of them offline, and then see the same", async (t) => {
+test("two users change a list, one of them offline, and then converge", async (t) => {
   const ann = await visit(await profile(t, browser), `${demo.url}?list=1`);
   const bob = await visit(await profile(t, browser), `${demo.url}?list=1&user=bob&site=2`);
   await add(ann, "milk");
@@ -108,7 +108,7 @@ test("markup stays text", async (t) => {
   assert.equal(await bob.locator("img, b").count(), 0);
 });
 
-test("the program embeds all that the page needs", async (t) => {
+test("the program embeds every file that the page needs", async (t) => {
   const embedded = await startDemo(1, []);
   t.after(embedded.kill);
   const page = await visit(await profile(t, browser), embedded.url);

@@ -28,12 +28,12 @@ after(() => Promise.all([demo.kill(), browser.close()]));
  */
 async function showEditor(page, name, site, isOffline = false) {
   await page.addScriptTag({ url: "/editor.js", type: "module" });
-  const given = { name, sites: [demo.sites[site]], token: await demo.token(`user=user${site}`), isOffline };
+  const settings = { name, sites: [demo.sites[site]], token: await demo.token(`user=user${site}`), isOffline };
   await page.evaluate(async (it) => {
     globalThis.token = it.token;
     await begin({ sites: it.sites, token: () => token, disk: "own" }, it.isOffline);
     await edit(it.name);
-  }, given);
+  }, settings);
   return page;
 }
 
@@ -100,7 +100,7 @@ test("after a refusal the editor drops the refused edits, and later edits arrive
   const [ann, bob] = await Promise.all([editor(t, "list/3/note", 0), editor(t, "list/3/note", 1)]);
   /** @param {string} query */
   const connectWith = async (query) => {
-    await ann.evaluate((given) => ((globalThis.token = given), cache.connect()), await demo.token(query));
+    await ann.evaluate((newToken) => ((globalThis.token = newToken), cache.connect()), await demo.token(query));
     await ann.waitForFunction(() => cache.status.site && cache.status.undurable === 0);
   };
   await type(ann, "End", "kept");

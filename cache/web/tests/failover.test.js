@@ -5,11 +5,12 @@ import { test } from "node:test";
 import { MemoryDisk, next, openFor, shows } from "./support/caches.js";
 import { eventually, startSites } from "./support/processes.js";
 
-test("a cache moves on when its site is killed, and each write applies once", async (t) => {
+test("a cache fails over when its site is killed, and each write applies once", async (t) => {
   const { sites, token, kill } = await startSites(3);
   t.after(kill);
   const addresses = sites.map((site) => site.address);
-  const [cache, other] = [await openFor(t, { sites: addresses, token }), await openFor(t, { sites: addresses.slice(2), token })];
+  const cache = await openFor(t, { sites: addresses, token });
+  const other = await openFor(t, { sites: addresses.slice(2), token });
   const count = () => cache.transact((tx) => tx.counter("list/n").add(1));
   await cache.hold("list/");
   await (await count()).durable();
@@ -24,7 +25,7 @@ test("a cache moves on when its site is killed, and each write applies once", as
   await shows(other, "list/", (view) => view.counter("list/n") === 52);
 });
 
-test("a cache that has seen what is lost with two sites is rewound, and its text is recreated", async (t) => {
+test("a cache that has seen writes lost with two sites is rewound, and its text is recreated", async (t) => {
   const { sites, logs, token, up, command, kill } = await startSites(3);
   t.after(kill);
   const [first, second, third] = sites;
@@ -33,8 +34,8 @@ test("a cache that has seen what is lost with two sites is rewound, and its text
   const before = await openFor(t, { sites: [first.address], token, disk });
   const text = (await before.text("list/note")).getText();
   text.insert(0, "kept");
-  const far = await (await openFor(t, { sites: [third.address], token })).text("list/note");
-  await eventually(() => far.getText().length > 0);
+  const remoteDoc = await (await openFor(t, { sites: [third.address], token })).text("list/note");
+  await eventually(() => remoteDoc.getText().length > 0);
   await third.kill();
   text.insert(4, " lost");
   text.doc?.destroy();

@@ -30,7 +30,7 @@ function mergeAtSite(updates) {
 }
 
 /**
- * The clock ticks of an update that still have content.
+ * Counts the clock ticks of an update that still have content.
  *
  * @param {Uint8Array} update
  */
@@ -60,7 +60,7 @@ function check(seed, merge) {
   const hasDelays = seed % 2 === 1;
   /** @param {Uint8Array[]} updates */
   const read = (updates) => (hasDelays ? wellFormed(snapshot(load(updates))) : snapshot(load(updates)));
-  /** @type {Uint8Array[]} Every update that the site has got, unmerged. */
+  /** @type {Uint8Array[]} Every update that the site has received, unmerged. */
   const arrived = [];
   /** @type {Uint8Array[]} */
   let delayed = [];
@@ -75,7 +75,7 @@ function check(seed, merge) {
     assert.deepEqual(read([merged, ...fresh]), expected, `seed ${seed}: updates after a merge`);
     merged = merge(random.shuffled([merged, ...fresh]));
     assert.deepEqual(read([merged]), expected, `seed ${seed}: the merge of round ${round}`);
-    // The editors go on, also with undos of what the merge has dropped.
+    // The editors continue, and may undo the deletion of content that the merge has dropped.
     if (delayed.length === 0 && round < ROUNDS) editors.receive(merged);
   }
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { after, test } from "node:test";
 import { WebSocket } from "ws";
-import { MemoryDisk, next, openFor, reaches, shows } from "./support/caches.js";
+import { MemoryDisk, next, openFor, waitForStatus, shows } from "./support/caches.js";
 import { eventually, startDemo } from "./support/processes.js";
 
 /** @import { Changed } from "flexlog-cache" */
@@ -14,8 +14,9 @@ after(demo.kill);
 const ann = { sites: [demo.sites[0]], token: await demo.token("user=ann") };
 const bob = { sites: [demo.sites[1]], token: await demo.token("user=bob") };
 
-test("a list has inserts, moves, updates and removals, and reads by index", async (t) => {
-  const [writer, reader] = [await openFor(t, ann), await openFor(t, bob)];
+test("a list supports inserts, moves, updates and removals, and reads by index", async (t) => {
+  const writer = await openFor(t, ann);
+  const reader = await openFor(t, bob);
   const { value: ids } = await writer.transact((tx) => [..."abc"].map((value) => tx.list("list/order").push(value)));
   const [a = "", b = "", c = ""] = ids;
   await writer.transact((tx) => {
@@ -30,7 +31,8 @@ test("a list has inserts, moves, updates and removals, and reads by index", asyn
 });
 
 test("a site accepts all numbers, keys, escapes and depths that the package commits", async (t) => {
-  const [writer, reader] = [await openFor(t, ann), await openFor(t, bob)];
+  const writer = await openFor(t, ann);
+  const reader = await openFor(t, bob);
   const hashes = Array.from({ length: 5000 }, (_, at) => createHash("md5").update(String(at)).digest());
   const powers = Array.from({ length: 632 }, (_, at) => Number(`1e${at - 323}`));
   const doubles = [
@@ -58,8 +60,10 @@ test("a site accepts all numbers, keys, escapes and depths that the package comm
 });
 
 test("a deleted text destroys its documents, and restarts empty", async (t) => {
-  const [first, second] = [await openFor(t, ann), await openFor(t, bob)];
-  const [written, watched] = [await first.text("list/deleted"), await second.text("list/deleted")];
+  const first = await openFor(t, ann);
+  const second = await openFor(t, bob);
+  const written = await first.text("list/deleted");
+  const watched = await second.text("list/deleted");
   written.getText("t").insert(0, "old");
   await eventually(() => watched.getText("t").toString() === "old");
   await first.transact((tx) => tx.delete("list/deleted"));
@@ -72,14 +76,16 @@ test("a deleted text destroys its documents, and restarts empty", async (t) => {
 
 test("after a reload at another site only the missed put is fetched, and the listener gets its key", async (t) => {
   let received = 0;
-  class Counting extends WebSocket {
+  class CountingSocket extends WebSocket {
     /** @param {string} url */
     constructor(url) {
       super(url);
       this.on("message", (data) => (received += /** @type {ArrayBuffer} */ (data).byteLength));
     }
   }
-  const [writer, disk, name] = [await openFor(t, ann), new MemoryDisk(), "list/large"];
+  const writer = await openFor(t, ann);
+  const disk = new MemoryDisk();
+  const name = "list/large";
   const filling = await writer.transact((tx) => {
     for (let at = 0; at < 3000; at += 1) tx.map(name).put(`key ${at}`, at);
   });
@@ -90,7 +96,7 @@ test("after a reload at another site only the missed put is fetched, and the lis
   await writer.transact((tx) => tx.map(name).put("key 7", "missed"));
   await shows(await openFor(t, bob), name, (view) => view.get(name, "key 7") === "missed");
 
-  const reader = await openFor(t, { ...ann, sites: bob.sites, disk, WebSocket: Counting });
+  const reader = await openFor(t, { ...ann, sites: bob.sites, disk, WebSocket: CountingSocket });
   /** @type {Changed[]} */
   const calls = [];
   reader.on(name, (_view, _names, changed) => calls.push(changed(name)));
@@ -99,7 +105,7 @@ test("after a reload at another site only the missed put is fetched, and the lis
   assert.deepEqual([calls[0]?.keys.length, calls[1]], [3000, { keys: ["key 7"], members: [], items: [] }]);
 });
 
-test("names are created offline, and what a site refuses is returned", async (t) => {
+test("names are created offline, and writes that a site refuses are returned", async (t) => {
   const cache = await openFor(t, { ...ann, omitUndefined: true });
   cache.disconnect();
   await assert.rejects(cache.transact((tx) => tx.set("list/created").add(1)), { code: "offline" });
@@ -122,7 +128,8 @@ test("names are created offline, and what a site refuses is returned", async (t)
 });
 
 test("a presence reaches the others with its user, and ends with its connection", async (t) => {
-  const [first, second] = [await openFor(t, ann), await openFor(t, { ...bob, sites: ann.sites })];
+  const first = await openFor(t, ann);
+  const second = await openFor(t, { ...bob, sites: ann.sites });
   const watcher = second.presence("list/room");
   let seen = "";
   watcher.subscribe((peers) => (seen = JSON.stringify(peers.map(({ who, state }) => [who, state]))));
@@ -135,21 +142,21 @@ test("a presence reaches the others with its user, and ends with its connection"
   await eventually(() => watcher.get().length === 1);
 });
 
-test("a slow token is waited for, none is fetched without a site, and one that is too long is named", async (t) => {
+test("a slow token is awaited, none is fetched without a site, and an oversized one is reported", async (t) => {
   /** @type {(() => void)[]} */
   const waiting = [];
   const slow = await openFor(t, {
     ...ann,
     token: () => new Promise((resolve) => waiting.push(() => resolve(ann.token))),
   });
-  await reaches(slow, (status) => status.siteProblem?.includes("waiting for the application's token"));
+  await waitForStatus(slow, (status) => status.siteProblem?.includes("waiting for the application's token"));
   for (const release of waiting) release();
-  await reaches(slow, (status) => status.site !== null && status.siteProblem === null);
+  await waitForStatus(slow, (status) => status.site !== null && status.siteProblem === null);
 
   const down = await openFor(t, { sites: ["ws://127.0.0.1:1/cache"], token: () => assert.fail("a token was fetched") });
-  await reaches(down, (status) => status.offline);
+  await waitForStatus(down, (status) => status.offline);
   assert.match(down.status.siteProblem ?? "", /the connection has failed/);
 
   const long = await openFor(t, { ...ann, token: "x".repeat(200_000) });
-  await reaches(long, (status) => status.siteProblem?.includes("the token has 200000 bytes"));
+  await waitForStatus(long, (status) => status.siteProblem?.includes("the token has 200000 bytes"));
 });

@@ -9,8 +9,8 @@ import { launch, profile, serve, visit } from "./support/browser.js";
 import { folder, PACKAGE, run, startDemo } from "./support/processes.js";
 
 const project = folder();
-/** @type {(name: string, ...words: string[]) => Promise<string>} */
-const tool = (name, ...words) => run(path.join(PACKAGE, "node_modules/.bin", name), words, project);
+/** @type {(name: string, ...args: string[]) => Promise<string>} */
+const tool = (name, ...args) => run(path.join(PACKAGE, "node_modules/.bin", name), args, project);
 /** @type {(name: string, text: string) => void} */
 const write = (name, text) => fs.writeFileSync(path.join(project, name), text);
 
@@ -29,10 +29,10 @@ const [demo, browser, origin] = await Promise.all([startDemo(1), launch(), serve
 after(() => Promise.all([demo.kill(), browser.close()]));
 const options = JSON.stringify({ sites: demo.sites, token: await demo.token("user=ann"), disk: "ann" });
 
-/** @type {(name: string, more?: string) => string} */
-const program = (name, more = "") => `
+/** @type {(name: string, extraOptions?: string) => string} */
+const program = (name, extraOptions = "") => `
   import { CacheError, open } from "flexlog-cache";
-  const cache = await open({ ...${options}, ${more} });
+  const cache = await open({ ...${options}, ${extraOptions} });
   await (await cache.transact((tx) => tx.counter("list/${name}").add(3))).durable();
   const text = await cache.text("list/note").catch((error: unknown) => error instanceof CacheError && error.code);
   cache.on("list/", (view) => (document.title = view.counter("list/${name}") + " " + text));

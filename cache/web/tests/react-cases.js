@@ -165,7 +165,7 @@ export const cases = {
     await becomes(() => probe.last()?.[0] === moved, true);
   },
 
-  async "a new name never shows the old value, and unmounting releases all"(prefix) {
+  async "a new name never shows the old value, and unmounting releases all holds"(prefix) {
     const cache = await connect("ann");
     const counts = observe(cache);
     await cache.transact((tx) => ["a", "b"].forEach((name) => tx.register(prefix + name).put(name)));
@@ -179,7 +179,7 @@ export const cases = {
     await becomes(() => counts.held, 0);
   },
 
-  async "errors are results, and a connection ends the error offline"(prefix) {
+  async "errors are results, and connecting clears the offline error"(prefix) {
     const cache = await connect("ann");
     cache.addEventListener("error", (event) => event.preventDefault());
     cache.disconnect();
@@ -233,8 +233,8 @@ export const cases = {
   async "hydration matches the server's markup"(prefix) {
     const cache = await connect("ann");
     const Page = () => `${!!hooks.useCache()} ${hooks.useStatus()?.closed} ${hooks.useCounter(`${prefix}n`).value}`;
-    /** @param {Cache | undefined} given */
-    const app = (given) => createElement(hooks.CacheProvider, { cache: given }, createElement(Page));
+    /** @param {Cache | undefined} provided */
+    const app = (provided) => createElement(hooks.CacheProvider, { cache: provided }, createElement(Page));
     const container = document.createElement("div");
     container.innerHTML = renderToString(app(undefined));
     equal(container.textContent, "false undefined undefined");

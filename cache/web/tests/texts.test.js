@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { after, test } from "node:test";
 import * as Y from "yjs";
-import { MemoryDisk, next, openFor, reaches } from "./support/caches.js";
+import { MemoryDisk, next, openFor, waitForStatus } from "./support/caches.js";
 import { eventually, startDemo } from "./support/processes.js";
 
 /** @import { TestContext } from "node:test" */
@@ -21,22 +21,22 @@ const token = await demo.token("user=ann");
 const openCache = (t, options) => openFor(t, { sites: [demo.sites[0]], token, ...options });
 
 /** @param {Cache} cache */
-const isDurable = (cache) => reaches(cache, (status) => status.saved && status.undurable === 0);
+const untilDurable = (cache) => waitForStatus(cache, (status) => status.saved && status.undurable === 0);
 
 /** @param {Y.Doc} doc */
-const isDestroyed = (doc) => new Promise((resolve) => doc.on("destroy", resolve));
+const untilDestroyed = (doc) => new Promise((resolve) => doc.on("destroy", resolve));
 
-test("content that is unusual but valid, written offline, arrives with all that follows it", async (t) => {
+test("unusual but valid content, written offline, arrives with all later edits", async (t) => {
   const cache = await openCache(t);
   const doc = await cache.text("list/1/unusual");
   cache.disconnect();
   const deep = Array.from({ length: 300 }).reduce((inner) => [inner], 1);
   doc.getText().insert(0, "Hello.", { comment: { preview: "Good 😀".slice(0, 6), deep } });
   doc.getMap("map").set("values", [1250n, undefined, NaN, deep]);
-  await reaches(cache, (status) => status.saved);
+  await waitForStatus(cache, (status) => status.saved);
   doc.getText().insert(6, " More.");
   cache.connect();
-  await isDurable(cache);
+  await untilDurable(cache);
 
   const copy = await (await openCache(t)).text("list/1/unusual");
   assert.deepEqual(copy.getText().toDelta(), doc.getText().toDelta());
@@ -57,11 +57,11 @@ test("large pastes keep the document open, survive a reload offline, and reach a
   doc.getText().insert(0, "0123456789".repeat(300_000));
   // Together these exceed the limit of a transaction.
   for (const digit of "12345678") doc.getText().insert(0, digit.repeat(200_000));
-  await reaches(cache, (status) => status.saved);
+  await waitForStatus(cache, (status) => status.saved);
   assert.equal(doc.isDestroyed, false);
   await cache.close();
 
-  await isDurable(await openCache(t, { disk }));
+  await untilDurable(await openCache(t, { disk }));
   await eventually(() => copy.getText().length === doc.getText().length);
   assert.ok(copy.getText().toJSON() === doc.getText().toJSON());
 });
@@ -81,7 +81,7 @@ test("a paste above the limit of an object is returned with advice, and earlier 
   assert.equal((await cache.text("list/1/huge")).getText().toJSON(), "before");
 });
 
-test("an edit that Yjs cannot encode closes the document instead of silencing it", async (t) => {
+test("an edit that Yjs cannot encode destroys the document, so later edits are not silently lost", async (t) => {
   const cache = await openCache(t);
   const doc = await cache.text("list/1/bigint");
   const refused = next(cache, "refused");
@@ -92,7 +92,7 @@ test("an edit that Yjs cannot encode closes the document instead of silencing it
   assert.deepEqual((await cache.text("list/1/bigint")).getText().toDelta(), [{ insert: "before" }]);
 });
 
-test("after a lost right the destroyed document and the events both have every edit", async (t) => {
+test("after write access is revoked, both the destroyed document and the events have every edit", async (t) => {
   const name = "list/2/note";
   let current = token;
   const cache = await openCache(t, { token: () => current });
@@ -101,22 +101,22 @@ test("after a lost right the destroyed document and the events both have every e
   cache.addEventListener("refused", ({ detail }) => writes.push(...detail.writes));
   const doc = await cache.text(name);
   doc.getText().insert(0, "kept");
-  await isDurable(cache);
+  await untilDurable(cache);
   cache.disconnect();
   doc.getText().insert(4, ", committed");
-  await reaches(cache, (status) => status.saved);
+  await waitForStatus(cache, (status) => status.saved);
   current = await demo.token("user=ann&read=list/&write=list/0/");
 
-  // The user goes on typing until the document is destroyed, so the last edits are not committed.
+  // The user keeps typing until the document is destroyed, so the last edits are not committed.
   const type = () => doc.getText().insert(doc.getText().length, ".");
   const typing = setInterval(type, 1);
   t.after(() => clearInterval(typing));
   doc.on("destroy", () => clearInterval(typing));
   type();
-  const destroyed = isDestroyed(doc);
+  const destroyed = untilDestroyed(doc);
   cache.connect();
   await destroyed;
-  await isDurable(cache);
+  await untilDurable(cache);
 
   const lastSeen = doc.getText().toJSON();
   assert.match(lastSeen, /^kept, committed\.+$/);
@@ -131,7 +131,7 @@ test("after a lost right the destroyed document and the events both have every e
 test("another user's token destroys documents and fails listeners, until the owner's is back", async (t) => {
   let current = token;
   const cache = await openCache(t, { token: () => current });
-  const destroyed = isDestroyed(await cache.text("list/1/private"));
+  const destroyed = untilDestroyed(await cache.text("list/1/private"));
   let calls = 0;
   cache.on("list/1/private", () => void calls++);
   await eventually(() => calls === 1);

@@ -1,4 +1,4 @@
-// Chromium, and a server for pages on loopback.
+// Launches Chromium, and serves test pages on loopback.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -6,12 +6,18 @@ import fs from "node:fs";
 import http from "node:http";
 import path from "node:path";
 import { chromium } from "playwright-core";
-import { PATIENCE } from "./processes.js";
+import { TIMEOUT_MS } from "./processes.js";
 
 /** @import { TestContext } from "node:test" */
 /** @import { Browser, BrowserContext } from "playwright-core" */
 
-const FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+const FLAGS = [
+  "--disable-gpu",
+  "--disable-quic",
+  "--disable-background-networking",
+  "--disable-component-update",
+  "--disable-sync",
+];
 /** @type {Record<string, string>} */
 const TYPES = { ".html": "text/html", ".js": "text/javascript", ".wasm": "application/wasm" };
 
@@ -23,14 +29,14 @@ export function launch() {
 }
 
 /**
- * A browser with its own storage. An exception that one of its pages does not catch fails the test.
+ * Creates a browser context with its own storage. An uncaught exception in one of its pages fails the test.
  *
  * @param {TestContext} test
  * @param {Browser} browser
  */
 export async function profile(test, browser) {
   const context = await browser.newContext();
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT_MS);
   /** @type {Error[]} */
   const errors = [];
   context.on("weberror", (error) => errors.push(error.error()));

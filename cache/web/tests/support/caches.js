@@ -1,4 +1,4 @@
-// Caches in Node, and ways to wait for them.
+// Helpers that open caches in Node, and wait for their events and states.
 
 import { open } from "flexlog-cache";
 import { WebSocket } from "ws";
@@ -39,7 +39,7 @@ export function next(cache, type) {
  * @param {Cache} cache
  * @param {(status: Status) => unknown} isMet
  */
-export async function reaches(cache, isMet) {
+export async function waitForStatus(cache, isMet) {
   while (!isMet(cache.status)) await next(cache, "status");
 }
 
@@ -51,9 +51,9 @@ export async function reaches(cache, isMet) {
  */
 export function shows(cache, scope, isMet) {
   return new Promise((resolve) => {
-    const end = cache.on(scope, (view) => {
+    const unsubscribe = cache.on(scope, (view) => {
       if (!isMet(view)) return;
-      end();
+      unsubscribe();
       resolve();
     });
   });
@@ -63,7 +63,7 @@ export function shows(cache, scope, isMet) {
 export class MemoryDisk {
   /** @type {Uint8Array[]} */
   saves = [];
-  /** What each save waits for, or fails with. */
+  /** Each save awaits this hook, so a test can delay or fail it. */
   gate = () => Promise.resolve();
 
   async load() {

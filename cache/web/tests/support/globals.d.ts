@@ -5,7 +5,7 @@ import type * as api from "flexlog-cache";
 declare global {
   var flexlog: typeof api;
   var cache: api.Cache;
-  /** The code and the names of each event `refused`. */
+  /** The code and the names of each `refused` event. */
   var refusals: string[];
   /** The token that the editor's cache is given next. */
   var token: string;
@@ -21,7 +21,7 @@ declare global {
   /** A part of an existing disk that one cache has to itself, as in an earlier release. */
   var separatePart: (disk: string, id: string) => api.Disk;
   var openSockets: () => number;
-  /** What a test keeps between its steps. */
+  /** Values that a test keeps between its steps. */
   var shown: api.Integer;
   var doc: import("yjs").Doc;
   var own: api.Presence;

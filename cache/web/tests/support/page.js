@@ -1,4 +1,4 @@
-// What tests find in their page; `globals.d.ts` has its types.
+// Defines the test page's global helpers. `globals.d.ts` has their types.
 
 import * as api from "flexlog-cache";
 
@@ -43,7 +43,7 @@ self.stored = (disk, store, change) => {
 };
 
 self.separatePart = (disk, id) => {
-  let place = 0;
+  let index = 0;
   return {
     load: async () => [],
     save: (bytes, isWhole, undurable) =>
@@ -53,9 +53,9 @@ self.separatePart = (disk, id) => {
           const transaction = request.result.transaction(["saves", "parts"], "readwrite");
           if (isWhole) {
             transaction.objectStore("saves").delete(IDBKeyRange.bound([id, 0], [id, Infinity]));
-            place = 0;
+            index = 0;
           }
-          transaction.objectStore("saves").put(bytes, [id, place++]);
+          transaction.objectStore("saves").put(bytes, [id, index++]);
           transaction.objectStore("parts").put({ id, used: Date.now(), undurable });
           transaction.addEventListener("complete", () => resolve());
           request.result.close();

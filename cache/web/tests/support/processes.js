@@ -7,12 +7,12 @@ import fs from "node:fs";
 import os from "node:os";
 import path from "node:path";
 import { createInterface } from "node:readline";
-import { setTimeout as pause } from "node:timers/promises";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 export const PACKAGE = path.resolve(import.meta.dirname, "../..");
-/** Milliseconds that anything may take, on a loaded machine. */
-export const PATIENCE = 60_000;
+/** The limit for any single wait, generous enough for a loaded machine. */
+export const TIMEOUT_MS = 60_000;
 
 /** @type {Set<import("node:child_process").ChildProcess>} */
 const children = new Set();
@@ -37,11 +37,11 @@ function program(variable) {
  * Runs a program, which must succeed, and returns its output.
  *
  * @param {string} file
- * @param {string[]} words
+ * @param {string[]} args
  * @param {string} [cwd]
  */
-export async function run(file, words, cwd) {
-  return (await promisify(execFile)(file, words, { cwd })).stdout.trim();
+export async function run(file, args, cwd) {
+  return (await promisify(execFile)(file, args, { cwd })).stdout.trim();
 }
 
 /**
@@ -49,12 +49,12 @@ export async function run(file, words, cwd) {
  *
  * @param {import("node:child_process").ChildProcess} child
  */
-export function adopt(child) {
+export function killOnExit(child) {
   children.add(child);
-  const gone = once(child, "exit");
+  const exited = once(child, "exit");
   return async () => {
     child.kill("SIGKILL");
-    await gone;
+    await exited;
     children.delete(child);
   };
 }
@@ -63,11 +63,11 @@ export function adopt(child) {
  * Starts a program that prints `ready ADDRESS`.
  *
  * @param {string} file
- * @param {string[]} words
+ * @param {string[]} args
  */
-export async function start(file, words) {
-  const child = spawn(file, words, { stdio: ["ignore", "pipe", "pipe"] });
-  const kill = adopt(child);
+export async function start(file, args) {
+  const child = spawn(file, args, { stdio: ["ignore", "pipe", "pipe"] });
+  const kill = killOnExit(child);
   let log = "";
   child.stderr.on("data", (text) => (log = (log + text).slice(-10_000)));
   for await (const line of createInterface(child.stdout)) {
@@ -75,7 +75,7 @@ export async function start(file, words) {
     child.stdout.resume();
     return { address: line.split(" ").at(-1) ?? "", kill };
   }
-  throw new Error(`${words.join(" ")} did not start: ${log}`);
+  throw new Error(`${args.join(" ")} did not start: ${log}`);
 }
 
 /**
@@ -84,20 +84,20 @@ export async function start(file, words) {
  * @param {() => unknown} isDone
  */
 export async function eventually(isDone) {
-  for (const end = Date.now() + PATIENCE; !(await isDone()); await pause(20)) {
-    if (Date.now() > end) throw new Error(`never true: ${String(isDone)}`);
+  for (const end = Date.now() + TIMEOUT_MS; !(await isDone()); await sleep(20)) {
+    if (Date.now() > end) throw new Error(`timed out waiting for: ${String(isDone)}`);
   }
 }
 
 /**
- * The demo.
+ * Starts `flexlog-cache-site demo`.
  *
- * @param {number} count Of sites.
- * @param {string[]} more By default it serves this package, not the one that it embeds.
+ * @param {number} count The number of sites.
+ * @param {string[]} extraArgs By default it serves this package, not the one that it embeds.
  */
-export async function startDemo(count = 2, more = ["--web", PACKAGE]) {
-  const words = ["demo", "--dir", folder(), "--listen", "127.0.0.1:0", "--sites", String(count), ...more];
-  const { address: url, kill } = await start(program("FLEXLOG_CACHE_SITE"), words);
+export async function startDemo(count = 2, extraArgs = ["--web", PACKAGE]) {
+  const args = ["demo", "--dir", folder(), "--listen", "127.0.0.1:0", "--sites", String(count), ...extraArgs];
+  const { address: url, kill } = await start(program("FLEXLOG_CACHE_SITE"), args);
   /** @type {[string, string]} */
   const sites = await (await fetch(`${url}sites`)).json();
   /** @param {string} query Such as `user=ann&write=list/1/`. */
@@ -106,15 +106,17 @@ export async function startDemo(count = 2, more = ["--web", PACKAGE]) {
 }
 
 /**
- * Sites that are processes, each with a log that is another.
+ * Starts sites as separate processes, each with its own log process.
  *
  * @param {number} count
  */
 export async function startSites(count) {
-  const [site, key] = [program("FLEXLOG_CACHE_SITE"), path.join(folder(), "key")];
+  const site = program("FLEXLOG_CACHE_SITE");
+  const key = path.join(folder(), "key");
   fs.writeFileSync(key, randomBytes(32).toString("hex"), { mode: 0o600 });
   const small = ["--shards", "1", "--area-limit", "64MiB", "--segment", "8MiB"];
-  const startLog = () => start(program("FLEXLOG_PROGRAM"), ["up", "--dir", folder(), "--listen", "127.0.0.1:0", ...small]);
+  const startLog = () =>
+    start(program("FLEXLOG_PROGRAM"), ["up", "--dir", folder(), "--listen", "127.0.0.1:0", ...small]);
   const logs = await Promise.all(Array.from({ length: count }, startLog));
   const started = [...logs];
   /** @param {string} log */
@@ -131,7 +133,7 @@ export async function startSites(count) {
     sites.push(child);
   }
   const token = await run(site, ["token", "--key", key, "--who", "ann", "--read", "list/", "--write", "list/"]);
-  /** @type {(...words: string[]) => Promise<string>} */
-  const command = (...words) => run(site, words);
+  /** @type {(...args: string[]) => Promise<string>} */
+  const command = (...args) => run(site, args);
   return { sites, logs, token, up, command, kill: () => Promise.all(started.map((child) => child.kill())) };
 }

@@ -80,7 +80,7 @@ function randomValue(random, scalars, depth = 0) {
 const json = (random) => randomValue(random, JSON_SCALARS);
 
 /**
- * What an array or a map can hold.
+ * Returns a random value that an array or a map can hold.
  *
  * @param {Random} random
  * @returns {any}
