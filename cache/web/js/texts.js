@@ -201,7 +201,9 @@ class LiveText {
   #reportUncommitted() {
     if (this.#failure === undefined && this.#pending.length === 0) return;
     const name = this.#name;
-    const message = `edits of the text '${name}' build on content that is gone: open it again, and repeat them`;
+    const message =
+      `the text '${name}' was deleted or reset before these edits were committed: ` +
+      "if they are still wanted, open it again and repeat them";
     const writes = this.#pending.splice(0).map((update) => ({ type: /** @type {const} */ ("text"), name, update }));
     const error = Object.assign(this.#failure ?? new CacheError("refused", message), { writes });
     const detail = { names: [name], error, writes };
