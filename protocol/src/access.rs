@@ -101,13 +101,13 @@ impl AccessRequest {
     }
 }
 
-/// Why appends to a color are refused or delayed: an [`AppendRefusal`](crate::api::AppendRefusal) has no text. It
-/// precedes the refusals, and is repeated each second of a delay.
+/// Explains why appends to a color are refused or delayed, since an [`AppendRefusal`](crate::api::AppendRefusal) has no
+/// text. It precedes the refusals, and is repeated each second of a delay.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppendNotice {
     /// The color.
     pub color: Color,
-    /// As [`AccessRefusal::text`] gives it.
+    /// The text from [`AccessRefusal::text`].
     pub why: String,
 }
 

@@ -1,7 +1,7 @@
 //! Messages between clients and nodes.
 //!
-//! A client numbers its requests per connection (`id`); every answer but those to appends names the request. Appends
-//! are named by their tokens, so a retry over another connection is the same append.
+//! A client numbers its requests per connection (`id`), and answers repeat that id. Appends are identified by their
+//! tokens instead, so a retry over another connection is the same append.
 
 mod colors;
 mod status;
@@ -22,161 +22,161 @@ pub use status::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };
 
-/// A connection's name for a request.
+/// Identifies a request within its connection.
 pub type RequestId = u64;
 
 /// From a client to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Where does this color live? Answered by [`Answer::Color`] or [`Answer::Failed`].
+    /// Looks up a color by name. Answered by [`Answer::Color`] or [`Answer::Failed`].
     Lookup {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
         /// The color's name.
         name: String,
-        /// Create it like this if there is none.
+        /// If set, a missing color is created with this placement.
         create: Option<Placement>,
-        /// How its [`Retention`] is to be from now on; the answer has it as it is then.
+        /// A change to its [`Retention`]. The answer has the retention after the change.
         retention: RetentionChange,
     },
-    /// Which colors are there? Answered by [`Answer::Colors`], in pages.
+    /// Lists the colors. Answered by [`Answer::Colors`], in pages.
     Colors {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
         /// Only names above this one, in byte order.
         after: Option<String>,
     },
-    /// How is the node? Answered by [`Answer::Status`].
+    /// Requests the node's status. Answered by [`Answer::Status`].
     Status {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
     },
-    /// Does this node hold its position of the tree? Answered at once, by the thread that does the node's work, with
-    /// [`Answer::Pong`].
+    /// A heartbeat that asks whether the node holds its position of the tree. The engine's thread answers it
+    /// immediately with [`Answer::Pong`].
     Ping {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
     },
-    /// Begin a session. Answered by [`Answer::SessionOpened`].
+    /// Opens a session. Answered by [`Answer::SessionOpened`].
     OpenSession {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The shard that it is for.
+        /// The session's shard.
         shard: ShardId,
-        /// Drawn by the client; the same nonce names the same session, so this may be repeated.
+        /// Chosen at random by the client. The same nonce yields the same session, so the request is idempotent.
         nonce: Uuid,
     },
-    /// The client is done with a session. Not answered: it is closed if nothing of it is under way, else once it is idle.
+    /// Closes a session: immediately if it has no appends in flight, otherwise once it is idle. Not answered.
     CloseSession {
-        /// The shard that it is at.
+        /// The session's shard.
         shard: ShardId,
         /// The session.
         session: SessionId,
     },
-    /// Append these records. Answered by [`Answer::Appended`] and [`Answer::AppendRefused`].
+    /// Appends records. Answered by [`Answer::Appended`] and [`Answer::AppendRefused`].
     Append(Arc<AppendRequest>),
     /// One number of a color. Answered by [`Answer::Record`], `Hole`, `Trimmed`, `NotYet` or `Elsewhere`.
     Read {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// The number.
         number: SeqNum,
-        /// How long to wait for a number that was given but is not settled yet.
+        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
     /// The first record at or after `from`. Answered by `Record`, `Trimmed` or `NotYet`.
     ReadNext {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
         /// Inclusive.
         from: SeqNum,
-        /// How long to wait for a number that was given but is not settled yet.
+        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
     /// The last record at or before `upto`. Answered by `Record`, `Trimmed` or `NothingBefore`.
     ReadPrev {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
         /// Inclusive.
         upto: SeqNum,
-        /// How long to wait for a number that was given but is not settled yet.
+        /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
     /// The next number of a color. Answered by [`Answer::Tail`].
     Tail {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
     },
-    /// Forget a color's records up to and including `upto`. Answered by [`Answer::TrimDone`].
+    /// Trims a color's records up to and including `upto`. Answered by [`Answer::TrimDone`].
     Trim {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// Inclusive, below the color's tail.
         upto: SeqNum,
     },
-    /// Have a shard note something. Answered by [`Answer::Noted`].
+    /// Writes a [`Note`] to a shard's log. Answered by [`Answer::Noted`].
     Note {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The shard; of a color on one shard, that one.
+        /// The shard. For a narrow color, the color's shard.
         shard: ShardId,
-        /// What.
+        /// The note to write.
         note: Note,
     },
-    /// Keep a small value beside a record, or look at it. It is kept by the node that was told, in memory, for as long as there is
-    /// room: nothing follows from its being there or not. Answered by [`Answer::Aux`] with what is there from then on.
+    /// Reads or sets a record's auxiliary data. Only the receiving node caches it, in memory, and may evict it at any
+    /// time. Answered by [`Answer::Aux`] with the resulting value.
     Aux {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// The record's number.
         number: SeqNum,
         /// At most [`crate::limits::MAX_AUX_BYTES`]; `None` changes nothing.
         set: Option<Bytes>,
     },
-    /// From which number on everything is that was appended after a time. Answered by [`Answer::Since`].
+    /// Finds a lower bound for the numbers appended after a time. Answered by [`Answer::Since`].
     Since {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
-        /// Seconds since 1970, by the clock of the node that is asked.
+        /// Seconds since 1970, by the receiving node's clock.
         unix_secs: u64,
     },
     /// All records of a color from `from` on, as they become stable. Answered by a run of [`Answer::Delivered`] and
     /// [`Answer::Trimmed`] until [`Request::Unsubscribe`].
     Subscribe {
-        /// Names the subscription.
+        /// The subscription's id.
         id: RequestId,
-        /// The log.
+        /// The color.
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
         /// Inclusive.
         from: SeqNum,
-        /// Bytes that may be sent before more is allowed; see [`delivered_cost`].
+        /// The initial credit in bytes; see [`delivered_cost`].
         credit: u64,
     },
     /// Allows a subscription to send more.
     Credit {
         /// The subscription.
         id: RequestId,
-        /// Bytes on top of what is left.
+        /// Bytes added to the remaining credit.
         bytes: u64,
     },
     /// Ends a subscription. Not answered.
@@ -187,10 +187,10 @@ pub enum Request {
 }
 
 impl Request {
-    /// Binds a connection to one of several shards of a node: requests about wide colors, which name no shard, are for this one.
-    /// As the first request it also has the shard's own thread serve the connection. Not answered.
+    /// Binds a connection to one of a node's shards, which then serves its requests about wide colors, since those name
+    /// no shard. If it is the first request, the shard's own thread also serves the connection. Not answered.
     ///
-    /// It travels as the end of a session that no client has, which changes nothing at a node that does not know this.
+    /// It is encoded as closing a session that no client has, which is harmless on an older node.
     #[must_use]
     pub fn bind(shard: ShardId) -> Self {
         Self::CloseSession { shard, session: SessionId::default() }
@@ -210,7 +210,7 @@ macro_rules! accessors {
                 }
             }
 
-            /// The name of a request that is answered by this name.
+            /// The request's id, if the request expects an answer with that id.
             #[must_use]
             pub fn awaited(&self) -> Option<RequestId> {
                 match self {
@@ -234,7 +234,7 @@ macro_rules! accessors {
                 }
             }
 
-            /// The color that a request other than an append is about, by its id.
+            /// The id of the color that the request refers to. `None` for appends.
             #[must_use]
             pub fn color(&self) -> Option<Color> {
                 match self {
@@ -266,10 +266,10 @@ macro_rules! accessors {
 accessors!(Request);
 accessors!(DecodedRequest);
 
-/// Some of the tags of a color whose records are all trimmed; none where there are no more.
+/// A batch of a color's tags whose records are all trimmed. It is empty if there are none left.
 ///
-/// A node gives it as the value beside [`SeqNum::MAX`], which no record has ([`Request::Aux`]); one that does not know this yet
-/// has nothing there.
+/// A node returns it as the auxiliary value ([`Request::Aux`]) of [`SeqNum::MAX`], which no record has. An older node
+/// returns no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpentTags {
     /// The color's trim point.
@@ -278,21 +278,21 @@ pub struct SpentTags {
     pub tags: Vec<Tag>,
 }
 
-/// Has a subscription leave out the payloads of records that have one of these tags.
+/// Makes a subscription omit the payloads of records that have one of these tags.
 ///
-/// It travels as a [`Request::Aux`] about a number that no record has. A node that does not know this sends the payloads.
+/// It travels as a [`Request::Aux`] with a reserved number. An older node still sends the payloads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PayloadFilter {
-    /// The subscription, which was asked for before.
+    /// An existing subscription.
     pub subscription: RequestId,
-    /// The first [`PayloadFilter::MAX_TAGS`] of them count.
+    /// Only the first [`PayloadFilter::MAX_TAGS`] are used.
     pub tags: Vec<Tag>,
 }
 
 /// Asks the members on a node for a [`StagedReport`] of some appends, now or once they are staged.
 ///
-/// It travels as a [`Request::Aux`] about a number that no record has. A member owes no report, and a node that does not know this
-/// sends none: the client learns the numbers in any case.
+/// It travels as a [`Request::Aux`] with a reserved number. Reports are optional, and an older node sends none. The
+/// client learns the appends' numbers either way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StagedQuery {
     /// The shard.
@@ -303,7 +303,7 @@ pub struct StagedQuery {
     pub seqs: Vec<u64>,
 }
 
-/// Appends that some members have persisted, and that have no numbers there yet. It travels as an [`Answer::Aux`] to no request.
+/// Appends that some members have persisted but not yet numbered. It travels as an unsolicited [`Answer::Aux`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StagedReport {
     /// The shard.
@@ -312,18 +312,18 @@ pub struct StagedReport {
     pub session: SessionId,
     /// The appends.
     pub seqs: Vec<u64>,
-    /// The members that say so; each speaks for itself.
+    /// The reporting members. Each counts as a separate report.
     pub members: Vec<ReplicaId>,
     /// The newest view that they know. It is committed.
     pub view: View,
 }
 
-/// Where a color goes that is created. One that is there stays as it is.
+/// The placement of a new color. It has no effect on an existing one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
-    /// The name of the position that counts for it. Without one the node chooses.
+    /// The name of the position that owns the color. If `None`, the node chooses.
     pub owner: Option<String>,
-    /// How many shards it is on; 0 is 1.
+    /// The number of shards. 0 means 1.
     pub width: u32,
 }
 
@@ -336,13 +336,13 @@ pub struct AppendRequest {
     pub session: SessionId,
     /// The smallest seq that the client still wants an answer for.
     pub low: u64,
-    /// The members that are meant, all on the node that this goes to: the bytes go there once.
+    /// The target members, all on the receiving node, so that the bytes are sent once.
     pub members: Vec<ReplicaId>,
     /// In ascending order of their seqs, all of this session.
     pub appends: Vec<Arc<Append>>,
 }
 
-/// What a delivered record costs of a subscription's credit, in bytes: its payload and 32 for what surrounds it.
+/// The subscription credit that a delivered record consumes: its payload's length plus 32 bytes of overhead.
 #[must_use]
 pub fn delivered_cost(record: &Record) -> u64 {
     record.payload().len() as u64 + 32
@@ -351,55 +351,55 @@ pub fn delivered_cost(record: &Record) -> u64 {
 /// From a node to a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// These appends are in the shard log at these numbers, as far as these members are concerned.
+    /// These members have the appends in their shard log at these numbers.
     Appended(Appended),
-    /// This member does not take the append.
+    /// A member refuses an append.
     AppendRefused {
         /// The append.
         token: Token,
         /// The member that refuses.
         member: ReplicaId,
-        /// Why.
+        /// The reason.
         why: AppendRefusal,
     },
-    /// Where a color lives.
+    /// The result of a lookup.
     Color {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The color.
         info: ColorInfo,
     },
     /// Some colors in order of their names. An empty page is the last.
     Colors {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The page.
         colors: Vec<ColorInfo>,
     },
-    /// How the node is.
+    /// The node's status.
     Status {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The report.
         status: Box<Status>,
     },
-    /// The node is there.
+    /// The answer to a heartbeat.
     Pong {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Whether it holds its position of the tree. False of a standby, and of a node that has no position.
+        /// Set if the node holds its position of the tree. False for a standby, and for a node without a position.
         holder: bool,
     },
-    /// The session with the nonce asked for.
+    /// The session for the requested nonce.
     SessionOpened {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Its name.
+        /// The session's id.
         session: SessionId,
     },
     /// A record.
     Record {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// Its number.
         number: SeqNum,
@@ -408,77 +408,77 @@ pub enum Answer {
     },
     /// The number names no record, and never will.
     Hole {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
     },
-    /// To a read: the number is at or below the trim point. To a subscription: what was asked for from its place up to
-    /// and including `point` is gone; it goes on behind.
+    /// For a read: the number is at or below the trim point. For a subscription: the records from its offset up to and
+    /// including `point` are trimmed, and it continues after `point`.
     Trimmed {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The trim point, inclusive.
         point: SeqNum,
     },
-    /// The number is not given yet, or was not settled in the time the request allowed.
+    /// The number is not assigned yet, or did not settle within the request's wait time.
     NotYet {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The next number of the color.
         tail: SeqNum,
     },
     /// There is no record at or before the number asked for.
     NothingBefore {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
     },
     /// Not on this shard; the color has others.
     Elsewhere {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
     },
     /// The next number of a color.
     Tail {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// Exclusive: no record has this number or one above it.
         tail: SeqNum,
     },
     /// The color is trimmed up to at least the number asked for.
     TrimDone {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The trim point, inclusive.
         point: SeqNum,
     },
-    /// It is noted.
+    /// The note is committed.
     Noted {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Of a decision: what stands.
+        /// For a decision: its final outcome.
         commit: bool,
     },
-    /// What is kept beside a record.
+    /// A record's auxiliary data.
     Aux {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Nothing, as far as this node remembers.
+        /// `None` if this node has no value cached.
         value: Option<Bytes>,
     },
     /// Everything that was appended after the time has this number or a higher one.
     Since {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Some of what it names, and of what follows, may have been appended a little before.
+        /// A conservative bound: some records from here on may have been appended shortly before the time.
         number: SeqNum,
     },
-    /// To a read: what it asks for begins with the record of this number, which waits for a decision, and has for a second.
-    /// To a subscription: what is next is that, and it goes on once it is decided.
+    /// The next record belongs to an atomic append that has been undecided for a second. A read ends with this answer;
+    /// a subscription continues once the append is decided.
     Pending {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
         /// The number.
         number: SeqNum,
-        /// The decision: its session's shard is where it is noted.
+        /// The decision, which is recorded at the shard of its session.
         decision: Token,
     },
     /// The next records of a subscription.
@@ -490,43 +490,43 @@ pub enum Answer {
         /// Exclusive: every record below this number was delivered, or was never there.
         upto: SeqNum,
     },
-    /// The request cannot be done. It ends a subscription too.
+    /// The request failed. This also ends a subscription.
     Failed {
-        /// As asked.
+        /// The request's id.
         id: RequestId,
-        /// Why.
+        /// The reason.
         why: Failure,
     },
-    /// The node closes the connection, and this is why.
+    /// The node is closing the connection.
     Closing {
-        /// Human-readable.
+        /// The human-readable reason.
         reason: String,
     },
 }
 
-/// Numbers of appends.
+/// The numbers assigned to appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Appended {
-    /// The members that say so; each speaks for itself.
+    /// The answering members. Each counts as a separate answer.
     pub members: Vec<ReplicaId>,
     /// The view in force at the entries that assigned these numbers.
     pub view: View,
-    /// Whether the numbers are settled: then one member's answer is enough.
+    /// Set if the numbers are settled. One member's answer is then enough.
     pub settled: bool,
     /// The numbers. The color of a run that answers a retry is as in the retry.
     pub runs: Vec<Assign>,
-    /// Those of the appends whose condition did not hold, in ascending order: their numbers name nothing. With each what it
-    /// met: the tag's last number, or the color's next.
+    /// The void appends, in ascending order. Their conditions failed, and their numbers are holes. Each has the value
+    /// that its condition found: the tag's last number, or the color's tail.
     pub voids: Vec<(Token, Option<SeqNum>)>,
 }
 
-/// Why a member does not take an append.
+/// The reason why a member refuses an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendRefusal {
     /// The member's area is full. It holds nothing of the append.
     #[error("the replica's storage is full: trim colors, or give it a larger area")]
     Full,
-    /// The member has as much staged as it may. It holds nothing of the append; try again.
+    /// The member's limit of staged appends is reached. It holds nothing of the append; try again.
     #[error("the replica has too much in flight: try again")]
     Busy,
     /// The session is unknown or closed.
@@ -538,13 +538,13 @@ pub enum AppendRefusal {
     /// The seq is [`crate::limits::TOKEN_WINDOW`] or more above the client's low mark.
     #[error("the session has too many appends open")]
     WindowFull,
-    /// Other records came under this token before.
+    /// The token was already used for different records.
     #[error("the token was used for other records")]
     Conflict,
     /// A condition on a tag, or on a decision, in a color that is on several shards.
     #[error("a condition on a tag or a decision needs a color that is on one shard: create it with width 1")]
     Unsupported,
-    /// The member's storage failed; it takes nothing any more.
+    /// The member's storage failed, and accepts no more writes.
     #[error("the replica's storage failed: see its log")]
     StorageFailed,
     /// The member follows no leader yet.
@@ -561,7 +561,7 @@ pub enum AppendRefusal {
         crate::limits::MAX_TAG_TAILS
     )]
     TagsFull,
-    /// The shard keeps [`crate::limits::MAX_HOLES`] places where appends did not count, and this append may be the next.
+    /// The shard tracks [`crate::limits::MAX_HOLES`] ranges of void appends, and this append could add another.
     #[error(
         "the shard remembers {} places where conditions did not hold, its limit: trim the colors that have conditional appends",
         crate::limits::MAX_HOLES
@@ -570,60 +570,60 @@ pub enum AppendRefusal {
 }
 
 impl AppendRefusal {
-    /// Whether the same append may go well a little later.
+    /// Returns whether a later retry of the same append may succeed.
     #[must_use]
     pub fn is_retryable(self) -> bool {
         matches!(self, Self::Full | Self::Busy | Self::NotReady | Self::WindowFull)
     }
 }
 
-/// Why a request other than an append cannot be done.
+/// The failure of a request other than an append.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failure {
     /// There is no color of this name or id.
     #[error("there is no color {0}")]
     NoSuchColor(String),
-    /// The name cannot be a color's.
+    /// The color name is invalid.
     #[error("'{name}' cannot name a color: {why}")]
     BadName {
-        /// As asked.
+        /// The requested name.
         name: String,
-        /// What is wrong with it.
+        /// The rule that it violates.
         why: String,
     },
     /// A color cannot be created where it was asked for.
     #[error("the color cannot be created there: {0}")]
     Placement(String),
-    /// The cluster has as many colors as it can.
+    /// The cluster's limit of colors is reached.
     #[error("the cluster has {0} colors, its limit")]
     TooManyColors(u64),
-    /// The shard has as many sessions as it can.
+    /// The shard's limit of sessions is reached.
     #[error("the shard has as many sessions as it can: close clients, or wait until idle ones expire")]
     TooManySessions,
     /// The trim point would be at or above the tail.
     #[error("cannot trim up to {upto}: the color's next number is {tail}, and only numbers below it can be trimmed")]
     TrimBeyondTail {
-        /// As asked.
+        /// The requested trim point.
         upto: SeqNum,
         /// The next number of the color.
         tail: SeqNum,
     },
-    /// The connection has as many of these as it may.
+    /// The connection's limit of the named resource is reached.
     #[error("the connection has too many {0}")]
     TooMany(String),
     /// There is no such shard here.
     #[error("there is no shard {0} here")]
     NoSuchShard(ShardId),
-    /// Something that this version does not do.
+    /// This version does not support the request.
     #[error("this version does not support {0}")]
     Unsupported(String),
     /// A record cannot be read.
     #[error("{0}")]
     Unreadable(String),
-    /// A replica's storage failed, and nothing that must be written to it can be done before it is started again.
+    /// A replica's storage failed. Requests that write to it fail until it is restarted.
     #[error("a replica's storage failed: {0}")]
     StorageFailed(String),
-    /// The metadata store did not do what was asked.
+    /// The metadata operation failed.
     #[error("{0}")]
     Metadata(String),
     /// The node cannot do this now; try again.
@@ -648,7 +648,7 @@ impl Failure {
     }
 }
 
-/// A color, as clients need to know it.
+/// A color's metadata, as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ColorInfo {
     /// Its id.
@@ -657,22 +657,22 @@ pub struct ColorInfo {
     pub name: String,
     /// The shards that it may be appended to: as many as its width.
     pub shards: Vec<ShardInfo>,
-    /// The name of the position that counts for it.
+    /// The name of the position that owns it.
     pub owner: String,
-    /// How long its records are kept.
+    /// Its retention bounds.
     pub retention: Retention,
 }
 
-/// How long a color's records are kept: until they are trimmed, or until one of these bounds is passed.
+/// A color's retention: records are kept until they are trimmed or exceed one of these bounds.
 ///
-/// The bounds say what may be forgotten, not when: a record that is inside of both is never trimmed for them, one that
-/// is outside of one is, soon.
+/// Retention never trims a record that is within both bounds. A record that exceeds either is trimmed soon, but at no
+/// guaranteed time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(deny_unknown_fields))]
 pub struct Retention {
-    /// Records older than this many seconds may be forgotten.
+    /// Records older than this many seconds may be trimmed.
     pub max_age_secs: Option<NonZeroU64>,
-    /// The newest records with this many bytes of payload together are kept, and older ones may be forgotten.
+    /// The newest records with this many payload bytes in total are kept. Older ones may be trimmed.
     pub max_bytes: Option<NonZeroU64>,
 }
 
@@ -684,20 +684,20 @@ impl Retention {
     }
 }
 
-/// What becomes of one bound of a [`Retention`].
+/// A change to one bound of a [`Retention`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum BoundChange {
-    /// It stays as it is.
+    /// Leaves the bound unchanged.
     #[default]
     Keep,
-    /// There is none.
+    /// Removes the bound.
     Remove,
-    /// It is this.
+    /// Sets the bound.
     Set(NonZeroU64),
 }
 
 impl BoundChange {
-    /// What a bound is after the change.
+    /// Returns the bound after the change.
     #[must_use]
     pub fn apply(self, before: Option<NonZeroU64>) -> Option<NonZeroU64> {
         match self {
@@ -708,17 +708,17 @@ impl BoundChange {
     }
 }
 
-/// How a [`Retention`] is to be changed.
+/// A change to a [`Retention`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RetentionChange {
-    /// Its age, in seconds.
+    /// The change to the age bound, in seconds.
     pub max_age_secs: BoundChange,
-    /// Its bytes.
+    /// The change to the size bound, in bytes.
     pub max_bytes: BoundChange,
 }
 
 impl RetentionChange {
-    /// What a retention is after the change.
+    /// Returns the retention after the change.
     #[must_use]
     pub fn apply(&self, before: Retention) -> Retention {
         Retention {
@@ -727,29 +727,29 @@ impl RetentionChange {
         }
     }
 
-    /// Whether it leaves every retention as it is.
+    /// Returns whether it changes neither bound.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// A shard, as clients need to know it.
+/// A shard's metadata, as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardInfo {
     /// Its id.
     pub shard: ShardId,
     /// Its current view.
     pub view: View,
-    /// Where each member is, in the order of the view: `host:port`. Empty is the node that answers.
+    /// Each member's `host:port`, in the order of the view. An empty address means the answering node.
     pub addresses: Vec<String>,
 }
 
 /// The first message of the handshake, from either side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The newest version of the protocol that the side speaks, [`crate::wire::VERSION`]. From the other side of a connection: the
-    /// version that both speak on it.
+    /// In an outgoing hello, the sender's newest protocol version ([`crate::wire::VERSION`]). In a decoded one, the
+    /// version negotiated for the connection.
     pub version: u32,
     /// The cluster; zero from a client that does not know it yet.
     pub cluster: ClusterId,
@@ -757,22 +757,22 @@ pub struct Hello {
     pub role: Role,
 }
 
-/// What the side of a connection is.
+/// The connection kind that one side declares in the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// A client of the log.
     Client,
-    /// A node that serves it, or one that dials another to work with it.
+    /// A node that accepts a connection, or dials another node for a link.
     Node,
-    /// A node that dials another one for the metadata that the other keeps.
+    /// A node that dials another to access its metadata.
     Metadata,
 }
 
-/// The node's answer to a [`Hello`]: go on, or why not.
+/// The node's answer to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Welcome {
     /// The node's own hello.
     Accepted(Hello),
-    /// Human-readable.
+    /// The human-readable reason for the refusal.
     Refused(String),
 }

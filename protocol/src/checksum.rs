@@ -1,37 +1,37 @@
 //! CRC32C (Castagnoli), the one checksum of the system: on the wire, on the media and end to end.
 //!
-//! Short runs of bytes go through the processor's own CRC32C instruction, long ones through carry-less multiplication.
-//! With AVX-512 that is done here: `crc-fast`, which serves all other processors, is made for far longer runs, and takes
-//! up to 450 bytes at their ends a word at a time.
+//! Short inputs use the processor's CRC32C instruction, and long ones use carry-less multiplication. With AVX-512 this
+//! module implements the latter itself, because `crc-fast`, which serves all other processors, is tuned for far longer
+//! inputs and processes up to 450 trailing bytes a word at a time.
 #![allow(unsafe_code)]
 
 use crc_fast::{CrcAlgorithm, Digest};
 
 /// Up to this many bytes the instruction is faster. Measured: equal at 256 bytes, twice as fast at 64 and below.
 #[cfg(target_arch = "x86_64")]
-const SHORT: usize = 256;
+const SHORT_INPUT_BYTES: usize = 256;
 
-/// CRC32C of `bytes`, going on from `crc`, the checksum of what came before (0 at the start).
+/// Extends `crc`, the CRC32C of the preceding bytes (0 at the start), over `bytes`.
 #[must_use]
 #[inline]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::is_x86_feature_detected as has;
-        if bytes.len() < SHORT && has!("sse4.2") {
+        if bytes.len() < SHORT_INPUT_BYTES && has!("sse4.2") {
             // SAFETY: the processor has SSE 4.2.
-            return unsafe { short(crc, bytes) };
+            return unsafe { crc_with_instruction(crc, bytes) };
         }
         if has!("avx512f") && has!("vpclmulqdq") {
             // SAFETY: the processor has both.
-            return unsafe { wide(crc, bytes) };
+            return unsafe { crc_with_avx512(crc, bytes) };
         }
     }
-    long(crc, bytes)
+    crc_with_library(crc, bytes)
 }
 
 #[inline(never)]
-fn long(crc: u32, bytes: &[u8]) -> u32 {
+fn crc_with_library(crc: u32, bytes: &[u8]) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
     digest.update(bytes);
     digest.finalize() as u32
@@ -40,7 +40,7 @@ fn long(crc: u32, bytes: &[u8]) -> u32 {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
 #[inline]
-fn short(crc: u32, bytes: &[u8]) -> u32 {
+fn crc_with_instruction(crc: u32, bytes: &[u8]) -> u32 {
     use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
 
     let (words, mut rest) = bytes.as_chunks::<8>();
@@ -59,9 +59,10 @@ fn short(crc: u32, bytes: &[u8]) -> u32 {
     !crc
 }
 
-/// The factors that move the two halves of 16 bytes ahead by `bytes`: powers of x modulo the polynomial, bits reflected.
+/// The factors that move the two halves of 16 bytes ahead by `bytes`: powers of x modulo the polynomial, bits
+/// reflected.
 #[cfg(target_arch = "x86_64")]
-const fn ahead(bytes: u32) -> [i64; 2] {
+const fn fold_factors(bytes: u32) -> [i64; 2] {
     const fn power(mut exponent: u32) -> i64 {
         let mut rest: u32 = 1 << 31;
         while exponent > 0 {
@@ -77,7 +78,7 @@ const fn ahead(bytes: u32) -> [i64; 2] {
 /// there. What is left in the end is 16 bytes with the checksum of all.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx512f,vpclmulqdq")]
-fn wide(crc: u32, bytes: &[u8]) -> u32 {
+fn crc_with_avx512(crc: u32, bytes: &[u8]) -> u32 {
     use std::arch::x86_64::*;
 
     // SAFETY: the block has the 64 bytes that are read, and they need not be aligned.
@@ -88,26 +89,30 @@ fn wide(crc: u32, bytes: &[u8]) -> u32 {
         _mm512_xor_si512(_mm512_xor_si512(halves.0, onto), halves.1)
     };
     let (blocks, tail) = bytes.as_chunks::<64>();
-    // Four at a time, since a multiplication takes longer than it occupies the processor.
-    let ([first, rows @ ..], blocks) = blocks.as_chunks::<4>() else { return short(crc, bytes) };
+    // Process four blocks at a time, to hide the latency of the multiplications.
+    let ([first, rows @ ..], blocks) = blocks.as_chunks::<4>() else { return crc_with_instruction(crc, bytes) };
     let mut sums = [load(&first[0]), load(&first[1]), load(&first[2]), load(&first[3])];
     sums[0] = _mm512_xor_si512(sums[0], _mm512_zextsi128_si512(_mm_cvtsi32_si128(!crc as i32)));
     for row in rows {
         for (sum, block) in sums.iter_mut().zip(row) {
-            *sum = fold(*sum, const { ahead(256) }, load(block));
+            *sum = fold(*sum, const { fold_factors(256) }, load(block));
         }
     }
     let [a, b, c, d] = sums;
-    let mut sum = fold(a, const { ahead(192) }, fold(b, const { ahead(128) }, fold(c, const { ahead(64) }, d)));
+    let mut sum = fold(
+        a,
+        const { fold_factors(192) },
+        fold(b, const { fold_factors(128) }, fold(c, const { fold_factors(64) }, d)),
+    );
     for block in blocks {
-        sum = fold(sum, const { ahead(64) }, load(block));
+        sum = fold(sum, const { fold_factors(64) }, load(block));
     }
     // The lower half onto the upper one, then the lower quarter of that onto the upper: only the lowest lanes count.
-    sum = fold(sum, const { ahead(32) }, _mm512_shuffle_i64x2::<0b1110>(sum, sum));
-    sum = fold(sum, const { ahead(16) }, _mm512_shuffle_i64x2::<0b01>(sum, sum));
+    sum = fold(sum, const { fold_factors(32) }, _mm512_shuffle_i64x2::<0b1110>(sum, sum));
+    sum = fold(sum, const { fold_factors(16) }, _mm512_shuffle_i64x2::<0b01>(sum, sum));
     let last = _mm512_castsi512_si128(sum);
     let crc = _mm_crc32_u64(_mm_crc32_u64(0, _mm_cvtsi128_si64(last) as u64), _mm_extract_epi64::<1>(last) as u64);
-    short(!(crc as u32), tail)
+    crc_with_instruction(!(crc as u32), tail)
 }
 
 /// CRC32C of `bytes`.
@@ -130,31 +135,31 @@ mod tests {
         assert_eq!(crc32c_append(crc32c(b"12345"), b"6789"), 0xe306_9283);
     }
 
-    /// A bit at a time, as the standard has it.
-    fn plain(crc: u32, bytes: &[u8]) -> u32 {
+    /// The bitwise reference implementation.
+    fn reference_crc(crc: u32, bytes: &[u8]) -> u32 {
         !bytes.iter().fold(!crc, |crc, byte| {
             (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
         })
     }
 
     #[test]
-    fn no_length_falls_between_two_ways() {
+    fn every_length_matches_the_reference() {
         let bytes: Vec<u8> = (0..1100_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         let mut expected = 7;
         for len in 1..=bytes.len() {
-            expected = plain(expected, &bytes[len - 1..len]);
+            expected = reference_crc(expected, &bytes[len - 1..len]);
             assert_eq!(crc32c_append(7, &bytes[..len]), expected, "{len} bytes");
         }
     }
 
     proptest! {
         #[test]
-        fn both_ways_are_the_standard_at_every_length(
+        fn all_implementations_match_the_reference(
             crc: u32, bytes in proptest::collection::vec(any::<u8>(), 0..1200), cut in 0usize..1200,
         ) {
-            let expected = plain(crc, &bytes);
+            let expected = reference_crc(crc, &bytes);
             prop_assert_eq!(crc32c_append(crc, &bytes), expected);
-            prop_assert_eq!(long(crc, &bytes), expected);
+            prop_assert_eq!(crc_with_library(crc, &bytes), expected);
             let (head, tail) = bytes.split_at(cut.min(bytes.len()));
             prop_assert_eq!(crc32c_append(crc32c_append(crc, head), tail), expected);
         }

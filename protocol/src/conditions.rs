@@ -17,7 +17,7 @@ const TAG: u8 = 1;
 const TAIL: u8 = 2;
 const CHAINED: u8 = 3;
 /// Bytes of a part before its tag.
-const HEAD: usize = 10;
+const PART_HEADER_BYTES: usize = 10;
 
 /// The conditions that must hold when an append is numbered; otherwise it is void.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,12 +33,14 @@ pub enum Guard {
 pub enum Extended {
     /// All of these: 2 to [`MAX_CONDITIONS`], none of them [`Condition::Decided`].
     All(Vec<Condition>),
-    /// The session's append with the seq before this one's was numbered right before it, and its last record is the tag's last.
+    /// Holds if the session's previous append was numbered directly before this one, and its last record is the tag's
+    /// last.
     Chained(Tag),
 }
 
 impl Guard {
-    /// The guard that holds where all of these do. `None`: there are none, too many, or several and a decision among them.
+    /// Returns the conjunction of `conditions`. `None` if there are none or too many, or if a decision is among
+    /// several.
     #[must_use]
     pub fn all(mut conditions: Vec<Condition>) -> Option<Self> {
         if conditions.len() < 2 {
@@ -58,7 +60,7 @@ impl Guard {
         }
     }
 
-    /// Whether only a replica that has all records of the color can judge it.
+    /// Returns whether evaluating it requires all of the color's records, and therefore a narrow color.
     #[must_use]
     pub fn needs_one_shard(&self) -> bool {
         !matches!(self, Self::One(Condition::Tail(_)))
@@ -66,10 +68,10 @@ impl Guard {
 }
 
 impl Extended {
-    /// The version of the protocol, and of the store, that has these.
+    /// The protocol and store version that introduced extended guards.
     pub const VERSION: u32 = 6;
-    /// The most that [`Extended::put`] writes.
-    pub const MAX_BYTES: usize = MAX_CONDITIONS * (HEAD + MAX_TAG_BYTES);
+    /// The most bytes that [`Extended::put`] writes.
+    pub const MAX_BYTES: usize = MAX_CONDITIONS * (PART_HEADER_BYTES + MAX_TAG_BYTES);
 
     /// Each part's kind, number and tag.
     pub(crate) fn for_each_part(&self, mut part: impl FnMut(u8, SeqNum, &[u8])) {
@@ -78,7 +80,7 @@ impl Extended {
             Self::All(conditions) => conditions.iter().for_each(|condition| match condition {
                 Condition::Tag { tag, last } => part(TAG, last.unwrap_or(SeqNum::MAX), tag.as_bytes()),
                 Condition::Tail(tail) => part(TAIL, *tail, &[]),
-                // No reader takes it.
+                // Kind 0 is invalid, so decoders refuse it.
                 Condition::Decided(_) => part(0, SeqNum::MAX, &[]),
             }),
         }
@@ -88,11 +90,11 @@ impl Extended {
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let mut len = 0;
-        self.for_each_part(|_, _, tag| len += HEAD + tag.len());
+        self.for_each_part(|_, _, tag| len += PART_HEADER_BYTES + tag.len());
         len
     }
 
-    /// Appends its bytes.
+    /// Appends its encoding to `into`.
     pub fn put(&self, into: &mut Vec<u8>) {
         self.for_each_part(|kind, number, tag| {
             into.push(kind);
@@ -102,7 +104,7 @@ impl Extended {
         });
     }
 
-    /// Its bytes.
+    /// Returns its encoding.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.encoded_len());
@@ -110,12 +112,12 @@ impl Extended {
         bytes
     }
 
-    /// Reads what [`Extended::put`] wrote, into memory of its own.
+    /// Decodes the output of [`Extended::put`], copying the tags.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut conditions = Vec::new();
         while !bytes.is_empty() && conditions.len() < MAX_CONDITIONS {
-            let (&[kind, number @ .., len], rest) = bytes.split_first_chunk::<HEAD>()?;
+            let (&[kind, number @ .., len], rest) = bytes.split_first_chunk::<PART_HEADER_BYTES>()?;
             let (tag, rest) = rest.split_at_checked(len.into())?;
             let tag = Tag::new(Bytes::copy_from_slice(tag)).ok()?;
             let number = Some(SeqNum::from_raw(u64::from_le_bytes(number))).filter(|number| *number != SeqNum::MAX);
@@ -137,7 +139,7 @@ mod tests {
     use crate::Token;
 
     #[test]
-    fn its_bytes_are_fixed_and_nothing_else_is_read() {
+    fn encoding_is_stable_and_invalid_input_is_refused() {
         let tag = Tag::new("ab").unwrap();
         let tail = Condition::Tail(SeqNum::from_raw(7));
         let all = Extended::All(vec![Condition::Tag { tag: tag.clone(), last: None }, tail.clone()]);

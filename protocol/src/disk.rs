@@ -1,4 +1,4 @@
-//! Files and folders that are to outlive the process and the machine: what the crates that keep some have in common.
+//! Helpers for durable files and folders.
 #![allow(unsafe_code)]
 
 use std::fs::{self, File};
@@ -10,52 +10,52 @@ use std::path::Path;
 use memmap2::MmapOptions;
 use rustix::fs::{Advice, OFlags, fadvise, fstatfs};
 
-/// tmpfs and ramfs: what they call a cache is the file itself.
-const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
+/// The magic numbers of tmpfs and ramfs, whose page cache is the file itself.
+const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Whether a file is on a file system in memory.
 ///
 /// # Errors
 /// Those of the file system.
 pub fn is_in_memory(file: &File) -> io::Result<bool> {
-    Ok(MEMORY.contains(&(fstatfs(file)?.f_type as u64 & 0xffff_ffff)))
+    Ok(MEMORY_FILE_SYSTEMS.contains(&(fstatfs(file)?.f_type as u64 & 0xffff_ffff)))
 }
 
-/// Has reads of `file` give what its disk has, and nothing else. To be called before the first read of what an earlier
-/// process wrote, and before what could not be written is written again; the file is not written meanwhile.
+/// Makes reads of `file` return only what is on disk. Call it before first reading an earlier process's data, and
+/// before retrying a failed write. The file must not be written concurrently.
 ///
-/// A sync alone does not do that. After one that failed, the kernel keeps the new bytes in its page cache and takes them
-/// for written: readers see them, later syncs say that all went well, and the disk has the old ones. To write the same
-/// again into such a page does not help either: ext4 then leaves its block marked as one that was never written.
+/// A sync alone is not enough. After a failed sync, the kernel keeps the new bytes in the page cache and marks them
+/// clean: readers see them and later syncs succeed, but the disk has the old bytes. Rewriting such a page does not help
+/// either, because ext4 leaves its block marked as unwritten.
 ///
 /// # Errors
-/// Those of the disk, and `ResourceBusy` where the cache has other bytes than the disk and keeps them, since a process has
-/// them mapped.
+/// Disk errors, and `ResourceBusy` if a cached page differs from the disk and cannot be evicted because a process has
+/// mapped it.
 pub fn drop_caches(file: &File) -> io::Result<()> {
     if is_in_memory(file)? {
         return Ok(());
     }
-    // First, since only what is written can be dropped.
+    // Sync first, since only clean pages can be evicted.
     file.sync_all()?;
     fadvise(file, 0, None, Advice::DontNeed)?;
     let cached = cached_pages(file)?;
-    if cached.iter().any(|page| page & 1 == 1) { compare(file, &cached) } else { Ok(()) }
+    if cached.iter().any(|page| page & 1 == 1) { compare_with_disk(file, &cached) } else { Ok(()) }
 }
 
-/// Compares pages that stayed in the cache with the disk: another process may read them just now, or have them mapped.
-fn compare(file: &File, cached: &[u8]) -> io::Result<()> {
-    let past_the_cache = i32::try_from(OFlags::DIRECT.bits()).unwrap_or_default();
+/// Compares the pages that stayed cached with the disk. Another process may be reading them, or have them mapped.
+fn compare_with_disk(file: &File, cached: &[u8]) -> io::Result<()> {
+    let direct_flag = i32::try_from(OFlags::DIRECT.bits()).unwrap_or_default();
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    // Where the file system has no such reads it cannot be told.
-    let Ok(disk) = File::options().read(true).custom_flags(past_the_cache).open(path) else { return Ok(()) };
+    // Without direct I/O, the disk's contents cannot be checked.
+    let Ok(disk) = File::options().read(true).custom_flags(direct_flag).open(path) else { return Ok(()) };
     let page = rustix::param::page_size();
-    // Such reads go to whole pages of memory.
-    let mut room = vec![0; 3 * page];
-    let start = room.as_ptr().align_offset(page);
-    let (ours, theirs) = room[start..start + 2 * page].split_at_mut(page);
+    // Direct I/O needs page-aligned buffers.
+    let mut buffer = vec![0; 3 * page];
+    let start = buffer.as_ptr().align_offset(page);
+    let (cache_page, disk_page) = buffer[start..start + 2 * page].split_at_mut(page);
     for at in cached.iter().enumerate().filter(|(_, cached)| **cached & 1 == 1).map(|(nth, _)| (nth * page) as u64) {
-        let (found, there) = (file.read_at(ours, at)?, disk.read_at(theirs, at)?);
-        if ours[..found] != theirs[..there] {
+        let (cache_len, disk_len) = (file.read_at(cache_page, at)?, disk.read_at(disk_page, at)?);
+        if cache_page[..cache_len] != disk_page[..disk_len] {
             let why =
                 "a process has a part of it mapped that is not as the disk has it: end that one (`fuser` names it)";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
@@ -64,13 +64,13 @@ fn compare(file: &File, cached: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Of each page of a file, whether the page cache has it: in the lowest bit.
+/// Returns a byte for each page of the file, whose lowest bit is set if the page is cached.
 fn cached_pages(file: &File) -> io::Result<Vec<u8>> {
     let len = file.metadata()?.len();
     if len == 0 {
         return Ok(Vec::new());
     }
-    // What cannot be mapped by us cannot be by others.
+    // If this process cannot map the file, no other can.
     let Ok(map) = MmapOptions::new().map_raw_read_only(file) else { return Ok(Vec::new()) };
     let mut pages = vec![0; map.len().div_ceil(rustix::param::page_size())];
     // SAFETY: the range is that of the mapping, and there is a byte for each of its pages. No page is touched.
@@ -78,7 +78,7 @@ fn cached_pages(file: &File) -> io::Result<Vec<u8>> {
     if result == 0 { Ok(pages) } else { Err(io::Error::last_os_error()) }
 }
 
-/// What a user can do about an error of the file system, to be put behind it; nothing where the error says so itself.
+/// Returns a next step to append to a file system error's message, or nothing if the error needs none.
 #[must_use]
 pub fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
@@ -91,7 +91,7 @@ pub fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Opens a file that an earlier process wrote for reading: reads give what its disk has, see [`drop_caches`].
+/// Opens an earlier process's file so that reads return what is on disk; see [`drop_caches`].
 ///
 /// # Errors
 /// `NotFound`, and those of the file system.
@@ -111,7 +111,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes durable which names there are in a folder.
+/// Makes a folder's entries durable.
 ///
 /// # Errors
 /// Those of the file system.
@@ -119,22 +119,22 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path })?.sync_all()
 }
 
-/// Makes a folder, with those above it that are missing. When this returns its name is durable, also where it was there: the
-/// process that made it may have ended before it was.
+/// Creates a folder and its missing ancestors, and makes its entry durable. An existing folder's entry is synced too,
+/// since its creator may have crashed before doing so.
 ///
 /// # Errors
 /// Those of the file system.
 pub fn make_folder(path: &Path) -> io::Result<()> {
-    let Some(above) = path.parent() else { return Ok(()) };
+    let Some(parent) = path.parent() else { return Ok(()) };
     if !path.is_dir() {
-        make_folder(above)?;
+        make_folder(parent)?;
         match fs::create_dir(path) {
             Err(_) if path.is_dir() => {}
             made => made?,
         }
     }
-    match sync_folder(above) {
-        // A process that cannot even look into it did not make anything there.
+    match sync_folder(parent) {
+        // A process that cannot read the parent has not created anything in it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_made_with_those_above_them() {
+    fn missing_ancestors_are_created() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a/b/c");
         make_folder(&path).unwrap();

@@ -1,4 +1,4 @@
-//! The shard log: what its leader writes and every member keeps, in one order.
+//! The entries of the shard log, which the leader writes and all members keep in the same order.
 
 use uuid::Uuid;
 
@@ -9,15 +9,15 @@ use crate::transfer::Command;
 /// One entry of a shard log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its place: contiguous from 1, also across leader epochs.
+    /// Its log index: contiguous from 1, also across leader epochs.
     pub lsn: Lsn,
     /// The leader incarnation that wrote it.
     pub epoch: Epoch,
-    /// What it says.
+    /// Its content.
     pub body: Body,
 }
 
-/// What an entry says.
+/// The content of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
     /// Numbers for staged records, in the order in which they were granted.
@@ -38,17 +38,17 @@ pub enum Body {
         color: Color,
         /// Exclusive end of the epoch.
         end: SeqNum,
-        /// The epoch in which the color goes on.
+        /// The color's next epoch.
         next: Epoch,
     },
     /// From here on commit needs these members.
     NewView(View),
     /// A client's session begins; its id is this entry's (epoch, lsn). The same nonce again names the first session.
     OpenSession {
-        /// Drawn by the client.
+        /// Chosen at random by the client.
         nonce: Uuid,
     },
-    /// A session ends; what it staged and is not numbered is dropped.
+    /// Closes a session, and drops its staged appends that have no number.
     CloseSession(SessionId),
     /// Everything of `color` at or below `upto` may be forgotten.
     Trim {
@@ -57,50 +57,49 @@ pub enum Body {
         /// Inclusive.
         upto: SeqNum,
     },
-    /// What members are to know from here on.
+    /// A decision or a tag trim, which members apply on commit.
     Note(Note),
     /// A step of a backup, a restore or a move.
     Command(Command),
 }
 
-/// What a client has a shard note. A leader writes it when a member asks, and does not look into it; members take it in when its
-/// entry is committed. Each of them may be written again and changes nothing then.
+/// A client's update to a shard's state. The leader logs it at a member's request without interpreting it, and members
+/// apply it once it commits. Every note is idempotent.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Note {
-    /// Whether the records of several colors that wait for this decision count. What was noted first of a decision stands;
-    /// and of one whose session is closed it stands that they do not, unless it was noted before that they do. What waits for it
-    /// in colors of this shard counts from here on, or is void.
+    /// Commits or aborts an atomic append. The first logged outcome of a decision is final, and closing its session
+    /// aborts it unless it has committed. This shard's records that wait for the decision become visible or void.
     Decide {
-        /// The decision: its shard is this one, its session an open one of its client, who counts its seqs.
+        /// The decision. It names this shard, an open session of the client, and a seq that the client chooses.
         decision: Token,
-        /// Whether they count.
+        /// `true` to commit, `false` to abort.
         commit: bool,
     },
-    /// The records of `color` that wait for this decision count from here on, or are void.
+    /// Applies a decision's outcome to the records of `color` that wait for it.
     Resolve {
-        /// The log.
+        /// The color.
         color: Color,
         /// The decision.
         decision: Token,
-        /// As it was noted at the decision's shard.
+        /// The outcome recorded at the decision's shard.
         commit: bool,
     },
-    /// This decision is not asked for any more: all colors have noted it.
+    /// Discards a decision that all of its colors have resolved.
     Forget {
         /// The decision.
         decision: Token,
     },
-    /// In `color` the records up to `upto` are gone under this tag.
+    /// Trims the records of `color` up to `upto` under this tag.
     ///
-    /// This is the one note that counts for conditions, and so from where its entry stands in the log on.
+    /// This is the only note that affects conditions, and it does so from its entry's place in the log.
     TrimTag {
-        /// The log.
+        /// The color.
         color: Color,
         /// The sub-stream.
         tag: Tag,
         /// Inclusive.
         upto: SeqNum,
-        /// The tag's last number is forgotten too, unless it is above `upto`: for conditions the tag has never been used.
+        /// Also forgets the tag's last number, unless that is above `upto`. Conditions then treat the tag as unused.
         forget: bool,
     },
 }
@@ -112,9 +111,9 @@ pub enum Note {
 pub struct Assign {
     /// The first of the appends.
     pub token: Token,
-    /// How many appends.
+    /// The number of appends.
     pub tokens: u32,
-    /// How many records each of them has.
+    /// The number of records in each append.
     pub records: u32,
     /// The log they belong to.
     pub color: Color,
@@ -129,7 +128,7 @@ impl Assign {
         Self { token, tokens: 1, records, color, first }
     }
 
-    /// How many numbers it gives away.
+    /// The count of numbers that it assigns.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.tokens * self.records
@@ -161,22 +160,22 @@ impl Assign {
         })
     }
 
-    /// Takes `other` in, if it goes on where this one ends.
+    /// Merges `other` into this run, if it directly follows it.
     ///
     /// Returns whether it did.
     pub fn extend(&mut self, other: &Self) -> bool {
-        let goes_on = other.color == self.color
+        let is_contiguous = other.color == self.color
             && other.records == self.records
             && other.token == self.token.plus(u64::from(self.tokens))
             && self.first.plus(self.count()) == Some(other.first);
-        if goes_on {
+        if is_contiguous {
             self.tokens += other.tokens;
         }
-        goes_on
+        is_contiguous
     }
 }
 
-/// Puts `assign` at the end of `list`, as part of the last one where it goes on from there.
+/// Appends `assign` to `list`, merging it into the last run if it directly follows that.
 pub fn push_assign(list: &mut Vec<Assign>, assign: Assign) {
     if !list.last_mut().is_some_and(|last| last.extend(&assign)) {
         list.push(assign);
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_become_one() {
+    fn adjacent_assignments_are_merged() {
         let mut list = Vec::new();
         for i in 0..5 {
             push_assign(&mut list, assign(10 + i, 100 + 2 * i as u32, 2));

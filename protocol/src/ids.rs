@@ -1,7 +1,7 @@
-//! The names of things, one type each, so that no two of them can be mixed up.
+//! Identifier types. Each is a newtype, so that they cannot be confused.
 //!
-//! [`SeqNum`] has the common steps from one number of the log to another. Code that computes on a number's counter or raw
-//! form instead must itself mind where epochs end.
+//! [`SeqNum`] provides the common arithmetic on record numbers. Code that computes with a counter or the raw form must
+//! handle epoch boundaries itself.
 
 use std::fmt;
 use std::str::FromStr;
@@ -38,7 +38,7 @@ id!(
     Epoch(u32)
 );
 id!(
-    /// A place in a shard's log of entries, contiguous from 1 across leader epochs; 0 is before the first.
+    /// The index of an entry in a shard log, contiguous from 1 across leader epochs; 0 is before the first.
     Lsn(u64)
 );
 id!(
@@ -67,7 +67,7 @@ id!(
 );
 
 impl Color {
-    /// Bits of an id that count colors.
+    /// The width of the serial number within an id.
     const SERIAL_BITS: u32 = 40;
     /// The bit that says that the color is on several shards.
     const WIDE: u64 = 1 << 63;
@@ -78,11 +78,10 @@ impl Color {
     /// The largest position that can own colors.
     pub const MAX_OWNER: Position = Position((1 << (63 - Self::SERIAL_BITS)) - 1);
 
-    /// The id of a color: what is fixed at its creation and everyone on the way of its numbers must know is in the id
-    /// itself, so that it needs no look-up.
+    /// Builds a color's id. It encodes the immutable properties that routing needs, so that no position needs a lookup.
     ///
-    /// `owner` counts for it, `wide` says that it is on several shards, and `serial` tells it from all others of the
-    /// cluster; it is not 0. `None` where the owner or the serial is out of range.
+    /// `owner` grants its numbers, `wide` is set if it is on several shards, and `serial` is nonzero and unique in the
+    /// cluster. Returns `None` if the owner or the serial is out of range.
     #[must_use]
     pub const fn new(owner: Position, wide: bool, serial: u64) -> Option<Self> {
         if owner.0 > Self::MAX_OWNER.0 || serial == 0 || serial > Self::MAX_SERIAL {
@@ -92,7 +91,7 @@ impl Color {
         Some(Self(wide | (owner.0 as u64) << Self::SERIAL_BITS | serial))
     }
 
-    /// The position that counts for it.
+    /// The position that grants its numbers.
     #[must_use]
     pub const fn owner(self) -> Position {
         Position(((self.0 & !Self::WIDE) >> Self::SERIAL_BITS) as u32)
@@ -113,7 +112,7 @@ impl Color {
         self.0 & Self::SUCCESSOR != 0
     }
 
-    /// What tells it from the other colors of the cluster.
+    /// Its serial number, which is unique in the cluster.
     #[must_use]
     pub const fn serial(self) -> u64 {
         self.0 & Self::MAX_SERIAL
@@ -121,7 +120,7 @@ impl Color {
 }
 
 impl Lsn {
-    /// The place right after this one.
+    /// The next log index.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -166,13 +165,13 @@ impl SeqNum {
         Self::new(epoch, 0)
     }
 
-    /// The half that names the incarnation which handed the number out.
+    /// The epoch of the incarnation that granted the number.
     #[must_use]
     pub const fn epoch(self) -> Epoch {
         Epoch((self.0 >> 32) as u32)
     }
 
-    /// The half that counts within the epoch.
+    /// The counter within the epoch.
     #[must_use]
     pub const fn counter(self) -> u32 {
         self.0 as u32
@@ -187,13 +186,13 @@ impl SeqNum {
         }
     }
 
-    /// The least bound above this number: to go on reading behind it. It need not be a number that was given.
+    /// The smallest bound above this number, for resuming a read after it. It need not be an assigned number.
     #[must_use]
     pub const fn above(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The highest bound below this number: to go on reading before it. It need not be a number that was given.
+    /// The largest bound below this number, for resuming a backward read. It need not be an assigned number.
     ///
     /// Returns `None` below [`SeqNum::MIN`].
     #[must_use]
@@ -251,12 +250,12 @@ impl FromStr for SeqNum {
     }
 }
 
-/// A client's tenure at one shard: the place of the `OpenSession` entry that began it.
+/// A client's session at one shard, identified by the `OpenSession` entry that began it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionId {
     /// The leader epoch in which the entry was written.
     pub epoch: Epoch,
-    /// The place of the entry in the shard log.
+    /// The entry's index in the shard log.
     pub lsn: Lsn,
 }
 
@@ -272,14 +271,14 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// Names one append. A retry carries the same token to the same shard.
+/// Identifies one append. A retry carries the same token to the same shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Token {
     /// The shard that the append was sent to.
     pub shard: ShardId,
     /// The session it belongs to.
     pub session: SessionId,
-    /// Its place in the session, from 1 up.
+    /// Its index in the session, from 1 up.
     pub seq: u64,
 }
 
@@ -295,7 +294,7 @@ impl Token {
         bytes
     }
 
-    /// The token that [`Token::to_bytes`] wrote. `None`: these are not as many bytes.
+    /// Decodes the output of [`Token::to_bytes`]. Returns `None` if the length is wrong.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (shard, rest) = bytes.split_first_chunk::<4>()?;
@@ -325,14 +324,14 @@ impl fmt::Debug for Token {
     }
 }
 
-/// One process's tenure at a position: what a message must name to be heeded (I9).
+/// One process's tenure at a position. A message that names another incarnation is ignored (I9).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Incarnation {
     /// The place in the tree.
     pub position: Position,
     /// Fresh for each claim.
     pub epoch: Epoch,
-    /// Drawn by the process that claimed it, so that two claims can never be taken for one.
+    /// Chosen at random by the claiming process, so that two claims are never confused.
     pub uuid: Uuid,
 }
 
@@ -347,16 +346,16 @@ pub struct View {
 }
 
 impl View {
-    /// Where `replica` stands among the members.
+    /// The index of `replica` among the members.
     #[must_use]
     pub fn index_of(&self, replica: ReplicaId) -> Option<usize> {
         self.members.iter().position(|member| *member == replica)
     }
 }
 
-/// A moment, in microseconds since the process that speaks of it started.
+/// A point in time, in microseconds since the process started.
 ///
-/// Cores are told the time and never ask for it. No safety property rests on it (I11).
+/// Cores receive the time as input and never read a clock. No safety property depends on it (I11).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Time(pub u64);
 
@@ -386,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_number_is_refused() {
+    fn invalid_number_text_is_refused() {
         for text in ["", ".", "1", "1.", ".1", "1.2.3", "+1.2", "1.+2", "-1.2", "1.4294967296", "1 .2", "a.b"] {
             assert_eq!(text.parse::<SeqNum>(), Err(ParseSeqNumError(text.to_owned())), "{text}");
         }

@@ -17,20 +17,20 @@ pub const MAX_TAG_BYTES: usize = 64;
 pub const MAX_TAG_TAILS: usize = 1 << 20;
 /// The most conditions of one append.
 pub const MAX_CONDITIONS: usize = 32;
-/// The most places among records that a shard keeps where appends did not count; neighbours are one place.
+/// The most ranges of void appends that a shard tracks. Adjacent ones count as one range.
 pub const MAX_HOLES: usize = 1 << 20;
 /// The most decisions on appends to several colors that a shard keeps.
 pub const MAX_DECISIONS: usize = 1 << 16;
-/// The most bytes that are kept beside a record.
+/// The largest auxiliary value of a record, in bytes.
 pub const MAX_AUX_BYTES: usize = 4096;
-/// The default bytes of memory that a process keeps what is beside records in: 8 MiB.
+/// The default size of a process's cache of auxiliary data: 8 MiB.
 pub const AUX_CACHE_BYTES: u64 = 8 << 20;
 /// The longest name of a color, in bytes of UTF-8.
 pub const MAX_COLOR_NAME_BYTES: usize = 256;
 /// The most colors of a cluster.
 pub const MAX_COLORS: usize = 1 << 20;
-/// The most members of a view, and so the most replicas of a shard. The metadata refuses more; the sequencer's sets of members
-/// and the wire have room for at least as many.
+/// The most members of a view, and so the most replicas of a shard. The metadata refuses more. The sequencer's member
+/// sets and the wire format support at least this many.
 pub const MAX_VIEW_MEMBERS: usize = 15;
 /// The most shards of a cluster of one process.
 pub const MAX_LOCAL_SHARDS: u32 = 64;
@@ -50,7 +50,8 @@ pub const MAX_SUBSCRIPTIONS_PER_CONNECTION: usize = 256;
 pub const MAX_WAITING_READS_PER_CONNECTION: usize = 4096;
 /// The most connections that a node serves at once.
 pub const MAX_CONNECTIONS: usize = 1024;
-/// Bytes that may wait to be sent to one client: 4 MiB. When half of that does, nothing more is read from it, or for it.
+/// The most bytes queued for one client: 4 MiB. At half of that, the node stops reading its requests and stops reading
+/// the store for it.
 pub const MAX_OUTBOUND_BYTES: usize = 4 << 20;
 /// The credit that a subscriber may hold at most, in bytes: 4 MiB.
 pub const MAX_CREDIT_BYTES: u64 = 4 << 20;
@@ -58,31 +59,32 @@ pub const MAX_CREDIT_BYTES: u64 = 4 << 20;
 pub const SESSION_IDLE_MICROS: u64 = 15 * 60 * 1_000_000;
 /// Idle time after which the leader may close a session to make room for another, in microseconds: 1 minute.
 pub const SESSION_SPARE_MICROS: u64 = 60 * 1_000_000;
-/// How long the leader waits for the last members to report a token before it has them pull it, in microseconds: 50 ms.
+/// How long the leader waits for the last members to report a token before it tells them to pull it, in microseconds:
+/// 50 ms.
 pub const COMPLETION_DELAY_MICROS: u64 = 50_000;
 /// The default bytes of one segment of a replica's log: 16 MiB.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// Bytes of a replica's area before its segments.
 pub const AREA_HEAD_BYTES: u64 = 8192;
-/// The fewest segments of an area that works: the one that is written, one for what the log must be able to write when there is
-/// no room for appends, and one for the next opening.
+/// The fewest segments of a usable area: the active one, a reserve for log entries when appends no longer fit, and one
+/// for the next opening.
 pub const MIN_AREA_SEGMENTS: u64 = 3;
 /// The default limit of a replica's area: 4 GiB.
 pub const AREA_LIMIT_BYTES: u64 = 4 << 30;
-/// The default bytes of memory that a replica caches records in that were read: 32 MiB.
+/// The default size of a replica's record cache: 32 MiB.
 pub const CACHE_BYTES: u64 = 32 << 20;
-/// The default bytes of memory that a replica keeps indexes of SSD files in: 32 MiB.
+/// The default size of a replica's cache of SSD file indexes: 32 MiB.
 pub const INDEX_CACHE_BYTES: u64 = 32 << 20;
-/// MiB a second that are read of each replica's records to find damage, unless told otherwise.
+/// The default scrub rate of each replica, in MiB a second.
 pub const SCRUB_MIB_S: u32 = 8;
-/// The port that `flexlog up` listens on unless told otherwise.
+/// The default port of `flexlog up`.
 pub const DEFAULT_PORT: u16 = 7480;
-/// A member that owes an answer and makes no progress for this long is dropped from the view, in microseconds, unless the
-/// operator says otherwise.
+/// The default time after which a member that owes an answer and makes no progress is dropped from the view, in
+/// microseconds.
 pub const REPLICA_TIMEOUT_MICROS: u64 = 1_000_000;
-/// A replica that is being taken in and is not heard of for this long is given up, in microseconds.
+/// The time after which the leader abandons a silent learner, in microseconds.
 pub const LEARNER_TIMEOUT_MICROS: u64 = 5_000_000;
-/// How long a replica that was dropped or given up is left alone at first, in microseconds; twice as long each time.
+/// The initial backoff before a dropped or abandoned replica is added again, in microseconds. It doubles each time.
 pub const ADD_PAUSE_MICROS: u64 = 100_000;
-/// The longest that it is left alone.
+/// The longest such backoff, in microseconds.
 pub const MAX_ADD_PAUSE_MICROS: u64 = 30_000_000;

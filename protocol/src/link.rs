@@ -1,14 +1,14 @@
-//! Streams between two processes that outlive a connection: every message arrives once and in order, or the sender is
-//! told that some may not have arrived.
+//! Streams between two processes that survive reconnects. Every message arrives once and in order, or the sender learns
+//! that some may have been lost.
 //!
-//! Messages of a stream are packed into numbered **parcels**: those that wait together share one, and a large message is
-//! cut into several. [`Outgoing`] keeps each until it is acknowledged, and after a new connection goes on where the other
-//! side says that it was. [`Incoming`] takes each once. A stream has a uuid; it is **lost** when the process at the other
-//! end is another one, or that process does not know the stream any more, or too much waits. Then all that was not
-//! acknowledged is dropped, the caller is told, and another stream begins.
+//! Messages are packed into numbered **parcels**: queued messages share one, and a large message is split over several.
+//! [`Outgoing`] keeps each parcel until it is acknowledged, and after a reconnect resumes at the receiver's offset.
+//! [`Incoming`] delivers each parcel once. A stream has a uuid. It is **lost** if the receiving process has changed or
+//! has forgotten the stream, or if the queue overflows. All unacknowledged messages are then dropped, the caller is
+//! notified, and a new stream begins.
 //!
-//! Both are pure machines: bytes and frames go in and out, uuids are given by the caller. They rely on a connection that
-//! delivers whole [`LinkFrame`]s in order until it ends.
+//! Both are pure state machines, and the caller supplies the uuids. They rely on a connection that delivers whole
+//! [`LinkFrame`]s in order until it ends.
 //!
 //! ```text
 //! dialing side                         dialed side
@@ -26,64 +26,64 @@ use uuid::Uuid;
 use crate::wire::TARGET_FRAME_BYTES;
 pub use crate::wire::{LinkFrame, Parcel};
 
-/// The most bytes that may wait in a stream to be acknowledged, bulk not counted: 64 MiB.
+/// The most unacknowledged bytes in a stream, excluding bulk messages: 64 MiB.
 pub const MAX_UNACKED_BYTES: usize = 64 << 20;
 /// A message above this is bulk, such as the report of a recovery: 8 MiB.
 pub const BULK_BYTES: usize = 8 << 20;
-/// The largest message, and the most bytes of bulk that may wait in a stream: 1 GiB.
+/// The largest message, and the most unacknowledged bytes of bulk messages in a stream: 1 GiB.
 pub const MAX_BULK_BYTES: usize = 1 << 30;
-/// Content of a parcel of several messages, and of one that is a part of a message.
+/// The most content bytes in a parcel.
 const PARCEL_BYTES: usize = TARGET_FRAME_BYTES - 64;
-/// Bytes that are taken to be written at once, unless one parcel has more.
+/// The most bytes that one [`Outgoing::take`] returns, unless a single parcel is larger.
 const WRITE_BYTES: usize = 1 << 20;
-/// Bytes and parcels after which a receiver acknowledges without waiting for a better moment.
+/// The byte and parcel counts at which a receiver acknowledges immediately.
 const ACK_BYTES: usize = 256 << 10;
 const ACK_PARCELS: u64 = 256;
 /// The most streams that a process remembers having received.
 const MAX_STREAMS: usize = 4096;
 
-/// More waits in a stream than may: the other side does not take it. The stream is given up.
+/// A stream's queue exceeded its limit, because the peer does not acknowledge. The stream is lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{bytes} bytes wait to be taken by the other side, which is more than may: is it overloaded, or unreachable?")]
 pub struct Overflowed {
-    /// Bytes that waited.
+    /// The bytes that were queued.
     pub bytes: usize,
 }
 
-/// What the other side sent breaks the rules of the link. The connection is of no use any more; a new one goes on.
+/// A link error that ends the connection. The link continues over a new one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// A parcel came that is not the next one.
+    /// A parcel arrived out of sequence.
     #[error("parcel {got} of a stream came where {want} was due")]
     Gap {
-        /// The next one.
+        /// The expected parcel number.
         want: u64,
-        /// The one that came.
+        /// The received parcel number.
         got: u64,
     },
     /// More was acknowledged than sent.
     #[error("parcels up to {upto} were acknowledged, {sent} were sent")]
     NeverSent {
-        /// As acknowledged.
+        /// The exclusive end of the acknowledged parcels.
         upto: u64,
-        /// As sent.
+        /// The exclusive end of the sent parcels.
         sent: u64,
     },
-    /// Parts of a message that together are larger than a message may be.
+    /// The parts of a message exceed the size limit.
     #[error("a message of more than {MAX_BULK_BYTES} bytes")]
     TooLarge,
-    /// The stream has gone on over another connection.
+    /// The stream has moved to another connection.
     #[error("the stream goes on over another connection")]
     Superseded,
-    /// All streams that there may be are in use.
+    /// The limit of open streams is reached.
     #[error("{MAX_STREAMS} streams are open, which is as many as may be")]
     TooManyStreams,
 }
 
-/// What a [`LinkFrame::Welcome`] means for the stream.
+/// The effect of a [`LinkFrame::Welcome`] on the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Welcomed {
-    /// It goes on.
+    /// The stream resumes.
     Resumed,
     /// It is lost. [`Outgoing::restart`] and [`Outgoing::open`] begin another one.
     Restarted,
@@ -96,15 +96,15 @@ pub struct Outgoing {
     /// The process at the other end; `None` before the first welcome.
     receiver: Option<Uuid>,
     phase: Phase,
-    /// Messages that are in no parcel yet.
+    /// Messages not yet packed into a parcel.
     waiting: BytesMut,
-    /// Not acknowledged, in order.
+    /// The unacknowledged parcels, in order.
     parcels: VecDeque<(Parcel, Kind)>,
-    /// The number of the first of them, or of the next one.
+    /// The number of the first unacknowledged parcel, or of the next parcel if there is none.
     first: u64,
-    /// Some process knows the stream.
+    /// Set once a receiver has accepted the stream.
     begun: bool,
-    /// How many of them went out by this connection.
+    /// The number of unacknowledged parcels that were written to the current connection.
     written: usize,
     bytes: usize,
     bulk: usize,
@@ -126,7 +126,7 @@ enum Kind {
 }
 
 impl Outgoing {
-    /// A stream of this fresh uuid.
+    /// Creates a stream. `stream` must be a fresh uuid.
     #[must_use]
     pub fn new(stream: Uuid) -> Self {
         Self {
@@ -143,7 +143,7 @@ impl Outgoing {
         }
     }
 
-    /// Takes one message, whose bytes `write` puts at the end of the buffer that it is given.
+    /// Queues one message, which `write` appends to the given buffer.
     ///
     /// # Errors
     /// `Overflowed`: the stream is lost, this message included.
@@ -166,7 +166,7 @@ impl Outgoing {
             self.pack();
             self.waiting = message;
             if len > PARCEL_BYTES {
-                self.cut(kind);
+                self.split_into_parcels(kind);
             }
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Outgoing {
         }
     }
 
-    /// Closes the parcel of the messages that wait.
+    /// Packs the queued messages into a parcel.
     fn pack(&mut self) {
         if !self.waiting.is_empty() {
             let content = self.waiting.split().freeze();
@@ -187,8 +187,8 @@ impl Outgoing {
         }
     }
 
-    /// Makes parcels of the one message that waits.
-    fn cut(&mut self, kind: Kind) {
+    /// Splits the single queued message into parcels.
+    fn split_into_parcels(&mut self, kind: Kind) {
         let mut message = self.waiting.split().freeze();
         while message.len() > PARCEL_BYTES {
             let content = message.split_to(PARCEL_BYTES);
@@ -206,7 +206,9 @@ impl Outgoing {
         self.phase = Phase::Lost;
         self.waiting = BytesMut::new();
         self.parcels = VecDeque::new();
-        (self.written, self.bytes, self.bulk) = (0, 0, 0);
+        self.written = 0;
+        self.bytes = 0;
+        self.bulk = 0;
     }
 
     /// Begins another stream in place of a lost one.
@@ -221,7 +223,7 @@ impl Outgoing {
         LinkFrame::Open { process, stream: self.stream, to: to.to_owned(), first }
     }
 
-    /// The connection is at its end: nothing is to be written until the next one is welcome.
+    /// Handles the end of the connection. Nothing is written until the next one is welcomed.
     pub fn disconnected(&mut self) {
         if self.phase == Phase::Welcomed {
             self.phase = Phase::Waiting;
@@ -229,7 +231,8 @@ impl Outgoing {
         self.written = 0;
     }
 
-    /// The other side, this `process`, has every parcel below `next`; `None` if it does not know the stream.
+    /// Handles a welcome: the receiver `process` has every parcel below `next`, or does not know the stream if `next`
+    /// is `None`.
     pub fn welcomed(&mut self, process: Uuid, next: Option<u64>) -> Welcomed {
         let same = self.receiver.replace(process).is_none_or(|before| before == process);
         let sent = self.first..=self.first + self.parcels.len() as u64;
@@ -260,9 +263,9 @@ impl Outgoing {
         if upto > sent {
             return Err(LinkError::NeverSent { upto, sent });
         }
-        let news = upto > self.first;
+        let has_advanced = upto > self.first;
         self.release(upto);
-        Ok(news)
+        Ok(has_advanced)
     }
 
     fn release(&mut self, upto: u64) {
@@ -275,8 +278,7 @@ impl Outgoing {
         }
     }
 
-    /// Puts what is to be written next at the end of `into`: everything that has come since the last call, up to about
-    /// 1 MiB. Nothing while the other side has not sent its welcome.
+    /// Appends the unwritten parcels to `into`, up to about 1 MiB. Appends nothing before the peer's welcome.
     pub fn take(&mut self, into: &mut Vec<LinkFrame>) {
         if self.phase != Phase::Welcomed {
             return;
@@ -299,14 +301,14 @@ impl Outgoing {
         self.bytes + self.bulk
     }
 
-    /// Whether something was written that is not acknowledged.
+    /// Returns whether a written parcel is unacknowledged.
     #[must_use]
     pub fn awaits_ack(&self) -> bool {
         self.written > 0
     }
 }
 
-/// Names the connection that a stream comes by.
+/// Identifies the connection that carries a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Via(u64);
 
@@ -314,7 +316,7 @@ pub struct Via(u64);
 #[derive(Debug)]
 pub struct Incoming {
     process: Uuid,
-    /// By the connection that each came by last.
+    /// The streams, by their latest connection.
     streams: BTreeMap<Via, Stream>,
     last: u64,
 }
@@ -325,11 +327,11 @@ struct Stream {
     to: String,
     id: Uuid,
     connected: bool,
-    /// The parcel that is due.
+    /// The next expected parcel number.
     next: u64,
-    /// Parts of a message that has not ended.
+    /// The parts of an incomplete message.
     part: BytesMut,
-    /// Acknowledged up to here, and bytes since.
+    /// The exclusive end of the acknowledged parcels, and the bytes received since.
     acked: u64,
     bytes: usize,
 }
@@ -341,14 +343,14 @@ impl Stream {
 }
 
 impl Incoming {
-    /// None yet, to this process.
+    /// Creates the receiving side for `process`, without any streams.
     #[must_use]
     pub fn new(process: Uuid) -> Self {
         Self { process, streams: BTreeMap::new(), last: 0 }
     }
 
-    /// A [`LinkFrame::Open`] came by a connection, whose name this gives, with the frame to answer. The connection that
-    /// the stream came by before counts no more; it is named if it was not closed.
+    /// Handles a [`LinkFrame::Open`]. Returns the new connection's id, the frame to answer with, and the stream's
+    /// previous connection if that is still open. The previous connection is superseded.
     ///
     /// # Errors
     /// `TooManyStreams`.
@@ -366,7 +368,7 @@ impl Incoming {
         let entry = match (known, first) {
             (Some(known), _) if known.id == stream => (known.next >= first.unwrap_or(0)).then_some(known),
             (_, None) => Some(Stream::new(sender, to, stream)),
-            // It was begun, and is not known here, so what came of it before is not known either.
+            // The stream began earlier but is unknown here, so its delivered prefix is unknown too.
             (_, Some(_)) => None,
         };
         self.last += 1;
@@ -382,7 +384,7 @@ impl Incoming {
         Ok((via, LinkFrame::Welcome { process: self.process, next }, superseded))
     }
 
-    /// A parcel came. Returns whole messages, once one ends with it.
+    /// Handles a parcel. Returns complete messages if the parcel ends one.
     ///
     /// # Errors
     /// `Superseded`, `Gap` and `TooLarge`: close the connection.
@@ -395,7 +397,7 @@ impl Incoming {
             return Err(LinkError::Gap { want: stream.next, got: parcel.seq });
         }
         if stream.part.len() + parcel.content.len() > MAX_BULK_BYTES {
-            // It would come again for ever.
+            // Forget the stream, or the sender would resend the message forever.
             self.streams.remove(&via);
             return Err(LinkError::TooLarge);
         }
@@ -416,21 +418,22 @@ impl Incoming {
             .is_some_and(|stream| stream.bytes >= ACK_BYTES || stream.next - stream.acked >= ACK_PARCELS)
     }
 
-    /// What has not been acknowledged yet. To be sent when it is due, and within about a tenth of a second in any case.
+    /// Returns an acknowledgement of new parcels, if any. Send it when it is due, and at the latest after about 100 ms.
     pub fn ack(&mut self, via: Via) -> Option<LinkFrame> {
         let stream = self.streams.get_mut(&via).filter(|stream| stream.next > stream.acked)?;
-        (stream.acked, stream.bytes) = (stream.next, 0);
+        stream.acked = stream.next;
+        stream.bytes = 0;
         Some(LinkFrame::Ack { upto: stream.next })
     }
 
-    /// The connection is at its end. Its stream may go on by another one.
+    /// Handles the end of a connection. Its stream may resume on another one.
     pub fn closed(&mut self, via: Via) {
         if let Some(stream) = self.streams.get_mut(&via) {
             stream.connected = false;
         }
     }
 
-    /// What came by the stream cannot be read: it is lost, and the sender will hear of that.
+    /// Discards a stream whose content cannot be decoded. The sender then learns that it is lost.
     pub fn forget(&mut self, via: Via) {
         self.streams.remove(&via);
     }

@@ -11,11 +11,11 @@ use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
 
-/// For messages about a store that cannot be mended, or is not the replica's: what to do then.
+/// The next step in messages about a store that is beyond repair, or that belongs to another replica.
 pub const GIVE_UP: &str = "give the replica up: another one copies its data from the others. Remove its folder and start \
                            `flexlog up` again, or, in a cluster of several processes, `flexlog replica replace OLD NEW`";
 
-/// Names a memory fence of one device; they count up from 1.
+/// Identifies a memory fence of one device. Ids count up from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct FenceId(pub u64);
 
@@ -24,13 +24,13 @@ pub struct FenceId(pub u64);
 /// Between two fences any subset of what was written may reach the media, in any order, torn at 8-byte grain. All
 /// offsets are in bytes from the start of the device.
 pub trait Device: Send + Sync {
-    /// What it is and what it promises, human-readable: `mmap on tmpfs (does not outlive the machine)`.
+    /// A description of the device and its durability: `mmap on tmpfs (does not outlive the machine)`.
     fn describe(&self) -> String;
 
     /// Bytes that can be used now. All of them can be read and written without a signal.
     fn len(&self) -> u64;
 
-    /// Whether nothing can be used yet.
+    /// Returns whether the length is 0.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -38,18 +38,18 @@ pub trait Device: Send + Sync {
     /// Makes the device at least `len` bytes long, the new part zero, its space allocated.
     ///
     /// # Errors
-    /// Those of the medium, `StorageFull` and `QuotaExceeded` among them; the device is then as it was.
+    /// Errors of the medium, including `StorageFull` and `QuotaExceeded`. The device is then unchanged.
     fn grow(&mut self, len: u64) -> io::Result<()>;
 
     /// Copies `parts`, one after the other, to `at`. `at` and the end must be within [`Device::len`].
     ///
-    /// What was written can be read back at once, and is durable once a later fence is done.
+    /// Written bytes are readable immediately, and durable once a later fence completes.
     ///
     /// # Errors
     /// Those of the medium. After an error the device must not be written again.
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()>;
 
-    /// Starts a memory fence over everything written so far, and returns its name.
+    /// Starts a memory fence over everything written so far, and returns its id.
     ///
     /// Memory devices are done when this returns. A file device is done later; it takes one fence at a time, and
     /// callers start none while [`Device::fenced`] is below the last.
@@ -64,35 +64,34 @@ pub trait Device: Send + Sync {
     /// As [`Device::fence`].
     fn fenced(&mut self) -> io::Result<FenceId>;
 
-    /// Waits until `fence` is done. For those who have nothing else to do.
+    /// Blocks until `fence` completes.
     ///
     /// # Errors
     /// As [`Device::fence`].
     fn wait(&mut self, fence: FenceId) -> io::Result<()>;
 
-    /// Begins with what an earlier process wrote: from now on reads give what is durable, and nothing else. To be called
-    /// before the first read.
+    /// Makes later reads return only the durable part of what an earlier process wrote. Call it before the first read.
     ///
-    /// A fence alone does not do that where there is a cache between: after a fence that failed the cache may have bytes
-    /// that the medium lacks, and later fences pass them by.
+    /// With a cache, a fence alone is not enough: after a failed fence the cache may hold bytes that the medium lacks,
+    /// and later fences skip them.
     ///
     /// # Errors
-    /// Those of the medium: what can be read may not be durable.
+    /// Errors of the medium. Readable bytes may then not be durable.
     fn drop_caches(&mut self) -> io::Result<()> {
         let fence = self.fence()?;
         self.wait(fence)
     }
 
-    /// Looks whether the medium is still there: a file may be removed or made shorter while it is used. Costs a system call.
+    /// Checks that the medium still exists, since a file can be removed or truncated while in use. Costs a system call.
     ///
     /// # Errors
-    /// What became of it. The device must not be written again.
+    /// The medium is gone or has changed. The device must not be written again.
     fn check_medium(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Has `wake` called, from any thread, each time a fence is done or failed after [`Device::fence`] returned. A device whose
-    /// fences are done by then has nothing to call for.
+    /// Registers `wake`, which is called from any thread whenever a fence completes or fails after [`Device::fence`]
+    /// has returned. A device with synchronous fences never calls it.
     fn on_fenced(&mut self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
     /// Copies bytes from `at` into `into`.
@@ -111,10 +110,10 @@ pub trait Device: Send + Sync {
         false
     }
 
-    /// Says that this range is about to be read as a whole. What comes of it is the device's business.
+    /// Hints that this range is about to be read in full. The device may ignore it.
     fn will_read(&self, _at: u64, _len: u64) {}
 
-    /// Reads the same medium from any thread, while the device goes on.
+    /// Returns a reader of the same medium that any thread can use while the device is in use.
     ///
     /// # Errors
     /// Those of the medium.
@@ -123,85 +122,86 @@ pub trait Device: Send + Sync {
 
 /// Reads what a [`Device`] made durable, from any thread.
 pub trait AreaReader: Send + Sync {
-    /// Copies bytes from `at` into `into`. A done fence covers them, and nobody writes to them meanwhile.
+    /// Copies bytes from `at` into `into`. A completed fence must cover them, and they must not be written
+    /// concurrently.
     ///
     /// # Errors
     /// As [`Device::read`].
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
 }
 
-/// Why a store takes no more.
+/// The reason why a store refuses a write.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The area is at its limit, or its medium is. Reads and trim go on; trim gives space back.
+    /// The area or its medium is full. Reads and trims still work, and trims free space.
     #[error("{what} is full ({used} of {limit} bytes): trim colors, or give the replica a larger area")]
     Full {
-        /// The store, by its path.
+        /// The store's path.
         what: String,
         /// Bytes in use.
         used: u64,
         /// Bytes that it may use.
         limit: u64,
     },
-    /// The medium failed. The store takes nothing any more.
+    /// The medium failed. The store accepts no more writes.
     #[error("{what} failed and takes nothing any more: {source}. Check the disk, then start the replica again")]
     Failed {
-        /// The store, by its path.
+        /// The store's path.
         what: String,
-        /// What the medium said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// Why a number cannot be read.
+/// A failure to read a record.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes are not those that were written.
+    /// The record's checksum does not match its bytes.
     #[error("{what}: the record {color}/{number} at byte {at} is damaged: its checksum does not match")]
     Damaged {
-        /// The store, by its path.
+        /// The store's path.
         what: String,
-        /// The log.
+        /// The color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// Exclusive: no number from here on is. The same as `number` where it is not known which are.
+        /// The exclusive end of the affected numbers. Equal to `number` if the range is unknown.
         end: SeqNum,
-        /// Where in the area or file.
+        /// The byte offset in the area or file.
         at: u64,
     },
-    /// The medium failed on this read; others may go well.
+    /// The medium failed on this read. Other reads may succeed.
     #[error("{what}: cannot read the record {color}/{number}: {source}. Check the disk")]
     Io {
-        /// The store, by its path.
+        /// The store's path.
         what: String,
-        /// The log.
+        /// The color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// As above.
+        /// The exclusive end of the affected numbers, as in `Damaged`.
         end: SeqNum,
-        /// What the medium said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The archive does not give the record now. That is no damage, and no reason to repair anything.
+    /// The archive is temporarily unavailable. The record is not damaged, and needs no repair.
     #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
     Unavailable {
-        /// The log.
+        /// The color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// As above.
+        /// The exclusive end of the affected numbers, as in `Damaged`.
         end: SeqNum,
-        /// Why not.
+        /// The archive's error.
         source: io::Error,
     },
 }
 
-/// Which records a read asks for, and how many at most.
+/// The range, filter and limits of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Query<'a> {
-    /// The log.
+    /// The color.
     pub color: Color,
     /// Only records that carry it.
     pub tag: Option<&'a Tag>,
@@ -209,9 +209,9 @@ pub struct Query<'a> {
     pub from: SeqNum,
     /// Exclusive.
     pub upto: SeqNum,
-    /// The read stops after so many records.
+    /// The most records to return.
     pub max_records: usize,
-    /// It stops when so many bytes of payload are reached, but not before one record.
+    /// The read stops once it has this many payload bytes, but returns at least one record.
     pub max_bytes: usize,
 }
 
@@ -229,13 +229,13 @@ impl Query<'_> {
         }
     }
 
-    /// The same with these bounds.
+    /// Sets the limits.
     #[must_use]
     pub fn limit(self, max_records: usize, max_bytes: usize) -> Self {
         Self { max_records, max_bytes, ..self }
     }
 
-    /// The same with this tag, or with none.
+    /// Sets or removes the tag filter.
     #[must_use]
     pub fn with_tag(self, tag: Option<&Tag>) -> Query<'_> {
         let Self { color, from, upto, max_records, max_bytes, .. } = self;
@@ -243,20 +243,20 @@ impl Query<'_> {
     }
 }
 
-/// What became of a read.
+/// The outcome of starting a read.
 #[must_use]
 pub enum Reading {
-    /// It was done at once.
+    /// The read completed synchronously.
     Done {
         /// As [`Late::covered`].
         covered: SeqNum,
     },
-    /// What comes first is where reading takes its time: nothing was read. Call this on another thread.
+    /// The first record is on a slow tier, and nothing was read. Run the closure on another thread.
     Later(LaterRead),
 }
 
 impl Reading {
-    /// Ends the read on this thread, and returns [`Late::covered`].
+    /// Completes the read on this thread, and returns [`Late::covered`].
     ///
     /// # Errors
     /// [`Late::error`]; what came before it is in `into`.
@@ -275,42 +275,42 @@ impl Reading {
 /// A read that may wait for a disk.
 pub type LaterRead = Box<dyn FnOnce() -> Late + Send>;
 
-/// What a [`LaterRead`] came to.
+/// The result of a [`LaterRead`].
 #[derive(Debug)]
 pub struct Late {
     /// In order, without any missing in between.
     pub records: Vec<(SeqNum, Record)>,
-    /// Exclusive: nothing below is missing from `records`. A caller that wants more reads on from here. [`SeqNum::MAX`] where
-    /// that is all: always so for [`LogStore::prev`].
+    /// The exclusive end of the range that `records` covers, where a further read resumes. [`SeqNum::MAX`] if nothing
+    /// follows, which is always the case for [`LogStore::prev`].
     pub covered: SeqNum,
-    /// What was in the way at `covered`, if anything.
+    /// The error that stopped the read at `covered`, if any.
     pub error: Option<ReadError>,
 }
 
 /// Work that a store has for another thread.
 pub type Background = Box<dyn FnOnce() + Send>;
 
-/// What an opened store holds, for its replica to start from.
+/// The state recovered from a store, from which its replica starts.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// The newest incarnation that a `Fence` was written for.
     pub fence: Option<Incarnation>,
-    /// The newest checkpoint: the place it covers, and the state its replica wrote.
+    /// The newest checkpoint: the lsn that it covers, and the replica's state.
     pub checkpoint: Option<(Lsn, Bytes)>,
-    /// The entries above the checkpoint, in order, without gaps; none that was taken back.
+    /// The entries above the checkpoint, in order and without gaps. Truncated entries are excluded.
     pub entries: Vec<Entry>,
-    /// The highest place that [`LogStore::commit`] wrote down; 0 for none. It may be below the checkpoint's.
+    /// The highest lsn that [`LogStore::commit`] recorded, or 0. It may be below the checkpoint's.
     pub committed: Lsn,
-    /// What is staged and not numbered by any entry that stands.
+    /// The staged appends that no remaining entry numbers.
     pub staged: Vec<Staged>,
-    /// The marks of those appends among the staged, and among those that the entries number, that have any: sorted by token.
+    /// The nonempty marks of the staged appends and of those that `entries` number, sorted by token.
     pub marks: Vec<(Token, Marks)>,
 }
 
-/// How full a store is.
+/// A store's space and memory usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// What the device is and promises.
+    /// A description of the device and its durability.
     pub device: String,
     /// Bytes of segments in use.
     pub used_bytes: u64,
@@ -334,25 +334,25 @@ pub struct Usage {
     pub ssd_bytes: u64,
     /// Records in them, trimmed ones whose file is still there included.
     pub ssd_records: u64,
-    /// Bytes that the file system of the SSD files can still give, and all that it has; `None` where there are to be none, or
-    /// it does not say.
+    /// The free and total bytes of the SSD files' file system. `None` if SSD files are disabled or the sizes are
+    /// unknown.
     pub ssd_room: Option<(u64, u64)>,
-    /// Why records cannot move to SSD files, as the last try showed.
+    /// The error of the last attempt to move records to SSD files.
     pub ssd_refusal: Option<String>,
-    /// What is wrong with the archive, and what to do.
+    /// A problem with the archive, and a next step.
     pub archive_warning: Option<String>,
-    /// What room there is for appends.
+    /// The space available for appends.
     pub room: Room,
     /// Bytes that the area can still take.
     pub free_bytes: u64,
 }
 
-/// What a store has for appends.
+/// The space that a store has for appends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Room {
-    /// None, and none will come unless somebody trims or makes room.
+    /// No space, until a client trims or the operator frees some.
     None,
-    /// Next to none, and more is about to come: records move to SSD files, or a checkpoint gives space back.
+    /// Almost no space, but a move to SSD files or a checkpoint is about to free some.
     Soon,
     /// Enough.
     #[default]
@@ -361,29 +361,29 @@ pub enum Room {
 
 /// The store of one replica: staged records, shard-log entries, and an index from numbers to records.
 ///
-/// Writes are durable once a later [`LogStore::fence`] is done, and count in the order in which they were made: a crash
-/// leaves a prefix of them that includes all that were fenced (I10). Every write but [`LogStore::stage`],
-/// [`LogStore::copy`] and [`LogStore::repair`] is small and has space kept back for it, so `Full` is answered for those alone until that
-/// reserve is gone too.
+/// Writes are durable once a later [`LogStore::fence`] completes, and take effect in order: a crash leaves a prefix
+/// that includes all fenced writes (I10). All writes except [`LogStore::stage`], [`LogStore::copy`] and
+/// [`LogStore::repair`] are small and use reserved space, so only these three return `Full` until the reserve is
+/// exhausted too.
 ///
-/// A member that comes back makes up for what it missed in this order: [`LogStore::truncate`], where its log differs from
-/// the leader's; [`LogStore::copy`], as often as need be; [`LogStore::checkpoint`] at the place that the copies go up to;
-/// then [`LogStore::append`] goes on right behind that place.
+/// A returning member catches up in this order: [`LogStore::truncate`] if its log differs from the leader's;
+/// [`LogStore::copy`] as often as needed; and [`LogStore::checkpoint`] at the lsn that the copies cover.
+/// [`LogStore::append`] then continues directly after that lsn.
 pub trait LogStore {
-    /// Writes the records of an append. Its token is not staged, and no entry assigned it.
+    /// Writes the records of an append whose token is neither staged nor assigned.
     ///
     /// # Errors
-    /// `Full`: nothing was written, and the store goes on. `Failed` is final.
+    /// `Full`: nothing was written, and the store remains usable. `Failed` is final.
     fn stage(&mut self, append: &Append) -> Result<(), StoreError>;
 
-    /// Writes an entry; `lsn` is the last one's next, or the next of the newest checkpoint's place where that is above the
-    /// last one. An `Assign` moves its tokens, all staged here, into the index.
+    /// Writes an entry. Its `lsn` must directly follow the last entry or the newest checkpoint, whichever is higher. An
+    /// `Assign` moves its tokens, which must all be staged here, into the index.
     ///
     /// # Errors
     /// `Full` and `Failed`, both final for a shard log: the entry is not there.
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError>;
 
-    /// Writes a `Fence` for this incarnation, behind everything written before.
+    /// Writes a `Fence` for this incarnation, after all earlier writes.
     ///
     /// # Errors
     /// As [`LogStore::append`].
@@ -391,72 +391,71 @@ pub trait LogStore {
 
     /// Writes records that are settled elsewhere, with the numbers from `first` on: 1 to
     /// [`MAX_RECORDS_PER_TOKEN`](crate::limits::MAX_RECORDS_PER_TOKEN) records of at most
-    /// [`MAX_TOKEN_BYTES`](crate::limits::MAX_TOKEN_BYTES) encoded, all in the epoch of `first`. From then on they are like
-    /// records that an entry numbered, and they count as committed.
+    /// [`MAX_TOKEN_BYTES`](crate::limits::MAX_TOKEN_BYTES) encoded, all in the epoch of `first`. From then on they are
+    /// like records that an entry numbered, and they count as committed.
     ///
-    /// Numbers that the store has already MUST name the same records, by entries that are never taken back: it is
-    /// truncated before it is copied to. They stay as they are, so a copy that a crash interrupted can begin again.
+    /// Numbers that the store already has MUST name the same records, through entries that are never truncated, so
+    /// truncate before copying. Those records stay unchanged, so a copy can restart after a crash.
     ///
     /// # Errors
     /// As [`LogStore::stage`].
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError>;
 
-    /// Writes a record that is damaged here, as another member has it, under its number, which is committed. From then on
-    /// it is the one that is read, after a restart too. Returns whether it was written: not where the number is trimmed,
-    /// or its record can be read after all.
+    /// Replaces the damaged record at a committed number with another member's copy, which reads return from then on,
+    /// also after a restart. Returns `false` without writing if the number is trimmed or its record is readable.
     ///
     /// # Errors
     /// As [`LogStore::stage`].
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError>;
 
-    /// Takes back the entries above `upto`: `entries` MUST be all of them, in order, and none of them committed or at or
-    /// below a checkpoint's place. What their `Assign`s numbered is staged again under its tokens, and their numbers name
-    /// nothing. [`LogStore::append`] goes on at the next of `upto`, in a higher epoch. Without entries it does nothing.
+    /// Removes the entries above `upto`. `entries` MUST be all of them in order, and none may be committed or covered
+    /// by a checkpoint. The appends that they numbered are staged again, and lose their numbers. [`LogStore::append`]
+    /// continues after `upto`, in a higher epoch. Does nothing if `entries` is empty.
     ///
-    /// Trims and sessions need nothing: the caller told the store of committed ones only.
+    /// Trims and sessions need no undo, since the store only learns of committed ones.
     ///
     /// # Errors
-    /// As [`LogStore::append`]: nothing was taken back then.
+    /// As [`LogStore::append`]. Nothing was truncated then.
     fn truncate(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError>;
 
     /// Writes the replica's state as of `upto`, which is committed; entries up to there need not be kept for it.
     ///
-    /// `upto` may be far above the last entry: a member that copied what it missed goes on there without the entries in
-    /// between. Entries at or below it never come back, and what is staged stays so until it is dropped.
+    /// `upto` may be far above the last entry: a member that caught up by copying skips the entries in between. Entries
+    /// at or below it are never recovered. Staged appends stay staged until they are dropped.
     ///
     /// # Errors
     /// As [`LogStore::append`].
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError>;
 
-    /// Writes down that everything up to `upto` is committed, so that it is known after the next opening.
+    /// Records that everything up to `upto` is committed, for the next opening.
     ///
     /// # Errors
     /// As [`LogStore::append`].
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError>;
 
-    /// Whether a checkpoint now would give space back or shorten recovery by much.
+    /// Returns whether a checkpoint would now free space or shorten recovery substantially.
     fn checkpoint_wanted(&self) -> bool;
 
-    /// Forgets every number of `color` at or below `upto`. The `Trim` entry for it is committed, and a
-    /// [`LogStore::commit`] or [`LogStore::checkpoint`] that covers it MUST stand before this: what is given up is gone, so
-    /// after the next opening it must be known that it was trimmed for good. Nothing is given up before that is durable.
+    /// Discards every record of `color` at or below `upto`. The `Trim` entry is committed, and a [`LogStore::commit`]
+    /// or [`LogStore::checkpoint`] that covers it MUST precede this call, so that the next opening knows of the trim.
+    /// No space is reclaimed before that write is durable.
     fn trim(&mut self, color: Color, upto: SeqNum);
 
-    /// In `color` the records up to `upto` are gone under this tag; one is gone when it is under all of its tags. The entry that
-    /// says so is committed.
+    /// Trims the records of `color` up to `upto` under this tag. A record is removed once it is trimmed under all of
+    /// its tags. The entry for the trim is committed.
     ///
-    /// What is gone need not be kept: [`LogStore::read`] and [`LogStore::prev`] give it out or not, as members have given its
-    /// space back or not, so it is for the caller to tell. It is to be said again after each opening.
+    /// [`LogStore::read`] and [`LogStore::prev`] may still return a removed record until its space is reclaimed, so the
+    /// caller must filter. The call must be repeated after each opening.
     fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum);
 
-    /// `count` numbers of `color` from `first` on name nothing. The entry that says so is committed. Their records are gone, as
-    /// with [`LogStore::trim_tag`]; numbers that never had any may be among them.
+    /// Marks `count` numbers of `color` from `first` on as holes. The entry for them is committed. Their records, if
+    /// any, are removed as with [`LogStore::trim_tag`].
     fn void(&mut self, color: Color, first: SeqNum, count: u32);
 
     /// Forgets staged tokens. The `CloseSession` entry for them is committed.
     fn drop_staged(&mut self, tokens: &[Token]);
 
-    /// Looks whether all that the store is on is still there, see [`Device::check_medium`]. To be called now and then.
+    /// Checks that the store's media still exist; see [`Device::check_medium`]. Call it periodically.
     ///
     /// # Errors
     /// `Failed`, final.
@@ -476,10 +475,10 @@ pub trait LogStore {
     /// `Failed`, final.
     fn fenced(&mut self) -> Result<FenceId, StoreError>;
 
-    /// Takes in what the last [`Background`] work did, and says what is next: records move to SSD files when the area
-    /// passes its high mark, and what was trimmed is given back. At most one such work is under way; this is to be called
-    /// again when it has ended, when something was written, fenced or trimmed, and at [`LogStore::background_at`].
-    /// Everything up to `commit` is committed: only that may move.
+    /// Applies the result of the last [`Background`] job, and returns the next one. Jobs move records to SSD files when
+    /// the area passes its high mark, and reclaim trimmed space. At most one is in flight. Call this again when a job
+    /// ends, after a write, fence or trim, and at [`LogStore::background_at`]. Only records committed up to `commit`
+    /// may move.
     ///
     /// # Errors
     /// `Failed`, final: the medium of the SSD files broke.
@@ -494,35 +493,33 @@ pub trait LogStore {
     /// When to call [`LogStore::background`] if nothing else happens before.
     fn background_at(&self) -> Option<Time>;
 
-    /// What room there is for appends. Those that come had better wait where it is [`Room::Soon`], and be refused where it is
-    /// [`Room::None`], though the store would still take a little: that is for records which other members have taken already.
+    /// Returns the space available for appends. New appends should wait at [`Room::Soon`] and be refused at
+    /// [`Room::None`]. The store still accepts a little more, for records that other members have already accepted.
     fn room(&self) -> Room;
 
-    /// Tries whether a medium that had no space left has some by now, and returns whether it has. To be called where there is
-    /// [`Room::None`] before appends are refused: nothing else tells that somebody made room on the disk.
+    /// Probes a full medium, and returns whether it has space again. Call it at [`Room::None`] before refusing appends,
+    /// since nothing else detects that the operator has freed disk space.
     fn look_for_room(&mut self) -> bool {
         false
     }
 
-    /// Appends of so many bytes together, with what the store writes beside them, can be staged for sure.
+    /// The bytes, including the store's overhead, that can certainly be staged.
     fn sure_bytes(&self) -> u64 {
         u64::MAX
     }
 
-    /// Whether appends had better wait a moment, see [`LogStore::room`].
+    /// Returns whether appends should wait briefly; see [`LogStore::room`].
     fn is_short_of_space(&self) -> bool {
         self.room() == Room::Soon
     }
 
-    /// Reads records in order, passing by numbers that name none. Stops at the query's bounds, and where what follows is on a
-    /// slower tier.
+    /// Reads records in order, skipping holes. Stops at the query's bounds, or before a record on a slower tier.
     ///
     /// # Errors
-    /// Those of the first record that could not be read and is asked for, or may be; what came before it is in `into`.
+    /// The error of the first unreadable record that may match the query. The records before it are in `into`.
     fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
 
-    /// As [`LogStore::read`], to see whether all can be read: what a cache has does not count, and none is filled. What is
-    /// archived is passed by.
+    /// Like [`LogStore::read`], to check for damage. It bypasses the caches and skips archived records.
     ///
     /// # Errors
     /// As [`LogStore::read`].
@@ -531,7 +528,7 @@ pub trait LogStore {
     /// Reads the last record of `color` at or before `upto`, if there is one; with a `tag`, the last that carries it.
     ///
     /// # Errors
-    /// Those of that record; and of what may have been one behind it, where that cannot be told. Nothing is in `into` then.
+    /// The error of that record, or of a later unreadable one that might match. Nothing is added to `into` then.
     fn prev(
         &self,
         color: Color,
@@ -555,24 +552,24 @@ pub trait LogStore {
         Ok(())
     }
 
-    /// The append that is staged under `token`; `None` where it is not staged, or no more.
+    /// Reads the append that is staged under `token`, if there is one.
     ///
     /// # Errors
     /// As [`LogStore::read`].
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError>;
 
-    /// How full it is.
+    /// Returns the space and memory usage.
     fn usage(&self) -> Usage;
 }
 
-/// Which replica a store belongs to, as its superblock says and the metadata store must agree.
+/// A store's identity, on which its superblock and the metadata must agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreIdentity {
     /// Drawn when the store was formatted.
     pub id: StoreId,
-    /// How many times it was opened.
+    /// The number of times that it was opened.
     pub opened: u64,
 }
 
-/// The epoch a leader had at some place of its log; what two logs are compared by.
+/// The leader epoch and lsn of a log entry, by which two logs are compared.
 pub type LogEnd = (Epoch, Lsn);

@@ -1,8 +1,8 @@
 //! Messages between servers: members and their leader, a leader and the owner of a color, members among
 //! themselves.
 //!
-//! Every message between a member and a leader names the leader's incarnation; one that names an older one than the
-//! receiver has sealed to changes nothing (I9).
+//! Every message between a member and a leader names the leader's incarnation. The receiver ignores a message from an
+//! incarnation older than the one that sealed it (I9).
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub struct Staged {
     pub token: Token,
     /// The log that it goes to.
     pub color: Color,
-    /// How many numbers it needs.
+    /// The number of records.
     pub records: u32,
     /// [`Append::digest`].
     pub digest: u64,
@@ -37,11 +37,11 @@ pub enum ToLeader {
     Sealed(Box<SealReport>),
     /// These records are persisted here.
     Persisted(Vec<Staged>),
-    /// Everything up to this place of the shard log is persisted here, records included.
+    /// The shard log is persisted here up to this lsn, records included.
     Acked(Lsn),
     /// A client wants a session.
     OpenSession {
-        /// Drawn by the client.
+        /// Chosen at random by the client.
         nonce: Uuid,
     },
     /// A client is done with its session.
@@ -56,22 +56,22 @@ pub enum ToLeader {
         /// Inclusive.
         upto: SeqNum,
     },
-    /// A client has the shard note something.
+    /// A client requests a [`Note`].
     Note(Note),
     /// A client wants a command carried out.
     Command(Command),
-    /// A staged append to a color that is being imported is to get these numbers.
+    /// Requests these numbers for a staged append to a color that is being imported.
     Placed {
         /// The append.
         token: Token,
         /// Its color.
         color: Color,
-        /// As its guard says.
+        /// The placement from its guard.
         placement: Placement,
     },
-    /// What is the tail of `color`?
+    /// Requests the tail of `color`.
     TailAsk {
-        /// The member's name for the question.
+        /// The member's id for this query.
         ask: u64,
         /// The log that is asked about.
         color: Color,
@@ -81,27 +81,27 @@ pub enum ToLeader {
         /// As in [`ToMember::Confirm`].
         round: u64,
     },
-    /// The learner goes on copying.
+    /// The learner is still copying.
     Learning,
-    /// The learner has everything up to this place of the shard log, durable: it can follow from there.
+    /// The learner has persisted the shard log up to this lsn, and can follow from there.
     Learned {
-        /// The place.
+        /// The last lsn that it has.
         upto: Lsn,
     },
 }
 
-/// What a sealed member knows. Commit is as the member learned it, so a log above it may be settled already.
+/// A sealed member's report. Its commit point may lag, so entries above it may already be settled.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealReport {
-    /// The leader epoch and place of its last entry.
+    /// The leader epoch and lsn of its last entry.
     pub last: (Epoch, Lsn),
-    /// The highest place that it knows to be committed.
+    /// The highest lsn that it knows to be committed.
     pub commit: Lsn,
     /// The view in force at commit; `None` before the first.
     pub view: Option<View>,
     /// Its entries above commit, in order.
     pub entries: Vec<Arc<Entry>>,
-    /// What is persisted here and not assigned by any entry it has.
+    /// The persisted appends that none of its entries assigns.
     pub staged: Vec<Staged>,
     /// The colors that have numbers, as of commit.
     pub colors: Vec<ColorEnd>,
@@ -116,7 +116,7 @@ pub struct SealReport {
 pub struct Range {
     /// The first of them.
     pub first: SeqNum,
-    /// How many; `first` and they fit into the epoch.
+    /// The count of numbers. The whole range fits into the epoch.
     pub count: u32,
 }
 
@@ -128,25 +128,25 @@ impl Range {
     }
 }
 
-/// How far a color's numbers went, as a shard knows it.
+/// The extent of a color's numbers, as a shard knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ColorEnd {
-    /// The log.
+    /// The color.
     pub color: Color,
     /// The exclusive end of its last epoch with a number or an end.
     pub end: SeqNum,
     /// Whether an `EpochEnd` closed that epoch.
     pub closed: bool,
-    /// Of a wide color: everything below is settled, on whichever shard. Of another one: the start of an epoch without
-    /// numbers that readers were told of, or the least number.
+    /// For a wide color, the stable mark across all shards. For a narrow one, the start of an epoch without numbers
+    /// that readers were told of, or the smallest number.
     pub stable: SeqNum,
-    /// Of a wide color: the numbers at or above `stable` that this shard's log gives to records or holes, ascending and
-    /// apart. Else empty: there is one range, up to `end`.
+    /// For a wide color, the ascending, disjoint ranges at or above `stable` that this shard's log assigns to records
+    /// or holes. Empty for a narrow color, which has one range up to `end`.
     pub own: Vec<Range>,
 }
 
 impl ColorEnd {
-    /// That of a color on one shard.
+    /// The end of a narrow color.
     #[must_use]
     pub fn narrow(color: Color, end: SeqNum, closed: bool) -> Self {
         Self { color, end, closed, stable: SeqNum::MIN, own: Vec::new() }
@@ -156,34 +156,35 @@ impl ColorEnd {
 /// From a leader to a member of its view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToMember {
-    /// Write a `Fence` for this incarnation behind everything accepted so far, then report.
+    /// Tells the member to write a `Fence` for this incarnation after everything accepted so far, and then to report.
     Seal,
     /// The next entries of the shard log, and how far it is committed.
     Entries {
-        /// In order, without gaps; ones that the member has are passed over.
+        /// In order, without gaps. The member skips those that it already has.
         entries: Vec<Arc<Entry>>,
         /// The committed prefix. Below the first of `entries`, or among those before it.
         commit: Lsn,
     },
-    /// Get this append's records from that member and stage them.
+    /// Tells the member to pull this append from another member, and to stage it.
     Complete {
         /// The append.
         token: Token,
         /// A member that has it.
         from: ReplicaId,
     },
-    /// Do you still follow me?
+    /// Asks the member to confirm that it still follows this leader.
     Confirm {
-        /// Counts up.
+        /// Increases with each round.
         round: u64,
     },
     /// The answer to [`ToLeader::TailAsk`].
     Tail {
-        /// As asked.
+        /// Copied from the request.
         ask: u64,
         /// The next number of the color, exclusive.
         tail: SeqNum,
-        /// The answer holds for a member that has seen the log committed up to here: what ends the color's earlier epochs.
+        /// The answer is valid once the member has seen this lsn committed, which covers the ends of the color's
+        /// earlier epochs.
         after: Lsn,
     },
     /// The member's records under this token differ from another member's: the client reused a token.
@@ -191,8 +192,7 @@ pub enum ToMember {
         /// The append.
         token: Token,
     },
-    /// To a replica that is no member: copy what you lack from that member, up to `behind` at least, and say
-    /// [`ToLeader::Learned`].
+    /// Tells a learner to copy from a member at least up to `behind`, and then to send [`ToLeader::Learned`].
     Learn {
         /// A member.
         from: ReplicaId,
@@ -201,16 +201,16 @@ pub enum ToMember {
     },
     /// The command that the member asked for does not fit the state of the shard.
     Refused(Command),
-    /// No session now: the shard has as many as it can.
+    /// The shard's limit of sessions is reached.
     SessionRefused {
-        /// As asked.
+        /// Copied from the request.
         nonce: Uuid,
     },
     /// Everything of these wide colors below the numbers given is settled on all shards.
     Stable {
-        /// Colors, and where what is not settled begins.
+        /// Each color with its stable mark.
         upto: Vec<(Color, SeqNum)>,
-        /// What of it is this shard's is in the log up to here. A learner may have missed what was said before this.
+        /// This shard's part of those numbers is in the log up to this lsn. A learner may have missed earlier messages.
         commit: Lsn,
     },
 }
@@ -227,72 +227,72 @@ pub struct LeaderEnvelope<M> {
 /// Between members of one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
-    /// Send me this append.
+    /// Requests a staged append.
     Pull {
         /// The append.
         token: Token,
     },
     /// The records asked for.
     Pulled(Arc<Append>),
-    /// Not here: staged nowhere on this member, or gone.
+    /// This member does not have the append staged.
     NotHere {
         /// The append.
         token: Token,
     },
-    /// A learner asks where its log is the same as the member's, and for the member's state.
+    /// A learner requests the common prefix of the two logs, and the member's state.
     CopyFrom {
-        /// Names the copy; the learner's own.
+        /// The learner's id for this copy.
         copy: u64,
-        /// The state must cover this place.
+        /// The state must cover this lsn.
         behind: Lsn,
-        /// The last place of each leader epoch in the learner's log, ascending.
+        /// The last lsn of each leader epoch in the learner's log, ascending.
         runs: Vec<LogEnd>,
     },
     /// The answer: the learner's log is the member's up to `same`.
     CopyState {
-        /// As asked.
+        /// Copied from the request.
         copy: u64,
-        /// The last place that both logs have, with the same epoch; 0 if there is none.
+        /// The last lsn that has the same epoch in both logs, or 0.
         same: Lsn,
-        /// The place that the state covers.
+        /// The lsn that the state covers.
         upto: Lsn,
         /// The next piece of the member's state there, as in its checkpoints.
         piece: Bytes,
-        /// Whether no piece follows.
+        /// Set on the last piece.
         whole: bool,
     },
-    /// Send me the records of `color` from `from` up to, and without, `upto`.
+    /// Requests the records of `color` in `from..upto`.
     CopyRead {
         /// As in [`PeerMessage::CopyFrom`].
         copy: u64,
-        /// The log.
+        /// The color.
         color: Color,
         /// Inclusive.
         from: SeqNum,
         /// Exclusive.
         upto: SeqNum,
     },
-    /// Records: all that there are of `color` from where was asked up to, and without, `covered`.
+    /// All records of `color` from the requested start up to `covered`, exclusive.
     Copied {
-        /// As asked.
+        /// Copied from the request.
         copy: u64,
-        /// The log.
+        /// The color.
         color: Color,
         /// In order.
         records: Vec<(SeqNum, Record)>,
         /// Exclusive.
         covered: SeqNum,
-        /// The numbers are those of one append, asked for by its numbers, and this is its condition; of one that was settled
-        /// long ago, only the decision that it waits for still.
+        /// Set if the request was for exactly one append's numbers: that append's condition. For an append that settled
+        /// long ago, only a decision that it still waits for.
         condition: Option<Guard>,
     },
     /// The member cannot send what was asked for.
     CannotCopy {
-        /// As asked.
+        /// Copied from the request.
         copy: u64,
-        /// Why.
+        /// The reason.
         why: String,
-        /// What was asked for is damaged there.
+        /// Set if the requested data is damaged on that member.
         damaged: bool,
     },
 }
@@ -327,35 +327,35 @@ pub enum Child {
 /// From a child to its parent, on the way to a color's owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToParent {
-    /// This incarnation of the child is new, or what it has said may be lost: seal it.
+    /// Requests a seal, because this incarnation of the child is new or its messages may have been lost.
     RequestSeal,
-    /// The answer to [`FromParent::Seal`]: what the child and all below it know, grants included that arrived before.
-    /// After this only the sealing parent's grants, tails and stables count.
+    /// The answer to [`FromParent::Seal`]: the state of the child's subtree, including all earlier grants. From then on
+    /// the child accepts grants, tails and stable marks only from the sealing parent.
     Sealed {
-        /// As asked.
+        /// Copied from the request.
         by: Incarnation,
-        /// As asked.
+        /// Copied from the request.
         nth: u32,
         /// The colors with numbers, or followed, that the child does not own itself.
         colors: Vec<ColorEnd>,
     },
-    /// `count` numbers for `color`, please. Requests of one color are answered in order.
+    /// Requests `count` numbers for `color`. Requests for one color are answered in order.
     Order {
-        /// The child's name for the request.
+        /// The child's id for this request.
         batch: u64,
-        /// The log.
+        /// The color.
         color: Color,
-        /// How many numbers.
+        /// The count of numbers.
         count: u32,
     },
-    /// What is the tail of these colors?
+    /// Requests the tails of these colors.
     Tails {
-        /// The child's name for the question.
+        /// The child's id for this query.
         round: u64,
         /// The logs asked about.
         colors: Vec<Color>,
     },
-    /// Every number of these wide colors that the child was granted below the one given is settled, or lost for good.
+    /// For each wide color, every number below the given one that the child was granted is settled or permanently lost.
     /// Cumulative.
     Settle(Vec<(Color, SeqNum)>),
 }
@@ -363,41 +363,41 @@ pub enum ToParent {
 /// From a parent to its child.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromParent {
-    /// Report, behind everything that you have handed on so far.
+    /// Requests a report, which must follow everything that the child has forwarded so far.
     Seal {
-        /// The sealer: the parent itself, or an ancestor whose seal it hands on.
+        /// The sealing incarnation: the parent, or an ancestor whose seal it forwards.
         by: Incarnation,
-        /// How often this parent has asked this child for itself before: the answer to an earlier time is none, and what
-        /// was said between the two counts no more. 0 where it hands on, and for a shard.
+        /// The number of this parent's own earlier seals of this child. The parent ignores answers to those, and
+        /// everything sent in between. 0 for a forwarded seal, and for a shard.
         nth: u32,
     },
     /// Numbers for a request, all of one epoch.
     Grant {
-        /// As asked.
+        /// Copied from the request.
         batch: u64,
-        /// The log.
+        /// The color.
         color: Color,
         /// The first of the numbers.
         first: SeqNum,
-        /// How many.
+        /// The count of numbers.
         count: u32,
         /// The exclusive end of the color's earlier epoch, if it had one.
         ends: Option<SeqNum>,
     },
     /// The tails of the colors asked about, in that order: next number, and the end of the earlier epoch as in a grant.
     Tails {
-        /// As asked.
+        /// Copied from the request.
         round: u64,
         /// Color, next number, exclusive end of the earlier epoch.
         tails: Vec<(Color, SeqNum, Option<SeqNum>)>,
     },
-    /// Everything of these wide colors below the number given is settled on all their shards, or was lost on the way and
-    /// belongs to no record. Cumulative.
+    /// Everything of these wide colors below the number given is settled on all their shards, or was lost on the way
+    /// and belongs to no record. Cumulative.
     Stable(Vec<(Color, SeqNum)>),
 }
 
-/// A message of one incarnation of a position to one of its neighbour's: what either says to another than is there
-/// changes nothing (I9).
+/// A message between incarnations of two neighbouring positions. It is ignored if it is addressed to another
+/// incarnation than the current one (I9).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PositionEnvelope<M> {
     /// The sender.
@@ -457,7 +457,7 @@ pub enum NodeMessage {
 }
 
 impl NodeMessage {
-    /// Where it goes.
+    /// The message's destination.
     #[must_use]
     pub fn addressee(&self) -> Peer {
         match self {

@@ -1,4 +1,4 @@
-//! What clients, servers and replicas share about rate limits and tag slots.
+//! The messages and tag prefixes for rate limits and tag slots, shared by clients, servers and replicas.
 
 use std::time::Duration;
 

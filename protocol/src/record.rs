@@ -37,14 +37,14 @@ impl Tag {
         &self.0
     }
 
-    /// The same tag in memory of its own. One that was taken out of a larger buffer keeps all of that in memory.
+    /// Copies the tag into its own allocation. A slice of a larger buffer keeps that whole buffer alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
 }
 
-/// Why a record or an append cannot be accepted by anyone: it breaks a bound that all share.
+/// An invalid record or append, which no node accepts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The payload is above [`limits::MAX_RECORD_BYTES`].
@@ -91,13 +91,13 @@ pub enum RecordError {
     Damaged,
 }
 
-/// What a client appends: a payload and the tags it can be found under.
+/// A payload, and the tags under which it can be found.
 ///
-/// The checksum is made once, by the record's producer, and stays with it over the wire, on the media and back to
-/// the reader, so damage anywhere on that way shows.
+/// The producer computes the checksum once. It stays with the record on the wire, on the media and back to the reader,
+/// so corruption anywhere on that path is detected.
 ///
-/// It may also carry a [time](Record::time) and a [trace context](Record::trace_context). They count neither for equality nor for
-/// the bounds on sizes: a record that is read equals the one that was appended.
+/// It may also carry a [time](Record::time) and a [trace context](Record::trace_context). They count neither for
+/// equality nor for the bounds on sizes: a record that is read equals the one that was appended.
 #[derive(Clone, Eq, Debug)]
 pub struct Record {
     tags: Vec<Tag>,
@@ -152,9 +152,9 @@ impl Record {
     /// CRC32C over the record's encoded form: the number of tags, each tag's length and bytes, then the payload.
     #[inline]
     fn checksum(tags: &[Tag], payload: &[u8]) -> u32 {
-        /// That of the one byte 0.
-        const OF_NO_TAGS: u32 = 0x527d_5351;
-        crc32c_append(if tags.is_empty() { OF_NO_TAGS } else { Self::checksum_of_tags(tags) }, payload)
+        /// The checksum of a single zero byte.
+        const NO_TAGS_CRC: u32 = 0x527d_5351;
+        crc32c_append(if tags.is_empty() { NO_TAGS_CRC } else { Self::checksum_of_tags(tags) }, payload)
     }
 
     fn checksum_of_tags(tags: &[Tag]) -> u32 {
@@ -166,7 +166,7 @@ impl Record {
         crc
     }
 
-    /// What the client wrote.
+    /// The record's payload.
     #[must_use]
     pub fn payload(&self) -> &Bytes {
         &self.payload
@@ -196,7 +196,7 @@ impl Record {
         self.attributes.trace.as_deref().copied()
     }
 
-    /// The same with a trace context, which is stored with it and comes back to its readers.
+    /// Sets the trace context, which is stored with the record and returned to its readers.
     #[must_use]
     pub fn with_trace_context(mut self, context: TraceContext) -> Self {
         self.change_attributes(|attributes| attributes.trace = Some(Box::new(context)));
@@ -206,7 +206,8 @@ impl Record {
     /// Empties the payload if the record has one of these tags.
     pub fn omit_payload_of(&mut self, tags: &[Tag]) {
         if tags.iter().any(|tag| self.has_tag(tag)) {
-            (self.payload, self.crc) = (Bytes::new(), Self::checksum(&self.tags, &[]));
+            self.payload = Bytes::new();
+            self.crc = Self::checksum(&self.tags, &[]);
             self.full_crc = self.attributes.extend_checksum(self.crc);
         }
     }
@@ -217,7 +218,7 @@ impl Record {
         self.crc
     }
 
-    /// The same record in memory of its own. One that was taken out of a larger buffer keeps all of that in memory.
+    /// Copies the record into its own allocation. A slice of a larger buffer keeps that whole buffer alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         let tags = self.tags.iter().map(Tag::detached).collect();
@@ -263,7 +264,7 @@ impl Record {
     /// With attributes that came with a full checksum, from the wire or from the media.
     ///
     /// # Errors
-    /// `Damaged` when that is not theirs and this record's.
+    /// `Damaged` if `full_crc` does not match the record and its attributes.
     #[inline]
     pub fn with_checked_attributes(self, attributes: Attributes, full_crc: u32) -> Result<Self, RecordError> {
         let record = self.with_attributes(attributes);
@@ -285,26 +286,26 @@ impl Record {
     }
 }
 
-/// What must hold, when an append is numbered, for it to count. One that does not count is *void*: its numbers name nothing.
+/// A condition that must hold when an append is numbered. Otherwise the append is *void*, and its numbers are holes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
     /// The last number of `tag` in the color is still `last`. Colors on one shard only.
     Tag {
-        /// The sub-stream that is looked at.
+        /// The tag to check.
         tag: Tag,
         /// Its last number as the client knows it; `None` for a tag never used.
         last: Option<SeqNum>,
     },
     /// The append's first number is this: nothing was appended since the client has read the color's tail.
     Tail(SeqNum),
-    /// It is not known yet: the append is one of several, in other colors, that count together, and waits for this decision.
-    /// Its numbers name its records once it is noted that they count. Colors on one shard only.
+    /// The append is part of an atomic append, and waits for this decision. Its records become visible once the
+    /// decision commits. Colors on one shard only.
     #[doc(hidden)]
     Decided(Token),
 }
 
 impl Condition {
-    /// Whether it can be an append's.
+    /// Checks that the condition refers to a number that a record can have.
     ///
     /// # Errors
     /// [`RecordError::NoSuchNumber`].
@@ -316,13 +317,12 @@ impl Condition {
     }
 }
 
-/// What of an append counts when its numbers are given: its condition, and the tags of its records. It can be told without
-/// the records' payloads.
+/// The parts of an append that matter when it is numbered: its condition and its records' tags, without payloads.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Marks {
-    /// What must hold for it to count.
+    /// The append's guard.
     pub condition: Option<Guard>,
-    /// The tags of each record that has any: which record, and the tag, in the order of the records.
+    /// Each tag with the index of its record, in record order.
     pub tags: Vec<(u32, Tag)>,
 }
 
@@ -384,7 +384,7 @@ impl Append {
         Ok(Self { token, color, guard, records, digest })
     }
 
-    /// The name of this append.
+    /// The token that identifies this append.
     #[must_use]
     pub fn token(&self) -> Token {
         self.token
@@ -396,7 +396,7 @@ impl Append {
         self.color
     }
 
-    /// What must hold for it to count.
+    /// The conditions that must hold for it to commit.
     #[must_use]
     pub fn guard(&self) -> Option<&Guard> {
         self.guard.as_ref()
@@ -408,7 +408,7 @@ impl Append {
         if let Some(Guard::One(condition)) = &self.guard { Some(condition) } else { None }
     }
 
-    /// What counts when it is numbered, in memory of its own: it is kept for longer than the records.
+    /// Copies its condition and tags, which are kept for longer than the records.
     #[must_use]
     pub fn marks(&self) -> Marks {
         let tags =
@@ -428,13 +428,14 @@ impl Append {
         &self.records
     }
 
-    /// How many numbers it takes.
+    /// The number of records.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.records.len() as u32
     }
 
-    /// Tells apart two appends that came under one token: over color, condition, and each record's length and checksum.
+    /// A hash of the color, the guard, and each record's length and checksum. It distinguishes appends that reuse a
+    /// token.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest
@@ -447,7 +448,7 @@ impl Append {
         self.records.iter().map(Record::encoded_len).sum()
     }
 
-    /// The same with their attributes.
+    /// The encoded size of all its records, including their attributes.
     #[must_use]
     #[inline]
     pub fn stored_len(&self) -> usize {
@@ -457,21 +458,23 @@ impl Append {
 
 #[inline]
 fn digest(color: Color, guard: Option<&Guard>, records: &[Record]) -> u64 {
-    let hash = mixed(0xcbf2_9ce4_8422_2325, color.0);
-    let hash = guard.map_or(hash, |guard| mixed_with_guard(hash, guard));
-    records.iter().fold(hash, |hash, record| mixed(hash, (record.encoded_len() as u64) << 32 | u64::from(record.crc)))
+    let hash = mix_word(0xcbf2_9ce4_8422_2325, color.0);
+    let hash = guard.map_or(hash, |guard| mix_guard(hash, guard));
+    records
+        .iter()
+        .fold(hash, |hash, record| mix_word(hash, (record.encoded_len() as u64) << 32 | u64::from(record.crc)))
 }
 
-/// The multiplier is that of the 64-bit FNV-1a hash, taken a word at a time: cheap, and this guards against mistakes, not
-/// against forgery.
+/// Mixes in one word with the 64-bit FNV-1a multiplier. That is cheap, and the digest only has to detect accidents, not
+/// forgery.
 #[inline]
-fn mixed(hash: u64, word: u64) -> u64 {
+fn mix_word(hash: u64, word: u64) -> u64 {
     let hash = (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3);
     hash ^ hash >> 32
 }
 
-fn mixed_with_guard(mut hash: u64, guard: &Guard) -> u64 {
-    let mut mix = |word: u64| hash = mixed(hash, word);
+fn mix_guard(mut hash: u64, guard: &Guard) -> u64 {
+    let mut mix = |word: u64| hash = mix_word(hash, word);
     match guard {
         Guard::Extended(guard) => guard.for_each_part(|kind, number, tag| {
             mix(4 << 32 | u64::from(crc32c_append(kind.into(), tag)));

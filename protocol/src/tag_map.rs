@@ -1,33 +1,34 @@
-//! Something for each of many tags, in little more memory than the tags' bytes.
+//! A compact map for many tags.
 //!
-//! A shard knows hundreds of thousands of tags, of which most are short: a map of [`Tag`]s takes ten times what they are. Here
-//! their bytes lie one behind the other, and each costs 8 bytes for its place, about as many for being found, and its value.
+//! A shard knows hundreds of thousands of mostly short tags, and an ordinary map of [`Tag`]s needs ten times their
+//! size. Here their bytes are stored contiguously, and each tag adds 8 bytes for its location, about 8 for the hash
+//! table, and its value.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
 use crate::record::Tag;
 
-/// Names a tag of one map, for as long as it is there.
+/// Identifies a tag within one map, until the tag is removed.
 pub type TagId = u32;
 
 /// A map from tags to values that needs little more memory than the tags' bytes.
 #[derive(Debug, Clone)]
 pub struct TagMap<V> {
-    /// By the names of their tags.
-    slots: Pieces<Slot<V>>,
-    /// Names that no tag has.
+    /// The slots, indexed by tag id.
+    slots: Chunks<Slot<V>>,
+    /// Unused ids.
     free: Vec<TagId>,
-    /// Names, each at the hash of its tag or behind it: one more than the name, or 0. A power of two long.
+    /// A hash table with linear probing, whose length is a power of two. Each entry is an id plus 1, or 0 if empty.
     table: Vec<u32>,
-    bytes: Pieces<u8>,
-    /// Places in `bytes` that no tag has, by their length.
+    bytes: Chunks<u8>,
+    /// The offsets of free ranges in `bytes`, by length.
     spare: BTreeMap<u8, Vec<u64>>,
 }
 
 #[derive(Debug, Clone)]
 struct Slot<V> {
-    /// Where the tag's bytes are, and in the lowest 8 bits how many; [`FREE`] without a tag.
+    /// The offset of the tag's bytes, with their length in the lowest 8 bits. [`FREE`] in an unused slot.
     place: u64,
     value: V,
 }
@@ -36,7 +37,7 @@ const FREE: u64 = u64::MAX;
 
 impl<V> Default for TagMap<V> {
     fn default() -> Self {
-        let (slots, bytes) = (Pieces::default(), Pieces::default());
+        let (slots, bytes) = (Chunks::default(), Chunks::default());
         Self { slots, free: Vec::new(), table: Vec::new(), bytes, spare: BTreeMap::new() }
     }
 }
@@ -47,18 +48,18 @@ fn hash(tag: &[u8]) -> usize {
     hasher.finish() as usize
 }
 
-/// A list that grows a piece at a time: one that is copied to where it has more room leaves holes behind, which add up.
+/// A list that grows in chunks, since reallocating one large vector fragments the heap.
 #[derive(Debug, Clone)]
-struct Pieces<T>(Vec<Vec<T>>);
+struct Chunks<T>(Vec<Vec<T>>);
 
-impl<T> Default for Pieces<T> {
+impl<T> Default for Chunks<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T> Pieces<T> {
-    /// What a piece holds: 64 KiB of memory.
+impl<T> Chunks<T> {
+    /// The number of items in a chunk of 64 KiB.
     const LEN: usize = (64 << 10) / size_of::<T>();
 
     fn get(&self, at: usize) -> Option<&T> {
@@ -69,10 +70,10 @@ impl<T> Pieces<T> {
         self.0.get_mut(at / Self::LEN)?.get_mut(at % Self::LEN)
     }
 
-    /// Puts these at the end, next to one another. Returns where. They are fewer than a piece holds.
+    /// Appends `items` contiguously, and returns the index of the first. They must fit into one chunk.
     fn extend(&mut self, items: impl ExactSizeIterator<Item = T>) -> usize {
         if self.0.last().is_none_or(|last| last.len() + items.len() > Self::LEN) {
-            // The first begins small: many maps have a few tags.
+            // The first chunk starts small, since many maps have only a few tags.
             self.0.push(if self.0.is_empty() { Vec::new() } else { Vec::with_capacity(Self::LEN) });
         }
         let first = (self.0.len() - 1) * Self::LEN;
@@ -87,19 +88,19 @@ impl<T> Pieces<T> {
     }
 
     fn memory(&self) -> usize {
-        self.0.iter().map(|piece| piece.capacity() * size_of::<T>()).sum()
+        self.0.iter().map(|chunk| chunk.capacity() * size_of::<T>()).sum()
     }
 }
 
 impl<V: Default> TagMap<V> {
-    /// How many tags there are.
+    /// The number of tags.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slots_len() - self.free.len()
     }
 
     fn slots_len(&self) -> usize {
-        self.slots.0.last().map_or(0, |last| (self.slots.0.len() - 1) * Pieces::<Slot<V>>::LEN + last.len())
+        self.slots.0.last().map_or(0, |last| (self.slots.0.len() - 1) * Chunks::<Slot<V>>::LEN + last.len())
     }
 
     /// Whether there is none.
@@ -115,11 +116,11 @@ impl<V: Default> TagMap<V> {
     fn bytes_of(&self, id: TagId) -> &[u8] {
         let place = self.slot(id).map_or(0, |slot| slot.place);
         let (at, len) = ((place >> 8) as usize, (place & 0xff) as usize);
-        let piece = self.bytes.0.get(at / Pieces::<u8>::LEN);
-        piece.and_then(|piece| piece.get(at % Pieces::<u8>::LEN..)?.get(..len)).unwrap_or_default()
+        let chunk = self.bytes.0.get(at / Chunks::<u8>::LEN);
+        chunk.and_then(|chunk| chunk.get(at % Chunks::<u8>::LEN..)?.get(..len)).unwrap_or_default()
     }
 
-    /// Where in the table a tag is, or would be.
+    /// Returns the table index at which a tag is or would be, and its id if it is present.
     fn seek(&self, tag: &[u8]) -> (usize, Option<TagId>) {
         let mask = self.table.len() - 1;
         let mut at = hash(tag) & mask;
@@ -132,30 +133,30 @@ impl<V: Default> TagMap<V> {
         (at, None)
     }
 
-    /// The name of a tag that is there.
+    /// Returns the id of `tag`, if it is present.
     #[must_use]
     pub fn find(&self, tag: &Tag) -> Option<TagId> {
         if self.table.is_empty() { None } else { self.seek(tag.as_bytes()).1 }
     }
 
-    /// What there is for the tag of this name.
+    /// Returns the value of the tag with this id.
     #[must_use]
     pub fn get(&self, id: TagId) -> Option<&V> {
         self.slot(id).map(|slot| &slot.value)
     }
 
-    /// As [`TagMap::get`], to be changed.
+    /// Like [`TagMap::get`], but mutable.
     pub fn get_mut(&mut self, id: TagId) -> Option<&mut V> {
         self.slots.get_mut(id as usize).filter(|slot| slot.place != FREE).map(|slot| &mut slot.value)
     }
 
-    /// The tag of this name.
+    /// Returns the tag with this id.
     #[must_use]
     pub fn tag(&self, id: TagId) -> Option<Tag> {
         self.get(id).and_then(|_| Tag::new(self.bytes_of(id).to_vec()).ok())
     }
 
-    /// Puts `value` to a tag, in place of what was there. Returns the tag's name.
+    /// Sets the value of `tag`, and returns the tag's id.
     pub fn insert(&mut self, tag: &Tag, value: V) -> TagId {
         if (self.len() + 1) * 4 > self.table.len() * 3 {
             self.grow();
@@ -173,8 +174,8 @@ impl<V: Default> TagMap<V> {
             self.table[at] = id + 1;
             id
         });
-        if let Some(there) = self.get_mut(id) {
-            *there = value;
+        if let Some(stored) = self.get_mut(id) {
+            *stored = value;
         }
         id
     }
@@ -185,8 +186,8 @@ impl<V: Default> TagMap<V> {
         let at = match self.spare.get_mut(&len).and_then(Vec::pop) {
             Some(at) => {
                 for (at, byte) in (at as usize..).zip(tag) {
-                    if let Some(there) = self.bytes.get_mut(at) {
-                        *there = *byte;
+                    if let Some(stored) = self.bytes.get_mut(at) {
+                        *stored = *byte;
                     }
                 }
                 at
@@ -210,12 +211,12 @@ impl<V: Default> TagMap<V> {
         }
     }
 
-    /// Forgets the tag of this name. Returns what there was for it.
+    /// Removes the tag with this id, and returns its value.
     pub fn remove(&mut self, id: TagId) -> Option<V> {
         let (mut hole, _) = self.get(id).map(|_| self.seek(self.bytes_of(id)))?;
         let mask = self.table.len() - 1;
         self.table[hole] = 0;
-        // What went on behind it must be found without it.
+        // Shift the following entries back, so that probing still finds them.
         let mut at = (hole + 1) & mask;
         while let Some(next) = self.table[at].checked_sub(1) {
             let home = hash(self.bytes_of(next)) & mask;
@@ -236,7 +237,7 @@ impl<V: Default> TagMap<V> {
         Some(value)
     }
 
-    /// All tags, in no order, with their names and what there is for them.
+    /// Iterates over all ids and values, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (TagId, &V)> {
         (0..).zip(self.slots.iter()).filter(|(_, slot)| slot.place != FREE).map(|(id, slot)| (id, &slot.value))
     }
@@ -253,12 +254,12 @@ impl<V: Default> TagMap<V> {
         self.bytes_of(id).starts_with(prefix.as_bytes())
     }
 
-    /// Bytes of memory that it takes, about.
+    /// The approximate memory usage in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         let spare: usize = self.spare.values().map(|places| places.capacity() * size_of::<u64>()).sum();
-        let names = (self.free.capacity() + self.table.capacity()) * size_of::<u32>();
-        self.slots.memory() + self.bytes.memory() + names + spare
+        let ids = (self.free.capacity() + self.table.capacity()) * size_of::<u32>();
+        self.slots.memory() + self.bytes.memory() + ids + spare
     }
 }
 
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_costs_its_bytes_and_some_tens() {
+    fn overhead_per_tag_is_below_48_bytes() {
         let mut map = TagMap::default();
         for at in 0..200_000_u64 {
             map.insert(&tag(&format!("order-{at:07}")), at);
@@ -289,11 +290,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(steps in proptest::collection::vec((0..3, "[ab]{0,5}", 0..100), 0..400)) {
+        fn behaves_like_a_btree_map(steps in proptest::collection::vec((0..3, "[ab]{0,5}", 0..100), 0..400)) {
             let (mut map, mut model) = (TagMap::default(), BTreeMap::new());
-            for (what, name, value) in steps {
+            for (operation, name, value) in steps {
                 let name = tag(&name);
-                if what == 0 {
+                if operation == 0 {
                     let removed = map.find(&name).and_then(|id| map.remove(id));
                     prop_assert_eq!(removed, model.remove(&name));
                 } else {

@@ -1,7 +1,8 @@
-//! Getting a color out of a shard and into one, with its numbers: what backups, restores and moves are made of.
+//! Exporting and importing a color with its numbers: the basis of backups, restores and moves.
 //!
-//! A [`Command`] is an entry of the shard log that an operator's tool asks for. The leader judges it, and members apply what it
-//! writes. A *snapshot* is a member's [`Image`] as of one such entry; the member keeps the records of an image until it is released.
+//! A [`Command`] is a shard log entry that an operator's tool requests. The leader validates it, and members apply it.
+//! A *snapshot* is a member's [`Image`] as of one such entry. The member keeps the image's records until it is
+//! released.
 //!
 //! ```text
 //!        Enter(Importing)            Finish            Enter(Closed)          no staged append is left
@@ -17,7 +18,7 @@ use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
 use crate::record::{Condition, Tag};
 
-/// The version of the protocol that has all this.
+/// The protocol version that introduced transfers.
 pub const WIRE_VERSION: u32 = 7;
 /// The version of a store that has had a command.
 pub const STORE_VERSION: u32 = 8;
@@ -26,20 +27,22 @@ pub const HOLD_MICROS: u64 = 250_000;
 /// A snapshot that is not read from for so long is released, in microseconds.
 pub const SNAPSHOT_IDLE_MICROS: u64 = 300_000_000;
 
-/// What a shard does with a color. One that it was told nothing of is open.
+/// A color's phase at a shard. The default is open.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Phase {
-    /// It takes appends with a [`Placement`] alone, and its owner hears nothing of it.
+    /// The color accepts only appends with a [`Placement`], and its owner is not involved.
     Importing,
-    /// As any color.
+    /// Normal operation.
     #[default]
     Open,
-    /// New appends, trims and reads of its tail wait. What is staged still gets its numbers, since it may have been called durable.
+    /// New appends, trims and tail queries wait. Staged appends are still numbered, since they may have been reported
+    /// as durable.
     Closing,
-    /// As `Closing`, and nothing of it changes any more.
+    /// Like `Closing`, but the color no longer changes.
     Closed,
-    /// It is elsewhere now, or deleted: its records and tags are gone, and every request is refused for good.
-    /// The trim that frees its room is the next entry, and a failover can lose that one alone: a repeated command writes it again.
+    /// The color was moved or deleted. Its records and tags are gone, and every request is refused permanently. The
+    /// trim that frees its space is the next entry. A failover can lose that entry alone, and repeating the command
+    /// writes it again.
     Dropped,
 }
 
@@ -48,8 +51,8 @@ pub enum Phase {
 pub struct PhaseChange {
     /// The color.
     pub color: Color,
-    /// Counts the attempts to move it. Commands of an earlier one are refused. It MUST go on rising from one move to
-    /// the next, and from an import to a later move of that color.
+    /// Numbers the attempts to move the color. Commands of an earlier attempt are refused. It MUST keep increasing from
+    /// one move to the next, and from an import to a later move of that color.
     pub attempt: u64,
     /// The phase.
     pub phase: Phase,
@@ -70,14 +73,14 @@ impl PhaseChange {
     }
 }
 
-/// What a shard knows of a tag.
+/// A tag's state at a shard.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TagState {
     /// The tag.
     pub tag: Tag,
     /// The number of its last record.
     pub last: Option<SeqNum>,
-    /// Up to here its records are gone under it.
+    /// The tag's trim point.
     pub trim: Option<SeqNum>,
 }
 
@@ -90,23 +93,25 @@ pub struct Finish {
     pub attempt: u64,
     /// The exclusive end of what this shard has imported.
     pub own_end: SeqNum,
-    /// The same over all of the color's shards. For a wide color it may be higher, and MUST be the same in every attempt.
+    /// The same over all of the color's shards. For a wide color it may be higher, and MUST be the same in every
+    /// attempt.
     pub end: SeqNum,
-    /// The color goes on in this epoch or a later one. Its owner MUST serve in such an epoch already. In a move it
-    /// MUST be above the epoch that the source's owner had once the source was closed: a tail leaves no trace in an image.
+    /// The color continues in this epoch or a later one. Its owner MUST already serve in such an epoch. In a move it
+    /// MUST be above the epoch that the source's owner had once the source was closed, since a tail leaves no trace in
+    /// an image.
     pub next: Epoch,
     /// Its trim point.
     pub trim: Option<SeqNum>,
 }
 
-/// What an image is of.
+/// The part of a shard that an image covers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
     /// All colors of the shard.
     All,
     /// One color.
     Color(Color),
-    /// How far each color has come, and nothing else. No records are kept for it.
+    /// Only the end of each color. No records are retained.
     Ends,
 }
 
@@ -115,7 +120,7 @@ pub enum Scope {
 pub enum Command {
     /// A color enters a phase. Only a leader writes [`Phase::Closing`], on the way to [`Phase::Closed`].
     Enter(PhaseChange),
-    /// Tags of a color that is being imported are so, whatever its records say.
+    /// Sets the state of tags in a color that is being imported, regardless of its records.
     SetTags {
         /// The color.
         color: Color,
@@ -124,18 +129,18 @@ pub enum Command {
         /// At most [`Command::MAX_TAGS`].
         tags: Vec<TagState>,
     },
-    /// An imported color is open.
+    /// Ends an import, and opens the color.
     Finish(Finish),
-    /// The leader numbers and notes nothing new until the snapshot of this id, or for [`HOLD_MICROS`]. Snapshots of shards that
-    /// were all held at one moment are a consistent cut.
+    /// The leader writes no new assignments or notes until the snapshot with this id, or for [`HOLD_MICROS`]. Snapshots
+    /// of shards that were all held at one moment are a consistent cut.
     Hold(u64),
-    /// The member that was asked for this takes an image.
+    /// The member that received the request takes an image.
     Snapshot {
-        /// Drawn by the client.
+        /// Chosen at random by the client.
         id: u64,
-        /// Of what.
+        /// The part of the shard to cover.
         scope: Scope,
-        /// It is refused unless the shard is still held for it, and that hold was not repeated.
+        /// If set, the snapshot is refused unless the shard is still held for it, and that hold was not repeated.
         is_held: bool,
     },
 }
@@ -155,8 +160,8 @@ impl Command {
     }
 }
 
-/// The numbers that an imported append is to get. It is refused unless the color ends at `after` in its shard, so an import has no
-/// gap that was not meant.
+/// The numbers for an imported append. It is refused unless the color ends at `after` in its shard, so an import has no
+/// unintended gap.
 ///
 /// It travels as two conditions on the tail. In a color that is not being imported, such an append is void.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,7 +179,7 @@ impl Placement {
         Guard::Extended(Extended::All(vec![Condition::Tail(self.after), Condition::Tail(self.first)]))
     }
 
-    /// The one that a guard carries, if it does.
+    /// Decodes the placement from a guard, if it carries one.
     #[must_use]
     pub fn of(guard: &Guard) -> Option<Self> {
         let [Condition::Tail(after), Condition::Tail(first)] = *guard.conditions() else { return None };
@@ -187,11 +192,11 @@ impl Placement {
 pub struct ShardRequest {
     /// The shard.
     pub shard: ShardId,
-    /// What for.
+    /// The operation.
     pub ask: Ask,
 }
 
-/// What a [`ShardRequest`] is for. A snapshot is known only to the connection that asked for it.
+/// The operation of a [`ShardRequest`]. A snapshot is visible only to the connection that requested it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ask {
     /// Answered by `Noted`: `true` once it is committed, `false` if the leader refuses it.
@@ -200,7 +205,7 @@ pub enum Ask {
     Image {
         /// The snapshot.
         id: u64,
-        /// How many the client has.
+        /// The number of bytes that the client already has.
         offset: u64,
     },
     /// Some of the records that the store has in `from..upto`, void and trimmed ones too. Answered by `Delivered`.
@@ -218,7 +223,7 @@ pub enum Ask {
     Release(u64),
 }
 
-/// What a shard had committed at one entry, records aside.
+/// A shard's committed state at one entry, without records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Image {
     /// Ascending.
@@ -232,7 +237,7 @@ pub struct Image {
 pub struct ColorImage {
     /// The color.
     pub color: Color,
-    /// What the shard does with it.
+    /// Its phase at the shard.
     pub phase: Phase,
     /// No number of this shard is at or above this one.
     pub end: SeqNum,
@@ -250,13 +255,15 @@ pub struct ColorImage {
     pub undecided: Vec<(Range, Token)>,
 }
 
-/// Asks any node where a color is by now. Answered by `Color`: of the color itself, or of the one that it was moved to.
+/// Asks any node for a color's current location. Answered by `Color`, with the color itself or the one that it was
+/// moved to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Locate {
     /// The id that the client knows.
     pub color: Color,
 }
 
-/// A request of the program `flexlog` to any node, about the cluster as a whole. It is JSON, and so is the `Aux` that answers it.
+/// A request of the program `flexlog` to any node, about the cluster as a whole. It is JSON, and so is the `Aux` that
+/// answers it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation(pub Bytes);

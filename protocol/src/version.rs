@@ -1,26 +1,26 @@
-//! The versions of a format that a program knows: of what is stored, and of what is said between programs.
+//! Version ranges of storage and wire formats.
 //!
-//! Every format names its version where all versions have it, and a binary one has a checksum over that which stays in its
-//! place too. So a newer format is told from a damaged one, and refused as what it is.
+//! Every format stores its version at a fixed location, and a binary one protects it with a checksum at a fixed
+//! location too. So a newer format is distinguished from corruption, and refused as such.
 
 use std::fmt;
 
 /// From the oldest version that a program reads to the newest, which it writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// That of the first release, where nothing has ended it.
+    /// The oldest version that is still supported.
     pub oldest: u32,
-    /// The program's own.
+    /// The version that the program writes.
     pub newest: u32,
 }
 
-/// Something is of a version that this program does not read.
+/// Data has a version that this program cannot read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("format {found}, this program reads {known}; use {}", self.remedy())]
 pub struct UnknownVersion {
-    /// As found.
+    /// The data's version.
     pub found: u32,
-    /// What this program reads.
+    /// The versions that this program reads.
     pub known: Versions,
 }
 
@@ -43,7 +43,7 @@ impl Versions {
         self.oldest <= version && version <= self.newest
     }
 
-    /// Lets a version through that is one of them.
+    /// Checks that `found` is in the range.
     ///
     /// # Errors
     /// `UnknownVersion` for any other.
@@ -76,13 +76,13 @@ mod tests {
     fn another_version_is_refused_by_name() {
         let known = Versions::new(1, 3);
         assert_eq!([1, 2, 3].map(|version| known.check(version)), [Ok(()); 3]);
-        let says = |known: Versions, found| known.check(found).unwrap_err().to_string();
-        assert_eq!(says(known, 4), "format 4, this program reads 1 to 3; use a newer flexlog");
-        assert_eq!(says(Versions::new(5, 5), 4), "format 4, this program reads 5; use the flexlog that wrote it");
+        let error_text = |known: Versions, found| known.check(found).unwrap_err().to_string();
+        assert_eq!(error_text(known, 4), "format 4, this program reads 1 to 3; use a newer flexlog");
+        assert_eq!(error_text(Versions::new(5, 5), 4), "format 4, this program reads 5; use the flexlog that wrote it");
     }
 
     #[test]
-    fn the_newest_that_both_know_is_common() {
+    fn common_version_is_the_newest_shared_one() {
         let common = |a: (u32, u32), b: (u32, u32)| Versions::new(a.0, a.1).common(Versions::new(b.0, b.1));
         assert_eq!(common((1, 1), (1, 2)), Some(1));
         assert_eq!(common((1, 4), (2, 3)), Some(3));

@@ -1,16 +1,16 @@
-//! Requests about a color as a whole: what it holds, and that it be deleted.
+//! Requests about a whole color: statistics and deletion.
 //!
-//! Programs match on all kinds of requests, so these travel as a [`Request::Aux`](super::Request::Aux) about a number that no record
-//! has. A node that does not know them takes them for such a value, and sends that back.
+//! The request enum is exhaustive, so these travel as a [`Request::Aux`](super::Request::Aux) with a reserved number.
+//! An older node treats them as auxiliary data, and echoes the value.
 
 use super::Failure;
 use crate::ids::{Color, SeqNum};
 use crate::record::{Record, UnixNanos};
 
-/// Asks what a shard holds of a color. It reads, and changes nothing. Answered by a [`StatsReport`].
+/// Requests a color's statistics on one shard. It is read-only, and answered by a [`StatsReport`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StatsQuery {
-    /// The log.
+    /// The color.
     pub color: Color,
     /// Exclusive: records from here on need not be counted, nor those from the tail on.
     pub upto: SeqNum,
@@ -19,16 +19,16 @@ pub struct StatsQuery {
 /// The answer to a [`StatsQuery`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StatsReport {
-    /// All that a reader of the shard would get, up to the query's bound at least.
+    /// The totals of the shard's readable records, at least up to the query's bound.
     Counted(Tally),
-    /// Some more records were counted, and others are left: ask again with this bound, which new appends do not move.
+    /// Counting is incomplete. Repeat the query with this bound, which new appends do not move.
     Counting(SeqNum),
 }
 
 /// A sum over records of one color.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
-    /// How many they are.
+    /// The number of records.
     pub records: u64,
     /// Bytes of their payloads.
     pub bytes: u64,
@@ -39,14 +39,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Of one record.
+    /// The tally of one record.
     #[must_use]
     pub fn of(number: SeqNum, record: &Record) -> Self {
         let end = Some((number, record.attributes().time));
         Self { records: 1, bytes: record.payload().len() as u64, first: end, last: end }
     }
 
-    /// Of the records of both, which have none in common.
+    /// Adds the tallies of two disjoint sets of records.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -58,12 +58,13 @@ impl Tally {
     }
 }
 
-/// Deletes a color, and the color of its cursors. Answered by [`Answer::Noted`](super::Answer::Noted), also if it was deleted before.
+/// Deletes a color, and the color of its cursors. Answered by [`Answer::Noted`](super::Answer::Noted), also if it was
+/// deleted before.
 ///
 /// It names the id, so a retry does not hit a newer color of the same name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeleteColor {
-    /// The log.
+    /// The color.
     pub color: Color,
 }
 
@@ -87,7 +88,7 @@ impl Failure {
         matches!(self, Self::Unreadable(text) if text.starts_with(Self::UNKNOWN_POSITION))
     }
 
-    /// What those are told who hold a color that was deleted.
+    /// The failure of a request for a deleted color.
     #[must_use]
     pub fn deleted(color: Color) -> Self {
         Self::NoSuchColor(format!(

@@ -1,16 +1,16 @@
-//! How a process and its cluster are, human-readable: what [`super::Answer::Status`] carries.
+//! The status of a process and its cluster, as carried by [`super::Answer::Status`].
 
 use crate::ids::{ClusterId, Epoch, Lsn, Position, ReplicaId, ShardId, View};
 use crate::peer::{Child, Peer};
 
-/// How a process is, and the cluster as far as it knows.
+/// The status of a process, and its knowledge of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node's version.
     pub version: String,
-    /// Where its data is.
+    /// Its data folder.
     pub directory: String,
     /// Time since it started, in microseconds.
     pub uptime_micros: u64,
@@ -24,17 +24,17 @@ pub struct Status {
     pub shards: Vec<ShardStatus>,
     /// The name of the process in the topology; that of the only position where there is one process.
     pub process: String,
-    /// The position that it holds or is about to.
+    /// The position that it holds or is about to hold.
     pub position: Option<PositionStatus>,
     /// Its links to other processes that it has sent anything to.
     pub links: Vec<LinkStatus>,
-    /// What the cluster is made of.
+    /// The cluster's topology.
     pub tree: TreeInfo,
-    /// Human-readable warnings of what will soon stop something: certificates that expire soon.
+    /// Human-readable warnings of upcoming failures, such as certificates that expire soon.
     pub warnings: Vec<String>,
 }
 
-/// How a position is, as its process sees it.
+/// The status of a position, as its process sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PositionStatus {
     /// The position.
@@ -43,42 +43,42 @@ pub struct PositionStatus {
     pub name: String,
     /// The epoch in which it is held; 0 before the first claim of this process.
     pub epoch: Epoch,
-    /// Whether it numbers, and every shard that it leads takes appends.
+    /// Set if it grants numbers and all of its shards accept appends.
     pub serving: bool,
-    /// Those below that have not reported yet.
+    /// The children that have not reported yet.
     pub awaited: Vec<Child>,
     /// The epoch of the position above, once that has sealed this one; the root has none.
     pub parent_epoch: Option<Epoch>,
-    /// Colors that it counts for and that have numbers.
+    /// The colors that it owns and that have numbers.
     pub colors: u64,
     /// Numbers of these colors granted since the process started.
     pub granted: u64,
     /// Requests that the position above has not answered yet.
     pub under_way: u64,
-    /// Messages since the claim that changed nothing: of another incarnation, or out of turn.
+    /// Messages ignored since the claim, because they were out of order or from another incarnation.
     pub ignored: u64,
     /// Whether the process waits for another one that holds the position.
     pub standby: bool,
 }
 
-/// How a link of a process to another one is.
+/// The status of a link to another process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
     /// The other end.
     pub peer: Peer,
-    /// Where it is.
+    /// The peer's address.
     pub address: String,
-    /// `None` when there is a connection; else why not, human-readable.
+    /// The human-readable reason why the link is down; `None` while it is connected.
     pub down: Option<String>,
     /// Bytes that the other end has not acknowledged.
     pub queued_bytes: u64,
 }
 
-/// The cluster as its metadata has it.
+/// The cluster's topology according to the metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TreeInfo {
-    /// Why the metadata was not to be had: then the rest is as the process knew it last, and there is no number of
-    /// colors.
+    /// The reason why the metadata is unavailable. If set, the other fields are the process's last copy, and the number
+    /// of colors is unknown.
     pub stale: Option<String>,
     /// All positions, in ascending order.
     pub positions: Vec<PositionInfo>,
@@ -86,7 +86,7 @@ pub struct TreeInfo {
     pub shards: Vec<ShardPlace>,
 }
 
-/// A position, as the metadata has it.
+/// A position according to the metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PositionInfo {
     /// The position.
@@ -95,17 +95,18 @@ pub struct PositionInfo {
     pub name: String,
     /// The position above; `None` at the root.
     pub parent: Option<Position>,
-    /// Where its first process listens. Empty where everything is in one process.
+    /// The address of its first process. Empty in a single-process cluster.
     pub address: String,
     /// The epoch of the last claim; 0 before the first.
     pub epoch: Epoch,
-    /// Where the process of the last claim listens. Empty before the first, and where everything is in one process.
+    /// The address of the process that made the last claim. Empty before the first claim, and in a single-process
+    /// cluster.
     pub holder: String,
-    /// Where its standbys listen, as the topology of the process that was asked has it.
+    /// The addresses of its standbys, according to the answering process's topology.
     pub standbys: Vec<String>,
 }
 
-/// A shard, as the metadata has it.
+/// A shard according to the metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardPlace {
     /// The shard.
@@ -120,23 +121,23 @@ pub struct ShardPlace {
     pub replicas: Vec<ReplicaInfo>,
 }
 
-/// A replica, as the metadata has it.
+/// A replica according to the metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaInfo {
     /// The replica.
     pub replica: ReplicaId,
-    /// Where its process listens. Empty where everything is in one process.
+    /// The address of its process. Empty in a single-process cluster.
     pub address: String,
 }
 
-/// How a shard is, as its leader sees it.
+/// The status of a shard, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
     /// The epoch of its leader.
     pub epoch: Epoch,
-    /// Which view is in force.
+    /// The number of the current view.
     pub view: u32,
     /// `recovering`, `serving` or `stopped: why`.
     pub state: String,
@@ -146,22 +147,22 @@ pub struct ShardStatus {
     pub commit: Lsn,
     /// Open sessions.
     pub sessions: u64,
-    /// Of [`MAX_TAG_TAILS`](crate::limits::MAX_TAG_TAILS) places for tags, those that are taken, as a member knows it.
+    /// The tag slots in use, out of [`MAX_TAG_TAILS`](crate::limits::MAX_TAG_TAILS), according to a member.
     pub tags: u64,
     /// Its members.
     pub replicas: Vec<ReplicaStatus>,
 }
 
-/// How a replica is.
+/// The status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaStatus {
     /// The replica.
     pub replica: ReplicaId,
-    /// `ok`, or why it takes nothing.
+    /// `ok`, or the reason why it refuses writes.
     pub state: String,
     /// Its folder.
     pub path: String,
-    /// What its device is and promises.
+    /// A description of its device and that device's durability.
     pub device: String,
     /// Bytes of segments in use.
     pub used_bytes: u64,
@@ -173,31 +174,31 @@ pub struct ReplicaStatus {
     pub staged: u64,
     /// Bytes of memory that its indexes take.
     pub index_bytes: u64,
-    /// How often its store was opened.
+    /// The number of times that its store was opened.
     pub opened: u64,
     /// SSD files that older records moved to.
     pub ssd_files: u64,
     /// Bytes that they take.
     pub ssd_bytes: u64,
-    /// Records in them, trimmed ones whose space was not given back yet included.
+    /// Records in these files, including trimmed ones whose space is not yet reclaimed.
     pub ssd_records: u64,
     /// Records that were found damaged since the process started.
     pub damaged: u64,
-    /// Those that were written again, as another replica has them.
+    /// Damaged records that were repaired from another replica.
     pub repaired: u64,
-    /// Those that no other replica had whole.
+    /// Damaged records of which no other replica had an intact copy.
     pub lost: u64,
-    /// Bytes of records that were read to find damage.
+    /// Bytes of records that the scrubber has read.
     pub scrubbed_bytes: u64,
-    /// How often all were.
+    /// Completed scrub passes.
     pub scrub_passes: u64,
-    /// For how many seconds that is over; 0 where it never was.
+    /// Seconds since the last scrub pass ended; 0 if none has.
     pub scrub_ended_secs: u64,
-    /// Bytes of appends that there is about room for, SSD files included.
+    /// The approximate space left for appends in bytes, SSD files included.
     pub left_bytes: u64,
-    /// Whether it refuses appends for want of room.
+    /// Set if it refuses appends for lack of space.
     pub full: bool,
-    /// Where it does, or is about to: what is the matter, and what to do.
+    /// If it is full or nearly so: the cause and a next step.
     pub shortage: String,
 }
 

@@ -1,8 +1,8 @@
-//! What a record may carry beside its tags and payload: a time and a trace context.
+//! A record's optional attributes: a time and a trace context.
 //!
-//! Attributes are no part of a record's identity. Its checksum, its length, equality and an append's digest are the same with them
-//! and without, so programs that do not know them pass them by and agree on all else. The *full checksum* covers them: it goes on
-//! from the record's own over their encoded form, and so binds them to their record.
+//! Attributes are not part of a record's identity. They affect neither its checksum, length and equality nor an
+//! append's digest, so older programs can ignore them and still agree on everything else. The *full checksum* continues
+//! the record's checksum over the encoded attributes, which binds them to their record.
 //!
 //! ```text
 //! flags            1 byte     0x80, + 1 with a time, + 2 with a trace context
@@ -26,14 +26,14 @@ const TRACE: u8 = 2;
 pub struct UnixNanos(pub NonZeroU64);
 
 impl UnixNanos {
-    /// From how it is stored and sent: 0 is none.
+    /// Decodes the stored and sent form, in which 0 means no time.
     #[must_use]
     #[inline]
     pub fn from_raw(raw: u64) -> Option<Self> {
         NonZeroU64::new(raw).map(Self)
     }
 
-    /// As it is stored and sent.
+    /// Returns the stored and sent form.
     #[must_use]
     #[inline]
     pub fn to_raw(time: Option<Self>) -> u64 {
@@ -99,15 +99,16 @@ impl Attributes {
         }
     }
 
-    /// From all of the encoded form. `None`: it is none.
+    /// Decodes a complete encoded form. Returns `None` if it is invalid.
     #[must_use]
     #[inline]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut attributes = Self::default();
         let Some((flags, mut rest)) = bytes.split_first() else { return Some(attributes) };
         if flags & TIME != 0 {
-            let (time, behind) = rest.split_first_chunk()?;
-            (attributes.time, rest) = (Some(UnixNanos::from_raw(u64::from_le_bytes(*time))?), behind);
+            let (time, after_time) = rest.split_first_chunk()?;
+            attributes.time = Some(UnixNanos::from_raw(u64::from_le_bytes(*time))?);
+            rest = after_time;
         }
         if flags & TRACE != 0 {
             attributes.trace = Some(Box::new(TraceContext::from_bytes(rest)?));
@@ -115,7 +116,7 @@ impl Attributes {
         (len_of(*flags) == bytes.len()).then_some(attributes)
     }
 
-    /// A stored record in two: the encoded form of its attributes, and its own.
+    /// Splits a stored record into its encoded attributes and its own encoded form.
     #[must_use]
     #[inline]
     pub fn split(stored: &[u8]) -> (&[u8], &[u8]) {
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn they_come_back_and_each_flipped_bit_shows() {
+    fn attributes_round_trip_and_bit_flips_are_detected() {
         for attributes in all() {
             let record = Record::new("payload").unwrap().with_attributes(attributes.clone());
             let mut bytes = stored(&record);
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_another_record_are_refused() {
+    fn attributes_of_another_record_are_refused() {
         let [.., both] = all();
         let full_crc = Record::new("one").unwrap().with_attributes(both.clone()).full_crc();
         let check =
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_no_part_of_the_identity() {
+    fn attributes_do_not_affect_identity() {
         let tags = vec![Tag::new("t").unwrap()];
         let plain = Record::with_tags("payload", tags.clone()).unwrap();
         let digest =

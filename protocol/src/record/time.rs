@@ -1,4 +1,4 @@
-//! A record's time in the type that programs use. Nothing here reads a clock.
+//! Converts a record's time to and from `SystemTime`. Nothing here reads a clock.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, SystemTime};
@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::{Record, UnixNanos};
 
 impl From<SystemTime> for UnixNanos {
-    /// The nearest that there is.
+    /// Clamps the time to the representable range.
     fn from(time: SystemTime) -> Self {
         let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
         Self(NonZeroU64::new(u64::try_from(nanos).unwrap_or(u64::MAX)).unwrap_or(NonZeroU64::MIN))
@@ -20,8 +20,8 @@ impl From<UnixNanos> for SystemTime {
 }
 
 impl Record {
-    /// When it was submitted, by its writer's clock; or what the writer gave as its time. Times order nothing: a later record may
-    /// have an earlier one.
+    /// The submission time by the writer's clock, or the time that the writer set. Times imply no order: a later record
+    /// may have an earlier time.
     ///
     /// `None` before it is appended, and where its writer or the replica that kept it was of a release without times.
     #[must_use]
@@ -29,7 +29,7 @@ impl Record {
         self.attributes().time.map(SystemTime::from)
     }
 
-    /// The same with this time, which an append keeps. One outside the years 1970 to 2554 becomes the nearest within them.
+    /// Sets the time, which an append preserves. It is clamped to the years 1970 to 2554.
     #[must_use]
     pub fn with_time(mut self, time: SystemTime) -> Self {
         self.change_attributes(|attributes| attributes.time = Some(time.into()));

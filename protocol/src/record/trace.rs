@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A `traceparent`: the trace, and the span in it that appended a record. It is parsed from the header's text, and displayed as
-/// that. Vendors' `tracestate` is no part of it.
+/// A `traceparent`: the trace, and the span in it that appended a record. It is parsed from the header's text, and
+/// displayed as that. Vendors' `tracestate` is no part of it.
 ///
 /// ```
 /// use flexlog_protocol::TraceContext;
@@ -20,7 +20,7 @@ pub struct TraceContext {
     flags: u8,
 }
 
-/// The text is no `traceparent`. It is not quoted, since it may be of any length.
+/// The text is not a valid `traceparent`. The error does not quote it, since it may be of any length.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a W3C traceparent: write 00-TRACE-SPAN-FLAGS, with 32, 16 and 2 lowercase hex digits, and ids that are not all zeros"
@@ -117,7 +117,7 @@ mod tests {
     const HEADER: &str = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_header_comes_back_from_text_and_from_bytes() {
+    fn header_round_trips_through_text_and_bytes() {
         let context: TraceContext = HEADER.parse().unwrap();
         assert_eq!(context.to_string(), HEADER);
         assert_eq!((context.trace_id()[0], context.parent_id()[7], context.flags()), (0x0a, 0xb7, 1));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_standard_calls_invalid_is_refused() {
+    fn invalid_headers_are_refused() {
         for text in [
             String::new(),
             HEADER.to_uppercase(),
