@@ -234,7 +234,7 @@ macro_rules! accessors {
                 }
             }
 
-            /// The id of the color that the request refers to. `None` for appends.
+            /// The color that the request names by id, if any. Always `None` for appends.
             #[must_use]
             pub fn color(&self) -> Option<Color> {
                 match self {

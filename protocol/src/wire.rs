@@ -1,16 +1,14 @@
-//! How messages look on the wire.
+//! The wire encoding of all messages.
 //!
-//! The published form is `proto/flexlog/v1/client.proto`, and `node.proto` beside it for what processes of a cluster
-//! say to each other: a frame is a little-endian u32 with the length of what follows, then one `Hello`, `Welcome`,
-//! `Requests` or `Answers`. This module turns the types of [`crate::api`] and [`crate::peer`] into frames and back, by
-//! one table for both directions of each (`convert`); only appends are written by hand. It relies on nothing but the
-//! vocabulary, does no input or output, and promises two things: what it encodes decodes to the same value, and what it
-//! decodes keeps the bounds on its own size and shape, with the checksum of every record verified. Anything else is a
-//! [`WireError`] that says what is wrong.
+//! The schema is `proto/flexlog/v1/client.proto`, with `node.proto` for messages between servers. A frame is a
+//! little-endian u32 length, followed by one `Hello`, `Welcome`, `Requests` or `Answers`. This module converts between
+//! frames and the types of [`crate::api`] and [`crate::peer`], with one table for both directions of each type
+//! (`convert`). Only appends and deliveries are encoded by hand. It does no I/O, and guarantees that every encoded
+//! value decodes to itself, and that every decoded value is within its bounds and has verified record checksums.
+//! Anything else is a [`WireError`].
 //!
-//! Payload bytes are copied once on the way out, into the frame, and not at all on the way in: a decoded payload is a
-//! part of the frame it came in. A small payload that is kept for long keeps the block that it was read in, up to 64
-//! KiB; copy it if that matters.
+//! Payloads are copied once when encoded, and never when decoded: a decoded payload is a slice of its frame. So a
+//! small, long-lived payload keeps its read buffer of up to 64 KiB alive. Copy it if that matters.
 
 #[macro_use]
 mod convert;
@@ -42,9 +40,9 @@ pub(crate) use hello::{decode_keyed_hello, encode_keyed_hello};
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
 
-/// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the
-/// peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). What only some of them have is sent where
-/// that one has it.
+/// The protocol versions that this crate supports. A connection uses the newest that both sides support, which is in
+/// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that
+/// version has it.
 pub const VERSIONS: Versions = Versions::new(5, crate::transfer::WIRE_VERSION);
 /// The newest of them.
 pub const VERSION: u32 = VERSIONS.newest;
@@ -56,46 +54,45 @@ pub const TARGET_FRAME_BYTES: usize = 256 << 10;
 pub const MAX_MESSAGES_PER_FRAME: usize = 16_384;
 /// The longest frame before the handshake is done.
 pub const MAX_HANDSHAKE_BYTES: usize = 4096;
-/// The largest seq and low mark of a session. No session gets there; sums with it do not overflow.
+/// The largest seq and low mark of a session. It is unreachable in practice, and leaves headroom against overflow.
 pub const MAX_SEQ: u64 = u64::MAX >> 1;
 /// The most members of a view that is decoded. It only bounds memory: a cluster's views are held to
 /// [`MAX_VIEW_MEMBERS`](crate::limits::MAX_VIEW_MEMBERS) where they are made.
 pub const MAX_MEMBERS: usize = 64;
 const _: () = assert!(crate::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
-/// What the generated code of the published protocol is called here. `cargo test -p flexlog-ci generated` writes
-/// it, and fails when it was not what `proto` says.
+/// The code generated from `proto`. `cargo test -p flexlog-ci generated` rewrites it, and fails if it was out of date.
 pub(crate) mod proto {
-    // `Requests` and `Answers` are taken apart by hand, message by message.
+    // `Requests` and `Answers` are parsed by hand, message by message.
     #![allow(missing_docs, unused_qualifications, dead_code, clippy::pedantic)]
     include!("wire/flexlog.v1.rs");
 }
 
-/// What the other side sent is not the protocol, or what was to be sent does not fit into it.
+/// The peer violated the protocol, or an outgoing message cannot be encoded.
 ///
-/// After one of these the connection is of no use: the place of the next frame is not known for sure.
+/// The connection must be closed afterwards, since the next frame boundary is uncertain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// A frame's header says more than the limit.
+    /// A frame's header announces more than the limit.
     #[error("a frame of {bytes} bytes was announced, the limit is {limit}: is the other side FlexLog?")]
     FrameTooLarge {
-        /// As announced.
+        /// The announced length.
         bytes: usize,
-        /// What is allowed here.
+        /// The limit in force.
         limit: usize,
     },
     /// The connection ended inside a frame.
     #[error("the connection ended inside a frame, after {got} of {want} bytes")]
     Truncated {
-        /// Bytes that came.
+        /// The bytes received.
         got: usize,
         /// Bytes of the frame, its header included.
         want: usize,
     },
-    /// The bytes are not the protobuf message that belongs here.
+    /// The bytes are not the expected protobuf message.
     #[error("not a FlexLog message: {0}")]
     NotProtobuf(String),
-    /// The message lacks something or has something that it cannot have.
+    /// The message lacks a required field or has an invalid value.
     #[error("malformed message: {0}")]
     Malformed(&'static str),
     /// A record or an append breaks a bound, or is damaged.
@@ -117,25 +114,25 @@ impl From<prost::DecodeError> for WireError {
     }
 }
 
-/// What travels in one direction of a connection.
+/// A message type for one direction of a connection.
 pub trait Message: Sized + Send + 'static {
-    /// Puts the messages, as one or several whole frames, at the end of `out`.
+    /// Appends the messages to `out`, as one or more whole frames.
     ///
     /// # Errors
-    /// `MessageTooLarge`; `out` is then as it was.
+    /// `MessageTooLarge`. `out` is then unchanged.
     fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError>;
 
-    /// Puts the messages of one frame, its header taken off, at the end of `into`.
+    /// Decodes one frame without its header, and appends its messages to `into`.
     ///
     /// # Errors
-    /// Everything that [`WireError`] names but `FrameTooLarge` and `MessageTooLarge`.
+    /// Any [`WireError`] except `FrameTooLarge` and `MessageTooLarge`.
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError>;
 }
 
-/// Takes one frame, its header off, from the front of `buffer`; `None` while it is not there as a whole.
+/// Removes one frame from the front of `buffer`, and returns it without its header. `None` while it is incomplete.
 ///
 /// # Errors
-/// `FrameTooLarge` when the header says more than `limit`, before any byte of the frame is needed.
+/// `FrameTooLarge` as soon as the header announces more than `limit`.
 pub fn split_frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, WireError> {
     let Some(bytes) = announced(buffer) else { return Ok(None) };
     if bytes > limit {
@@ -157,7 +154,7 @@ pub fn announced(buffer: &[u8]) -> Option<usize> {
 /// [`Message::encode`] for a protocol whose frames are a `repeated` field 1 of the messages that `to_proto` makes.
 ///
 /// # Errors
-/// `MessageTooLarge`, and those of `to_proto`; `out` is then as it was.
+/// `MessageTooLarge`, and the errors of `to_proto`. `out` is then unchanged.
 pub fn encode_frames<M, P: prost::Message>(
     batch: &[M],
     out: &mut BytesMut,
@@ -172,7 +169,8 @@ pub fn encode_frames<M, P: prost::Message>(
     Ok(())
 }
 
-/// Calls `each` with the bytes of every message of a frame, its `repeated` field 1, and refuses more than `limit` of them.
+/// Calls `each` with the bytes of every message of a frame, its `repeated` field 1, and refuses more than `limit` of
+/// them.
 #[inline]
 fn for_each_message(
     frame: &[u8],
@@ -194,9 +192,9 @@ fn for_each_message(
 /// Puts messages, each a `repeated` field 1, into frames at the end of a buffer.
 struct Frames<'a> {
     out: &'a mut BytesMut,
-    /// Where `out` ended before; it is cut there when something fails.
+    /// The initial length of `out`, to which it is truncated on failure.
     before: usize,
-    /// Where the open frame begins, and how many messages it has.
+    /// The start offset and the message count of the open frame.
     open: Option<(usize, usize)>,
 }
 
@@ -210,7 +208,7 @@ impl<'a> Frames<'a> {
         self.message(message.encoded_len(), |out| message.encode_raw(out))
     }
 
-    /// A message whose encoding, `len` bytes, `write` puts at the end of the buffer.
+    /// Adds a message of `len` bytes, which `write` appends to the buffer.
     fn message(&mut self, len: usize, write: impl FnOnce(&mut BytesMut)) -> Result<(), WireError> {
         let with_key = scan::field_bytes_len(len);
         if with_key > MAX_FRAME_BYTES {
@@ -237,7 +235,7 @@ impl<'a> Frames<'a> {
         Ok(())
     }
 
-    /// Takes back all that was written.
+    /// Removes everything written so far.
     fn discard(&mut self) {
         self.out.truncate(self.before);
         self.open = None;

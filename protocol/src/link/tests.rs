@@ -1,11 +1,11 @@
-//! A stream over a network that fails: each message once and in order, or the sender is told.
+//! Over a faulty network, a stream delivers each message once and in order, or reports the loss to its sender.
 
 use bytes::BufMut as _;
 use proptest::prelude::*;
 
 use super::*;
 
-/// What a test sends: which life of the sender, which stream of that life, which place in it.
+/// A test message's identity: the sender's incarnation, the stream, and the index in the stream.
 type Mark = (u32, u32, u32);
 
 fn put(mark: Mark, len: usize, out: &mut BytesMut) {
@@ -36,7 +36,7 @@ struct World {
     /// The next message.
     mark: Mark,
     incoming: Incoming,
-    /// What the present life of the receiver got.
+    /// The messages that the receiver's current incarnation has received.
     got: Vec<Mark>,
     connected: bool,
     via: Option<Via>,
@@ -65,8 +65,8 @@ impl World {
         Uuid::from_u128(self.uuids)
     }
 
-    /// The sender is told that its stream is lost.
-    fn told(&mut self) {
+    /// Handles the report that the sender's stream is lost.
+    fn on_loss(&mut self) {
         let stream = self.uuid();
         self.outgoing.restart(stream);
         self.mark = (self.mark.0, self.mark.1 + 1, 0);
@@ -77,7 +77,7 @@ impl World {
         self.mark.2 += 1;
         if self.outgoing.send(|out| put(mark, len, out)).is_err() {
             self.cut();
-            self.told();
+            self.on_loss();
         }
     }
 
@@ -112,7 +112,7 @@ impl World {
             }
             Some(LinkFrame::Data(parcel)) => match self.incoming.data(self.via.unwrap(), parcel) {
                 Ok(bytes) => self.got.extend(bytes.map(|bytes| marks(&bytes)).unwrap_or_default()),
-                // Forgotten under way.
+                // The receiver has forgotten the stream meanwhile.
                 Err(LinkError::Superseded) => self.cut(),
                 Err(error) => panic!("{error}"),
             },
@@ -120,13 +120,13 @@ impl World {
         }
     }
 
-    fn hear(&mut self) {
+    fn receive_reply(&mut self) {
         match self.back.pop_front() {
             None => {}
             Some(LinkFrame::Welcome { process, next }) => {
                 let welcomed = self.outgoing.welcomed(process, next);
                 if welcomed == Welcomed::Restarted {
-                    self.told();
+                    self.on_loss();
                     let open = self.outgoing.open(self.sender, "replica 1");
                     self.there.push_back(open);
                 }
@@ -153,7 +153,7 @@ impl World {
             Step::Cut => self.cut(),
             Step::Write => self.write(),
             Step::Receive => self.receive(),
-            Step::Hear => self.hear(),
+            Step::ReceiveReply => self.receive_reply(),
             Step::Ack => self.ack(),
             Step::Forget => {
                 if let Some(via) = self.via {
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Within a life of the receiver: every stream from its first message on, without a gap, none twice.
+    /// Checks that one incarnation of the receiver gets each stream from its start, without gaps or duplicates.
     fn check(&self) {
         let mut last: Option<Mark> = None;
         for mark in &self.got {
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// The network is well again: everything of the last stream arrives.
+    /// Heals the network, and checks that all of the last stream arrives.
     fn settle(&mut self) {
         self.connect();
         while !self.there.is_empty() || !self.back.is_empty() || self.outgoing.unacked_bytes() > 0 {
@@ -200,7 +200,7 @@ impl World {
             }
             self.ack();
             while !self.back.is_empty() {
-                self.hear();
+                self.receive_reply();
             }
             if !self.connected {
                 self.connect();
@@ -220,7 +220,7 @@ enum Step {
     Cut,
     Write,
     Receive,
-    Hear,
+    ReceiveReply,
     Ack,
     Forget,
     RestartReceiver,
@@ -235,7 +235,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Cut),
         16 => Just(Step::Write),
         24 => Just(Step::Receive),
-        12 => Just(Step::Hear),
+        12 => Just(Step::ReceiveReply),
         8 => Just(Step::Ack),
         1 => Just(Step::Forget),
         1 => Just(Step::RestartReceiver),
@@ -259,17 +259,17 @@ proptest! {
     }
 }
 
-/// A connection with a welcome, its first bytes under way.
+/// A welcomed connection with its first bytes in flight.
 fn connected() -> World {
     let mut world = World::new();
     world.connect();
     world.receive();
-    world.hear();
+    world.receive_reply();
     world
 }
 
 #[test]
-fn without_a_restart_nobody_is_told_of_a_loss() {
+fn no_loss_is_reported_without_a_restart() {
     let mut world = connected();
     for i in 0..100 {
         world.send(10 * i);
@@ -280,7 +280,7 @@ fn without_a_restart_nobody_is_told_of_a_loss() {
         if i % 10 == 9 {
             world.connect();
             world.receive();
-            world.hear();
+            world.receive_reply();
         }
     }
     world.settle();
@@ -288,7 +288,7 @@ fn without_a_restart_nobody_is_told_of_a_loss() {
 }
 
 #[test]
-fn what_waits_together_goes_in_one_parcel() {
+fn queued_messages_share_a_parcel() {
     let mut world = connected();
     for _ in 0..50 {
         world.send(20);
@@ -302,7 +302,7 @@ fn what_waits_together_goes_in_one_parcel() {
 }
 
 #[test]
-fn a_large_message_is_cut_and_put_together() {
+fn large_message_is_split_and_reassembled() {
     let mut world = connected();
     world.send(5);
     world.send(3_000_000);
@@ -324,7 +324,7 @@ fn a_large_message_is_cut_and_put_together() {
     assert!(world.incoming.ack_is_due(world.via.unwrap()));
     world.ack();
     assert!(!world.incoming.ack_is_due(world.via.unwrap()));
-    world.hear();
+    world.receive_reply();
     assert_eq!(world.outgoing.unacked_bytes(), 0);
 }
 
@@ -341,7 +341,7 @@ fn another_process_at_the_other_end_is_a_loss_even_if_nothing_waits() {
 }
 
 #[test]
-fn a_stream_that_was_begun_and_forgotten_does_not_come_twice() {
+fn forgotten_stream_is_not_delivered_twice() {
     // The acknowledgement is lost, so the sender does not know that anything arrived.
     let mut world = connected();
     world.send(1);
@@ -350,20 +350,20 @@ fn a_stream_that_was_begun_and_forgotten_does_not_come_twice() {
     world.step(&Step::Forget);
     world.connect();
     world.receive();
-    world.hear();
+    world.receive_reply();
     assert_eq!(world.mark, (0, 1, 0), "the sender is told");
     world.settle();
     assert_eq!(world.got, [(0, 0, 0)]);
 }
 
 #[test]
-fn too_much_that_waits_is_told_and_dropped() {
+fn overflow_is_reported_and_drops_the_queue() {
     let mut outgoing = Outgoing::new(Uuid::from_u128(1));
     let mib = |out: &mut BytesMut| out.put_bytes(7, 1 << 20);
     for _ in 0..64 {
         outgoing.send(mib).unwrap();
     }
-    // Bulk is counted for itself.
+    // Bulk messages have a separate limit.
     outgoing.send(|out| out.put_bytes(7, BULK_BYTES + 1)).unwrap();
     assert_eq!(outgoing.unacked_bytes(), MAX_UNACKED_BYTES + BULK_BYTES + 1);
     let bytes = MAX_UNACKED_BYTES + BULK_BYTES + 2;
@@ -390,7 +390,7 @@ fn a_newer_connection_supersedes_the_older_one() {
     let parcel = |seq| Parcel { seq, more: false, content: Bytes::from_static(b"x") };
     let (old, _, superseded) = incoming.open(sender, stream, "position 0", None).unwrap();
     assert_eq!(superseded, None);
-    // Another one who is addressed here has a stream of its own.
+    // Another addressee in this process has its own stream.
     let (other, _, superseded) = incoming.open(sender, Uuid::from_u128(3), "position 1", None).unwrap();
     assert_eq!(superseded, None);
     incoming.data(old, parcel(0)).unwrap();
@@ -404,7 +404,7 @@ fn a_newer_connection_supersedes_the_older_one() {
 }
 
 #[test]
-fn streams_of_processes_that_are_gone_make_room() {
+fn disconnected_streams_are_evicted() {
     let mut incoming = Incoming::new(Uuid::from_u128(9));
     let mut open = |i: u128| incoming.open(Uuid::from_u128(i), Uuid::from_u128(i), "replica 1", None).map(|it| it.0);
     let vias: Vec<_> = (0..MAX_STREAMS as u128).map(|i| open(i).unwrap()).collect();

@@ -59,9 +59,9 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
             }
             count += 1;
         }
-        let (piece, behind) = records.split_at(count);
-        let end = behind.first().map(|(number, _)| *number);
-        rest = end.map(|_| behind);
+        let (piece, remainder) = records.split_at(count);
+        let end = remainder.first().map(|(number, _)| *number);
+        rest = end.map(|_| remainder);
         Some((piece, end.unwrap_or(upto)))
     })
 }

@@ -1,5 +1,5 @@
-//! Appends on the wire, by hand: they are the bulk of what a node reads, and building the generated types in between
-//! would cost as much as all the rest. The bounds hold while decoding, so a small frame cannot ask for much memory.
+//! A hand-written codec for appends. They are most of a node's input, and building the generated types would double the
+//! cost. Bounds are enforced during decoding, so a small frame cannot cause a large allocation.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::ids::{Color, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Token
 use crate::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAGS, TOKEN_WINDOW};
 use crate::record::{Append, Attributes, Condition, Record, RecordError, Tag, TraceContext, UnixNanos};
 
-/// Fields of a `Session`, inside the message.
+/// The encoded length of a `Session`'s fields.
 fn session_len(session: SessionId) -> usize {
     scan::field_varint_len(u64::from(session.epoch.0)) + scan::field_varint_len(session.lsn.0)
 }
@@ -36,7 +36,7 @@ pub(super) fn full_crc(record: &Record) -> u32 {
     if record.attributes().is_empty() { 0 } else { record.full_crc() }
 }
 
-/// A record with the attributes that these fields say.
+/// Adds the attributes from these fields to a record, and verifies the full checksum.
 #[inline]
 pub(super) fn with_attributes(record: Record, time: u64, trace: &[u8], full_crc: u32) -> Result<Record, WireError> {
     if time == 0 && trace.is_empty() && full_crc == 0 {
@@ -75,7 +75,7 @@ pub(super) fn put_record(record: &Record, out: &mut BytesMut) {
 
 const NO_DECISION: WireError = WireError::Malformed("a condition names no decision");
 
-/// What of a condition goes over the wire: its kind, number and tag.
+/// Returns the wire fields of a condition: kind, number and tag.
 pub(super) fn condition_parts(condition: &Guard) -> (u64, Option<SeqNum>, Cow<'_, [u8]>) {
     match condition {
         Guard::One(Condition::Tag { tag, last }) => (0, *last, Cow::Borrowed(tag.as_bytes())),
@@ -85,7 +85,7 @@ pub(super) fn condition_parts(condition: &Guard) -> (u64, Option<SeqNum>, Cow<'_
     }
 }
 
-/// The condition that has these parts.
+/// Builds a condition from its wire fields.
 pub(super) fn condition_of(kind: u64, number: Option<SeqNum>, tag: Bytes) -> Result<Guard, WireError> {
     match (kind, number) {
         (0, last) => Ok(Guard::One(Condition::Tag { tag: Tag::new(tag)?, last })),
@@ -108,13 +108,13 @@ fn condition_len(condition: &Guard) -> usize {
 }
 
 /// Bytes of a `OneAppend`.
-fn one_len(append: &Append) -> usize {
+fn append_len(append: &Append) -> usize {
     let records: usize = append.records().iter().map(|record| scan::field_bytes_len(record_len(record))).sum();
     let condition = append.guard().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
     scan::field_varint_len(append.token().seq) + scan::field_varint_len(append.color().0) + records + condition
 }
 
-fn put_one(append: &Append, out: &mut BytesMut) {
+fn put_append(append: &Append, out: &mut BytesMut) {
     scan::put_field_varint(out, 1, append.token().seq);
     scan::put_field_varint(out, 2, append.color().0);
     for record in append.records() {
@@ -135,7 +135,7 @@ fn put_one(append: &Append, out: &mut BytesMut) {
     }
 }
 
-/// A part of an `Append`: some of the appends under the same head.
+/// A part of an `Append` message: a subset of the appends, under the same header fields.
 pub(super) struct Part<'a> {
     head: &'a AppendRequest,
     appends: &'a [Arc<Append>],
@@ -147,22 +147,22 @@ pub(super) fn parts(request: &AppendRequest, target: usize) -> impl Iterator<Ite
     let mut rest = request.appends.as_slice();
     let mut first = true;
     std::iter::from_fn(move || {
-        // A request without appends still tells the low mark.
+        // A request without appends still carries the low mark.
         if rest.is_empty() && !first {
             return None;
         }
         first = false;
         let (mut count, mut bytes) = (0, 0);
         for append in rest {
-            let len = scan::field_bytes_len(one_len(append));
+            let len = scan::field_bytes_len(append_len(append));
             if count > 0 && bytes + len > target {
                 break;
             }
             count += 1;
             bytes += len;
         }
-        let (appends, behind) = rest.split_at(count);
-        rest = behind;
+        let (appends, remainder) = rest.split_at(count);
+        rest = remainder;
         Some(Part { head: request, appends, bytes })
     })
 }
@@ -196,8 +196,8 @@ impl Part<'_> {
             }
         }
         for append in self.appends {
-            scan::put_field_head(out, 5, one_len(append));
-            put_one(append, out);
+            scan::put_field_head(out, 5, append_len(append));
+            put_append(append, out);
         }
     }
 }
@@ -239,7 +239,7 @@ fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {
     condition_of(kind, number, scan::share(frame, tag))
 }
 
-fn one(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Result<Append, WireError> {
+fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Result<Append, WireError> {
     let mut fields = Fields::new(message);
     let (mut seq, mut color, mut guard) = (0, 0, None);
     let mut records = Vec::new();
@@ -252,7 +252,7 @@ fn one(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Res
                     return Err(RecordError::RecordCount { records: records.len() + 1 }.into());
                 }
                 if records.is_empty() {
-                    // Nearly always the only one.
+                    // Most appends have exactly one record.
                     records.reserve_exact(1);
                 }
                 records.push(record(frame, value.bytes()?)?);
@@ -278,7 +278,7 @@ fn session(message: &[u8]) -> Result<SessionId, WireError> {
     Ok(session)
 }
 
-/// The `Append` message in this part of the frame.
+/// Decodes the `Append` in `message`, which is a slice of `frame`.
 pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, WireError> {
     // The head may come after the appends: protobuf leaves the order of fields to the sender.
     let mut fields = Fields::new(message);
@@ -305,7 +305,7 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, Wir
     let mut fields = Fields::new(message);
     while let Some((field, value)) = fields.next()? {
         if field == 5 {
-            let append = one(frame, value.bytes()?, shard, session)?;
+            let append = decode_append(frame, value.bytes()?, shard, session)?;
             if appends.last().is_some_and(|last| last.token().seq >= append.token().seq) {
                 return Err(WireError::Malformed("the appends of a message are not in ascending order of their seqs"));
             }

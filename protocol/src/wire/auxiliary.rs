@@ -1,5 +1,5 @@
-//! What travels as the auxiliary value of a number that no record has: [`SpentTags`], [`PayloadFilter`], [`StagedQuery`] and
-//! [`StagedReport`]. Programs match on all kinds of requests and answers, so there can be no new ones.
+//! Messages that travel as the auxiliary value of a reserved number: [`SpentTags`], [`PayloadFilter`], [`StagedQuery`]
+//! and [`StagedReport`]. The request and answer enums are exhaustive, so they cannot gain variants.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -22,25 +22,25 @@ impl SpentTags {
         Request::Aux { id, color, number: Self::NUMBER, set: None }
     }
 
-    /// As the value beside a number.
+    /// Encodes it as an auxiliary value.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.to_wire().encode_to_vec().into()
     }
 
-    /// Reads what [`SpentTags::to_bytes`] gave.
+    /// Decodes the output of [`SpentTags::to_bytes`].
     ///
     /// # Errors
-    /// It is something else.
+    /// The bytes are not a valid encoding.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, WireError> {
         Self::from_wire(proto::SpentTags::decode(bytes)?)
     }
 }
 
 impl PayloadFilter {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 1);
-    /// The most tags of one.
+    /// The most tags in a filter.
     pub const MAX_TAGS: usize = 32;
 
     /// The request that carries it. No answer is awaited.
@@ -51,7 +51,7 @@ impl PayloadFilter {
         Request::Aux { id: 0, color, number: Self::NUMBER, set: Some(filter.encode_to_vec().into()) }
     }
 
-    /// The filter that a request carries, if it does.
+    /// Decodes the filter from a request, if that carries one.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { id: 0, number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
@@ -64,9 +64,9 @@ impl PayloadFilter {
 wire! { StagedQuery { shard, session, seqs } }
 
 impl StagedQuery {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 2);
-    /// The most seqs of one: so many fit into a value beside a record.
+    /// The most seqs in a query, so that it fits into an auxiliary value.
     pub const MAX_SEQS: usize = 400;
 
     /// The request that carries it, with the color of one of the appends. No answer is awaited.
@@ -75,7 +75,7 @@ impl StagedQuery {
         Request::Aux { id: 0, color, number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
     }
 
-    /// The query that a request carries, if it does.
+    /// Decodes the query from a request, if that carries one.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { id: 0, number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
@@ -86,7 +86,7 @@ impl StagedQuery {
 wire! { StagedReport { shard, session, seqs, members, view } }
 
 impl StagedReport {
-    /// The id of its answer. Not that of the query, which a node that does not know it sends back.
+    /// The id of its answer. It differs from the query's id, because an older node echoes the query.
     const ID: RequestId = RequestId::MAX;
 
     /// The answer that carries it.
@@ -95,7 +95,7 @@ impl StagedReport {
         Answer::Aux { id: Self::ID, value: Some(self.to_wire().encode_to_vec().into()) }
     }
 
-    /// The report that an answer carries, if it does.
+    /// Decodes the report from an answer, if that carries one.
     #[must_use]
     pub fn of(answer: &Answer) -> Option<Self> {
         let Answer::Aux { id: Self::ID, value: Some(bytes) } = answer else { return None };
@@ -111,7 +111,7 @@ mod tests {
     use crate::wire::MAX_SEQ;
 
     #[test]
-    fn the_largest_query_fits_and_its_echo_is_no_report() {
+    fn largest_query_fits_and_its_echo_is_not_a_report() {
         let (shard, session) = (ShardId(u32::MAX), SessionId { epoch: Epoch(u32::MAX), lsn: Lsn(MAX_SEQ) });
         let query = StagedQuery { shard, session, seqs: vec![MAX_SEQ; StagedQuery::MAX_SEQS] };
         let request = query.to_request(Color(1));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn spent_tags_round_trip() {
         for tags in [vec![], vec![Tag::new("a").unwrap(), Tag::new(vec![0, 255]).unwrap()]] {
             let spent = SpentTags { point: SeqNum::from_raw(7), tags };
             assert_eq!(SpentTags::from_bytes(spent.to_bytes()).unwrap(), spent);

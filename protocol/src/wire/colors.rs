@@ -9,7 +9,7 @@ use crate::ids::SeqNum;
 use crate::record::UnixNanos;
 
 impl StatsQuery {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 3);
 
     /// The request that carries it.
@@ -19,7 +19,7 @@ impl StatsQuery {
         Request::Aux { id, color: self.color, number: Self::NUMBER, set: Some(query.encode_to_vec().into()) }
     }
 
-    /// The query that a request carries, if it does.
+    /// Decodes the query from a request, if that carries one.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { color, number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
@@ -57,9 +57,9 @@ impl StatsReport {
 }
 
 impl DeleteColor {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 4);
-    /// Its value: no other that somebody sets there deletes anything.
+    /// The required value, so that setting any other auxiliary value deletes nothing.
     const VALUE: &[u8] = b"delete this color";
 
     /// The request that carries it.
@@ -68,7 +68,7 @@ impl DeleteColor {
         Request::Aux { id, color: self.color, number: Self::NUMBER, set: Some(Bytes::from_static(Self::VALUE)) }
     }
 
-    /// The deletion that a request carries, if it does.
+    /// Decodes the deletion from a request, if that carries one.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { color, number: Self::NUMBER, set: Some(value), .. } = request else { return None };
@@ -82,7 +82,7 @@ mod tests {
     use crate::Color;
 
     #[test]
-    fn each_is_told_from_other_values_and_from_its_echo() {
+    fn messages_are_distinct_from_other_values_and_echoes() {
         let (query, deletion) = (StatsQuery { color: Color(7), upto: SeqNum::MAX }, DeleteColor { color: Color(7) });
         let other = Request::Aux { id: 1, color: Color(7), number: DeleteColor::NUMBER, set: Some("x".into()) };
         let requests = [query.to_request(1), deletion.to_request(1), other];

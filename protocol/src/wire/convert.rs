@@ -1,13 +1,13 @@
-//! Conversion between the vocabulary and the generated protobuf types, described once for both directions.
+//! Conversion between this crate's types and the generated protobuf types, declared once for both directions.
 //!
-//! The `proto` files say what the bytes are. A `wire!` table says which value is which message, and the compiler holds it
-//! against both types: a variant or a field that either side has and the table lacks does not compile.
+//! The `proto` files define the bytes. A `wire!` table maps values to messages, and the compiler checks it against both
+//! types: a table that lacks a variant or field of either side does not compile.
 
 use std::sync::Arc;
 
 use super::WireError;
 
-/// The most items of one list. Nothing that is sent gets near it.
+/// The most items in one list. Real messages stay far below it.
 pub(super) const MAX_ITEMS: usize = 1 << 22;
 pub(super) const TOO_MANY: &str = "a message lists more items than it may";
 
@@ -16,7 +16,7 @@ pub(super) trait Wire<P>: Sized {
     /// Shares payloads, and copies none.
     fn to_wire(&self) -> P;
 
-    /// MUST give back what [`Wire::to_wire`] was given, and refuse a value that breaks a bound.
+    /// MUST invert [`Wire::to_wire`], and refuse a value that violates a bound.
     fn from_wire(wire: P) -> Result<Self, WireError>;
 }
 
@@ -35,17 +35,17 @@ pub(super) fn ensure(holds: bool, otherwise: &'static str) -> Result<(), WireErr
 /// }
 /// ```
 ///
-/// Each side of a row is a pattern in one direction and an expression in the other; `Proto` is the type behind `as`. Every
-/// name on the left is converted by the [`Wire`] between its two types. A struct whose message has the same name and fields
-/// needs them once: `wire! { View { number, members } }`.
+/// Each side of a row is a pattern in one direction and an expression in the other; `Proto` is the type behind `as`.
+/// Every name on the left is converted by the [`Wire`] between its two types. A struct whose message has the same name
+/// and fields needs them once: `wire! { View { number, members } }`.
 ///
 /// | option, in this order | of the | meaning |
 /// |---|---|---|
-/// | `required: "why"` | table | protobuf lets a field of this type be absent; we refuse that |
-/// | `check: f` | table | the bounds of a value that was read |
+/// | `required: "why"` | table | refuses an absent field of this type |
+/// | `check: f` | table | validates a decoded value |
 /// | `write: pattern => message` | table | a variant that is written without a row |
-/// | `refuse: pattern => "why"` | table | a message that is no value |
-/// | `with name = value` | row | a field that is always written so, and ignored when read |
+/// | `refuse: pattern => "why"` | table | a message that has no corresponding value |
+/// | `with name = value` | row | a field that is written with this constant, and ignored when read |
 /// | `split name into (a, b)` | row | a value that travels as two fields |
 macro_rules! wire {
     ($name:ident { $($field:ident),+ $(,)? } $($options:tt)*) => {
@@ -115,7 +115,7 @@ macro_rules! convert_names {
     ($way:ident: $other:tt $($rest:tt)*) => { convert_names!($way: $($rest)*); };
 }
 
-/// Lets a value stand for a field that protobuf allows to be absent; it is always written.
+/// Maps a type to an optional protobuf field that is always written, and required when read.
 macro_rules! required {
     ($type:ty as $proto:ty, $missing:expr) => {
         impl Wire<Option<$proto>> for $type {
@@ -132,7 +132,7 @@ macro_rules! required {
     };
 }
 
-/// Lets a value stand for a field whose absence means the default; it is written where `$is_written`.
+/// Maps a type to a field whose absence means the default. It is written if `$is_written` holds.
 macro_rules! defaulted {
     ($type:ty as $proto:ty, $is_written:expr) => {
         impl Wire<Option<$proto>> for $type {

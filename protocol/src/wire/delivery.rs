@@ -1,4 +1,4 @@
-//! Deliveries on the wire, by hand like appends: they are the bulk of what a subscriber reads.
+//! A hand-written codec for deliveries, which are most of a subscriber's input.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -53,7 +53,7 @@ pub(super) fn put(
     })
 }
 
-/// The `Answer` in this part of the frame, if it is an id and a delivery and nothing else. Its order is not checked.
+/// Decodes the `Answer` in `message` if it consists of exactly an id and a delivery. The records' order is not checked.
 pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<Option<Answer>, WireError> {
     let mut fields = Fields::new(message);
     let Ok(Some((1, Value::Varint(id)))) = fields.next() else { return Ok(None) };

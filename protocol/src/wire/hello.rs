@@ -1,7 +1,7 @@
-//! The handshake on the wire, and whether two sides can talk.
+//! The handshake's encoding, and the compatibility check between two peers.
 //!
-//! The dialing side says from which version of the protocol on it speaks, up to which. The other one answers with the newest
-//! that both know. A program of the first release knows one version, and passes by what newer ones say of others.
+//! The dialer sends its range of protocol versions, and the listener answers with the newest common one. A program of
+//! the first release supports one version, and ignores the field that extends the range.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -12,8 +12,8 @@ use crate::api::{Hello, Role, Welcome};
 use crate::ids::ClusterId;
 use crate::version::Versions;
 
-/// What a side speaks whose newest version is `newest`, in a program that knows these.
-fn spoken(known: Versions, newest: u32) -> Versions {
+/// The versions that a side offers if its newest is `newest`, in a program that supports `known`.
+fn offered(known: Versions, newest: u32) -> Versions {
     Versions::new(if known.has(newest) { known.oldest } else { newest }, newest)
 }
 
@@ -24,11 +24,17 @@ wire! {
     Self::Metadata <=> Proto::Metadata;
 }
 
-fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
+fn to_proto(hello: &Hello, offered: Versions) -> proto::Hello {
     let role: proto::Role = hello.role.to_wire();
-    // Left out where it says nothing: then this is the hello of the first release.
-    let newest = if spoken.newest == spoken.oldest { 0 } else { spoken.newest };
-    proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into(), node_key: None }
+    // Omitted for a single version, which makes this the first release's hello.
+    let newest = if offered.newest == offered.oldest { 0 } else { offered.newest };
+    proto::Hello {
+        version: offered.oldest,
+        newest,
+        cluster: hello.cluster.to_wire(),
+        role: role.into(),
+        node_key: None,
+    }
 }
 
 /// The peer's hello. Its version is the newest that both know; if there is none, the one that is closest.
@@ -50,12 +56,12 @@ pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
     encode_keyed_hello(hello, None, out);
 }
 
-/// As [`encode_hello`], with the key that a node shows to another.
+/// Like [`encode_hello`], with the key that a node presents to another.
 pub(crate) fn encode_keyed_hello(hello: &Hello, node_key: Option<Bytes>, out: &mut BytesMut) {
-    frame(&proto::Hello { node_key, ..to_proto(hello, spoken(VERSIONS, hello.version)) }, out);
+    frame(&proto::Hello { node_key, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
 }
 
-/// The hello in a frame, its header taken off.
+/// The hello in a frame without its header.
 ///
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
@@ -69,8 +75,8 @@ pub(crate) fn decode_keyed_hello(frame: Bytes) -> Result<(Hello, Option<Bytes>),
     Ok((from_proto(&hello, VERSIONS)?, hello.node_key))
 }
 
-/// Puts a frame with the node's answer to a hello at the end of `out`. Its version is the one that is spoken from
-/// here on: that of the hello which is answered.
+/// Appends a frame with the node's answer to `out`. Its version must be the negotiated one, from the decoded hello that
+/// it answers.
 pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
     let kind = match welcome {
         Welcome::Accepted(hello) => {
@@ -81,7 +87,7 @@ pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
     frame(&proto::Welcome { kind: Some(kind) }, out);
 }
 
-/// The node's answer in a frame, its header taken off.
+/// The node's answer in a frame without its header.
 ///
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
@@ -93,7 +99,7 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
     }
 }
 
-/// Why the side that says `mine` cannot talk to the one that said `theirs`, human-readable; `None` if it can.
+/// Returns the reason why the hellos `mine` and `theirs` are incompatible, if they are.
 #[must_use]
 pub fn mismatch(mine: &Hello, theirs: &Hello) -> Option<String> {
     mismatch_among(VERSIONS, mine, theirs)
@@ -106,7 +112,7 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
         (Role::Node | Role::Metadata, Role::Client) => ("this node", "the client"),
         (Role::Node | Role::Metadata, Role::Node | Role::Metadata) => ("this node", "the other node"),
     };
-    let own = spoken(known, mine.version);
+    let own = offered(known, mine.version);
     if !own.has(theirs.version) {
         let version = theirs.version;
         let older = if version > own.newest { me } else { them };
@@ -123,7 +129,7 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
     None
 }
 
-/// Why the side that said `theirs` is not served where only clients are, human-readable; `None` if it is a client.
+/// Returns the reason for refusing `theirs` on a port that serves only clients; `None` for a client.
 #[must_use]
 pub fn not_a_client(theirs: &Hello) -> Option<String> {
     let served = theirs.role == Role::Client;
@@ -162,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn opening_words_round_trip() {
+    fn handshake_messages_round_trip() {
         let cluster = ClusterId(Uuid::from_u128(7));
         for hello in [Hello::client(ClusterId::default()), Hello::node(cluster), Hello::metadata(cluster)] {
             let mut out = BytesMut::new();
@@ -177,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn opening_words_without_a_role_or_with_half_a_cluster_are_malformed() {
+    fn hello_without_a_role_or_with_a_short_cluster_id_is_malformed() {
         assert_eq!(
             decode_welcome(Bytes::new()),
             Err(WireError::Malformed("the answer to the opening words neither accepts nor refuses"))
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_talk_is_told_why() {
+    fn incompatible_peers_get_a_reason() {
         let (one, two) = (ClusterId(Uuid::from_u128(1)), ClusterId(Uuid::from_u128(2)));
         let node = Hello::node(one);
         assert_eq!(mismatch(&node, &Hello::client(one)), None);
@@ -211,21 +217,20 @@ mod tests {
         assert_eq!(not_a_client(&Hello::client(one)), None);
     }
 
-    /// What a dialing program that knows `dialing` and an answering one that knows `answering` come to: the version that
-    /// each of them speaks then, or why it does not.
-    fn greet(dialing: Versions, answering: Versions) -> Result<[u32; 2], String> {
-        let words = |hello: Hello, known: Versions| Hello { version: known.newest, ..hello };
-        let client = words(Hello::client(ClusterId::default()), dialing);
-        let node = words(Hello::node(ClusterId::default()), answering);
-        let said = from_proto(&to_proto(&client, spoken(dialing, client.version)), answering).unwrap();
-        if let Some(why) = mismatch_among(answering, &node, &said) {
+    /// Runs a handshake between programs with these version ranges. Returns each side's version, or the refusal.
+    fn negotiate(dialing: Versions, answering: Versions) -> Result<[u32; 2], String> {
+        let with_newest = |hello: Hello, known: Versions| Hello { version: known.newest, ..hello };
+        let client = with_newest(Hello::client(ClusterId::default()), dialing);
+        let node = with_newest(Hello::node(ClusterId::default()), answering);
+        let received = from_proto(&to_proto(&client, offered(dialing, client.version)), answering).unwrap();
+        if let Some(why) = mismatch_among(answering, &node, &received) {
             return Err(why);
         }
-        let chosen = Versions::new(said.version, said.version);
+        let chosen = Versions::new(received.version, received.version);
         let answer = from_proto(&to_proto(&node, chosen), dialing).unwrap();
         match mismatch_among(dialing, &client, &answer) {
             Some(why) => Err(why),
-            None => Ok([answer.version, said.version]),
+            None => Ok([answer.version, received.version]),
         }
     }
 
@@ -235,18 +240,18 @@ mod tests {
         for (dialing, answering, version) in
             [(both, first, 1), (first, both, 1), (both, both, 2), (both, second, 2), (Versions::new(1, 9), both, 2)]
         {
-            assert_eq!(greet(dialing, answering), Ok([version; 2]), "{dialing} with {answering}");
+            assert_eq!(negotiate(dialing, answering), Ok([version; 2]), "{dialing} with {answering}");
         }
-        let says = |dialing, answering| greet(dialing, answering).unwrap_err();
+        let refusal = |dialing, answering| negotiate(dialing, answering).unwrap_err();
         let newer = "the client speaks version 3 of the protocol, this node speaks 1 to 2: update this node";
-        assert_eq!(says(Versions::new(3, 4), both), newer);
+        assert_eq!(refusal(Versions::new(3, 4), both), newer);
         let older = "the client speaks version 1 of the protocol, this node speaks 2: update the client";
-        assert_eq!(says(first, second), older);
+        assert_eq!(refusal(first, second), older);
     }
 
-    /// The first release takes this hello for one of its own version: it passes by the field that it does not know.
+    /// The first release accepts this hello as one of its own version, since it ignores the unknown field.
     #[test]
-    fn a_program_of_the_first_release_is_spoken_to_in_its_own_words() {
+    fn hello_is_compatible_with_the_first_release() {
         let client = Hello::client(ClusterId::default());
         assert_eq!(to_proto(&client, Versions::new(5, 5)).encode_to_vec(), [8, 5, 24, 1]);
         assert_eq!(to_proto(&client, Versions::new(5, 6)).encode_to_vec(), [8, 5, 24, 1, 32, 6]);

@@ -9,15 +9,15 @@ use super::{MAX_MESSAGES_PER_FRAME, Message, WireError, encode_frames, for_each_
 
 /// The longest name of a link's addressee, in bytes.
 pub const MAX_PEER_NAME_BYTES: usize = 256;
-/// The largest seq of a parcel. No stream gets there; sums with it do not overflow.
+/// The largest seq of a parcel. It is unreachable in practice, and leaves headroom against overflow.
 const MAX_PARCEL_SEQ: u64 = super::MAX_SEQ;
 
 /// A numbered piece of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Parcel {
-    /// Its place in the stream, from 0 up.
+    /// Its index in the stream, from 0 up.
     pub seq: u64,
-    /// Its content goes on in the next one. Otherwise a message ends with it.
+    /// Set if the content continues in the next parcel. Otherwise a message ends here.
     pub more: bool,
     /// Encoded messages, or a part of one.
     pub content: Bytes,
@@ -28,11 +28,11 @@ pub struct Parcel {
 pub enum LinkFrame {
     /// The sender's first frame; sent again after it learned that the stream is lost.
     Open {
-        /// The sending process; drawn at its start.
+        /// The sending process's id, chosen at random when it starts.
         process: Uuid,
-        /// Drawn when the numbering began.
+        /// The stream's id, chosen at random when the stream begins.
         stream: Uuid,
-        /// The addressee, for both sides to see that they mean the same.
+        /// The addressee's name, so that both sides can check that they agree on it.
         to: String,
         /// The first parcel that is not known to be received; `None` until the stream is welcomed.
         first: Option<u64>,
@@ -53,7 +53,7 @@ pub enum LinkFrame {
     },
     /// The receiver's last frame.
     Refused {
-        /// Human-readable.
+        /// The human-readable reason.
         reason: String,
     },
 }
@@ -105,14 +105,14 @@ mod tests {
 
     fn frame() -> impl Strategy<Value = LinkFrame> {
         let uuid = || any::<u128>().prop_map(Uuid::from_u128);
-        let place = || 0..=MAX_PARCEL_SEQ;
+        let any_seq = || 0..=MAX_PARCEL_SEQ;
         prop_oneof![
-            (uuid(), uuid(), "[a-z0-9 ]{0,40}", proptest::option::of(place()))
+            (uuid(), uuid(), "[a-z0-9 ]{0,40}", proptest::option::of(any_seq()))
                 .prop_map(|(process, stream, to, first)| LinkFrame::Open { process, stream, to, first }),
-            (uuid(), proptest::option::of(place())).prop_map(|(process, next)| LinkFrame::Welcome { process, next }),
-            (place(), any::<bool>(), vec(any::<u8>(), 0..300))
+            (uuid(), proptest::option::of(any_seq())).prop_map(|(process, next)| LinkFrame::Welcome { process, next }),
+            (any_seq(), any::<bool>(), vec(any::<u8>(), 0..300))
                 .prop_map(|(seq, more, content)| { LinkFrame::Data(Parcel { seq, more, content: content.into() }) }),
-            place().prop_map(|upto| LinkFrame::Ack { upto }),
+            any_seq().prop_map(|upto| LinkFrame::Ack { upto }),
             ".*".prop_map(|reason| LinkFrame::Refused { reason }),
         ]
     }
@@ -129,7 +129,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_that_came_about_by_chance_do_no_harm(bytes in vec(any::<u8>(), 0..200)) {
+        fn random_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..200)) {
             let _ = LinkFrame::decode(bytes.into(), &mut Vec::new());
         }
     }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn long_names_and_places_beyond_the_last_are_refused() {
+    fn long_names_and_out_of_range_seqs_are_refused() {
         let open = LinkFrame::Open { process: Uuid::nil(), stream: Uuid::nil(), to: "x".repeat(257), first: None };
         for frame in [open, LinkFrame::Ack { upto: MAX_PARCEL_SEQ + 1 }] {
             let mut out = BytesMut::new();

@@ -1,14 +1,14 @@
 //! Messages between the processes of a cluster on the wire.
 //!
-//! The published form is `proto/flexlog/v1/node.proto`. A stream between two processes is a sequence of bytes that
-//! [`encode_node_messages`] writes run by run and [`decode_node_messages`] reads, wherever it is cut between two
-//! runs: frames and numbering are the link's, see [`super::LinkFrame`]. Relies on the vocabulary and promises what
-//! [`super`] does: the same value back, and every bound checked on what comes in. That bytes come from the own cluster
-//! is no reason to trust them: a process of another version, or a damaged memory, is in it too.
+//! The schema is `proto/flexlog/v1/node.proto`. A stream between two processes is a byte sequence that
+//! [`encode_node_messages`] writes run by run, and that [`decode_node_messages`] reads in pieces split at any run
+//! boundary. The link provides framing and numbering; see [`super::LinkFrame`]. The guarantees are those of [`super`]:
+//! values round-trip, and all input is checked against its bounds. Input from the same cluster is not trusted either,
+//! since it may come from another version or from corrupted memory.
 //!
-//! What an append needs (`Persisted`, `Entries` with assignments, `Acked`, `Order`, `Grant`) is plain numbers, without an
-//! allocation for each item ([`flat`]). Consecutive orders or grants between the same two incarnations are one run, which
-//! names these once ([`run`]).
+//! What an append needs (`Persisted`, `Entries` with assignments, `Acked`, `Order`, `Grant`) is plain numbers, without
+//! an allocation for each item ([`flat`]). Consecutive orders or grants between the same two incarnations are one run,
+//! which names these once ([`run`]).
 
 mod flat;
 mod run;
@@ -34,8 +34,8 @@ use crate::transfer::Placement;
 const NO_KIND: &str = "a message between nodes is of no kind that this program knows";
 const COPIED_OUT_OF_ORDER: &str = "copied records do not ascend, or are not as many as their numbers";
 
-/// Puts the first of some messages at the end of a stream's bytes, and those behind it that are of the same run. Returns
-/// how many these are: 0 only where there is none.
+/// Appends the first message to `out`, together with the following ones of the same run. Returns how many it encoded,
+/// which is 0 only if `messages` is empty.
 pub fn encode_node_messages(messages: &[NodeMessage], out: &mut BytesMut) -> usize {
     let Some(first) = messages.first() else { return 0 };
     let mut kind = first.to_wire();
@@ -52,7 +52,7 @@ pub fn encode_node_messages(messages: &[NodeMessage], out: &mut BytesMut) -> usi
 /// Puts the messages of a piece of a stream at the end of `into`.
 ///
 /// # Errors
-/// `NotProtobuf`, `Malformed` and `Record`. Messages before the one that is wrong have been added.
+/// `NotProtobuf`, `Malformed` and `Record`. Messages before the invalid one have been appended.
 pub fn decode_node_messages(bytes: &Bytes, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     for_each_message(bytes, usize::MAX, |message| {
         let message = proto::NodeMessage::decode(scan::share(bytes, message))?;

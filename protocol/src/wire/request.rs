@@ -48,7 +48,7 @@ impl Message for Request {
     }
 }
 
-/// Where the `Append` of a request is, if that is its kind.
+/// Returns the bytes of a request's `Append`, if it is one.
 fn append_in(request: &[u8]) -> Result<Option<&[u8]>, WireError> {
     let mut fields = Fields::new(request);
     let mut found = None;
@@ -66,7 +66,7 @@ fn append_in(request: &[u8]) -> Result<Option<&[u8]>, WireError> {
 
 wire! {
     Request as (u64, Kind), check: check_request,
-    // Appends are written and read by `append`, never here. One that arrives here stood behind another kind.
+    // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
     refuse: (_, Kind::Append(_)) => "a request is of two kinds";
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));

@@ -1,5 +1,5 @@
-//! Protobuf's encoding, as far as the hot messages need it by hand: fields one after the other over a frame, without a
-//! copy and without a value in between.
+//! The parts of protobuf's encoding that the hand-written codecs need. Fields are scanned in place, without copies or
+//! intermediate values.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -27,7 +27,7 @@ pub(super) const fn key_fixed64(field: u8) -> u8 {
 
 /// How many bytes `value` takes.
 pub(super) const fn varint_len(value: u64) -> usize {
-    // 9/64 is close enough to 1/7 over the 64 lengths that there are.
+    // 9/64 approximates 1/7 well enough for all 64 bit lengths.
     ((64 - (value | 1).leading_zeros()) as usize * 9 + 64) / 64
 }
 
@@ -80,7 +80,7 @@ pub(super) fn put_field_bytes(out: &mut BytesMut, field: u8, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// What a field holds.
+/// The value of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Value<'a> {
     Varint(u64),
@@ -130,7 +130,7 @@ impl<'a> Value<'a> {
 const WIRE_TYPE: WireError = WireError::Malformed("a field has another type than the protocol gives it");
 const SHORT: WireError = WireError::Malformed("a field is longer than what holds it");
 
-/// The fields of the message that a part of a frame holds.
+/// An iterator over the fields of a message within a frame.
 pub(super) struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -209,7 +209,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A part of a frame as bytes that share it.
+/// Returns `part` as `Bytes` that share the frame's allocation.
 pub(super) fn share(frame: &Bytes, part: &[u8]) -> Bytes {
     if part.is_empty() { Bytes::new() } else { frame.slice_ref(part) }
 }
@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn varints_round_trip_and_have_the_length_they_say(shift in 0_u32..64, raw: u64) {
+        fn varints_round_trip_with_the_predicted_length(shift in 0_u32..64, raw: u64) {
             let value = raw >> shift;
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
@@ -229,7 +229,7 @@ mod tests {
             let mut fields = Fields::new(&out);
             prop_assert_eq!(fields.varint().unwrap(), value);
             prop_assert!(fields.rest.is_empty());
-            // Cut anywhere it is no number.
+            // Every truncated encoding is invalid.
             for end in 0..out.len() {
                 prop_assert!(Fields::new(&out[..end]).varint().is_err());
             }

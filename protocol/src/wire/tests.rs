@@ -1,4 +1,4 @@
-//! Everything round-trips, agrees with the generated code, and nothing that comes in can break a bound.
+//! Client messages round-trip and agree with the generated code, and no input can violate a bound.
 
 mod golden;
 
@@ -24,7 +24,7 @@ use crate::ids::{
 use crate::peer::{Child, Peer};
 use crate::record::{Append, Attributes, Condition, Record, Tag, TraceContext, UnixNanos};
 
-/// The messages of one frame, its header taken off.
+/// The messages of one frame without its header.
 fn decoded<M: Message>(frame: Bytes) -> Result<Vec<M>, WireError> {
     let mut messages = Vec::new();
     M::decode(frame, &mut messages).map(|()| messages)
@@ -45,7 +45,7 @@ pub(super) fn attributes() -> impl Strategy<Value = Attributes> {
     })
 }
 
-/// To be compared where attributes count, which `==` passes by.
+/// A representation for comparisons that include attributes, which `==` ignores.
 pub(super) fn in_full(messages: &impl std::fmt::Debug) -> String {
     format!("{messages:?}")
 }
@@ -274,7 +274,7 @@ fn status() -> impl Strategy<Value = Status> {
     })
 }
 
-/// A status of a process of a tree: what an embedded cluster leaves out.
+/// The status of a process in a tree, with the fields that an embedded cluster omits.
 fn tree_status() -> impl Strategy<Value = Status> {
     let child = prop_oneof![
         any::<u32>().prop_map(|position| Child::Position(Position(position))),
@@ -382,7 +382,7 @@ fn answer() -> impl Strategy<Value = Answer> {
     ]
 }
 
-/// All frames of `out`, taken apart again.
+/// Decodes all frames in `out`.
 fn decode_all<M: Message>(mut out: BytesMut) -> Vec<M> {
     let mut messages = Vec::new();
     while let Some(frame) = split_frame(&mut out, MAX_FRAME_BYTES).unwrap() {
@@ -407,7 +407,7 @@ proptest! {
         prop_assert_eq!(in_full(&decode_all::<Answer>(out)), in_full(&answers));
     }
 
-    /// What is written by hand is byte for byte what the generated code writes.
+    /// The hand-written encoder produces the same bytes as the generated code.
     #[test]
     fn appends_are_encoded_as_published(append in append_request()) {
         let mut out = BytesMut::new();
@@ -426,9 +426,9 @@ proptest! {
         let _ = decode_welcome(Bytes::from(bytes));
     }
 
-    /// A flipped bit either shows, or leaves every record as it was made: a record is never damaged in silence.
+    /// A flipped bit is either detected or leaves every record intact.
     #[test]
-    fn damage_to_a_payload_shows(append in append_request(), at: proptest::sample::Index, bit in 0_u8..8) {
+    fn payload_corruption_is_detected(append in append_request(), at: proptest::sample::Index, bit in 0_u8..8) {
         let mut out = BytesMut::new();
         Request::encode(&[Request::Append(Arc::new(append.clone()))], &mut out).unwrap();
         let at = HEADER_BYTES + at.index(out.len() - HEADER_BYTES);
@@ -520,9 +520,9 @@ fn a_frame_is_refused_by_its_header() {
     assert!(error.to_string().contains("is the other side FlexLog?"));
 }
 
-/// What a client could send to make a node allocate much, or trip over.
+/// Requests that could make a node panic or allocate excessively.
 #[test]
-fn hostile_requests_are_refused_in_words() {
+fn hostile_requests_are_refused_with_a_reason() {
     use proto::request::Kind;
     let encode = |append: proto::Append| {
         let request = proto::Request { id: 0, kind: Some(Kind::Append(append)) };
@@ -569,9 +569,9 @@ fn hostile_requests_are_refused_in_words() {
     assert_eq!(error, WireError::Malformed("a frame has too many messages"));
 }
 
-/// Unknown fields are passed over, and the order of fields is the sender's.
+/// Unknown fields are skipped, and fields may come in any order.
 #[test]
-fn fields_of_later_versions_are_passed_over() {
+fn unknown_fields_are_skipped() {
     let request = appends_of(2, 10);
     let mut out = BytesMut::new();
     Request::encode(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
@@ -603,9 +603,9 @@ fn payloads_share_their_frame() {
     }
 }
 
-/// What the bytes are, so that they stay: a lookup that creates, and the color that answers it.
+/// Pins the bytes of a lookup that creates a color, and of its answer.
 #[test]
-fn a_creation_is_these_bytes() {
+fn color_creation_keeps_its_bytes() {
     let create = Some(Placement { owner: Some("eu".into()), width: 3 });
     let request = Request::Lookup { id: 7, name: "c".into(), create, retention: RetentionChange::default() };
     let mut out = BytesMut::new();

@@ -1,4 +1,5 @@
-//! [`crate::transfer`] on the wire. Its requests travel as auxiliary values, and a store keeps a command in these bytes too.
+//! [`crate::transfer`] on the wire. Its requests travel as auxiliary values, and a store keeps a command in these bytes
+//! too.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -62,16 +63,16 @@ impl Wire<proto::Command> for Command {
 }
 
 impl Command {
-    /// Its bytes.
+    /// Returns its encoding.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         Wire::<proto::Command>::to_wire(self).encode_to_vec()
     }
 
-    /// Reads what [`Command::to_vec`] gave.
+    /// Decodes the output of [`Command::to_vec`].
     ///
     /// # Errors
-    /// It is something else.
+    /// The bytes are not a valid encoding.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, WireError> {
         Self::from_wire(proto::Command::decode(bytes)?)
     }
@@ -87,7 +88,7 @@ wire! {
 wire! { ShardRequest { shard, ask } }
 
 impl ShardRequest {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 5);
 
     /// The request that carries it.
@@ -96,7 +97,7 @@ impl ShardRequest {
         Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
     }
 
-    /// The one that a request carries, if it does.
+    /// Decodes it from a request, if that carries one.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { color: Color(0), number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
@@ -105,7 +106,7 @@ impl ShardRequest {
 }
 
 impl Locate {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 6);
 
     /// The request that carries it. A node that does not know it answers with an empty `Aux`, or fails.
@@ -123,7 +124,7 @@ impl Locate {
 }
 
 impl Operation {
-    /// The number that its request is about.
+    /// The reserved number of its request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 7);
 
     /// The request that carries it.
@@ -147,16 +148,16 @@ wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undec
 wire! { Image { colors, commits } }
 
 impl Image {
-    /// Its bytes.
+    /// Returns its encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.to_wire().encode_to_vec().into()
     }
 
-    /// Reads what [`Image::to_bytes`] gave.
+    /// Decodes the output of [`Image::to_bytes`].
     ///
     /// # Errors
-    /// It is something else.
+    /// The bytes are not a valid encoding.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, WireError> {
         Self::from_wire(proto::Image::decode(bytes)?)
     }
@@ -169,7 +170,7 @@ mod tests {
     use crate::{Epoch, ShardId, Tag, Token};
 
     #[test]
-    fn the_largest_command_fits_into_a_request_and_all_come_back() {
+    fn largest_command_fits_into_a_request_and_all_round_trip() {
         let (color, attempt, last) = (Color(u64::MAX), u64::MAX, Some(SeqNum::MAX));
         let state = TagState { tag: Tag::new(vec![7; MAX_TAG_BYTES]).unwrap(), last, trim: last };
         let end = SeqNum::new(Epoch(3), 4);

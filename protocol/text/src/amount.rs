@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU64;
 
-/// Units of sizes, the largest first, and how many bytes each has.
+/// Size units with their bytes, largest first.
 pub const SIZES: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
     ("TB", 1_000_000_000_000),
@@ -17,7 +17,7 @@ pub const SIZES: [(&str, u64); 9] = [
     ("kB", 1_000),
     ("B", 1),
 ];
-/// How units of sizes are spelled too, in lower case. A letter alone is a power of 1024, as in most tools.
+/// Alternative lowercase spellings of size units. A single letter is a power of 1024, as in most tools.
 const SIZE_SPELLINGS: [(&[&str], u64); 9] = [
     (&["t", "ti", "tebibyte"], 1 << 40),
     (&["terabyte"], 1_000_000_000_000),
@@ -31,7 +31,7 @@ const SIZE_SPELLINGS: [(&[&str], u64); 9] = [
 ];
 
 const DAY: u64 = 86_400;
-/// Units of time, the largest first, and how many seconds each has. The first spelling is the one that is printed.
+/// Time units with their seconds, largest first. The first spelling is the one that is printed.
 const SPANS: [(&[&str], u64); 7] = [
     (&["y", "yr", "year"], 365 * DAY),
     (&["mo", "month"], 30 * DAY),
@@ -42,13 +42,13 @@ const SPANS: [(&[&str], u64); 7] = [
     (&["s", "sec", "second"], 1),
 ];
 
-/// Memory below this many bytes is of no use, so a number below it that has no unit was not meant in bytes.
+/// A memory size below this is useless, so a smaller number without a unit was not meant as bytes.
 const MIN_MEMORY_BYTES: u64 = 64 << 10;
 
-/// So many bytes: a number and a unit, or a number alone.
+/// Parses a size in bytes: a number with an optional unit.
 ///
 /// # Errors
-/// What is wrong with it, and what to write.
+/// A message that names the problem and the expected form.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let invalid = || {
         format!(
@@ -67,8 +67,8 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     number.times(each).ok_or_else(invalid)
 }
 
-/// So many bytes of memory; none for what [`is_none`] knows. Else as [`bytes()`], but a small number without a unit is
-/// refused: it was meant in another one.
+/// Parses a memory size like [`bytes()`], and the words of [`is_none`] as zero. A small number without a unit is
+/// refused, since it was probably not meant as bytes.
 ///
 /// # Errors
 /// As those of [`bytes()`].
@@ -80,11 +80,11 @@ pub fn memory(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// So many seconds: numbers, each with its unit, such as `90s`, `10 min`, `1h30m`, `6mo` or `1y`. A month has 30 days, and a
-/// year 365.
+/// Parses a duration in seconds: numbers with units, such as `90s`, `10 min`, `1h30m`, `6mo` or `1y`. A month has 30
+/// days, and a year 365.
 ///
 /// # Errors
-/// What is wrong with it, and what to write.
+/// A message that names the problem and the expected form.
 pub fn seconds(text: &str) -> Result<NonZeroU64, String> {
     let invalid =
         || format!("invalid duration '{text}': expected a number and a unit, such as 90s, 15m, 12h, 7d, 2w, 6mo or 1y");
@@ -109,13 +109,13 @@ pub fn seconds(text: &str) -> Result<NonZeroU64, String> {
     whole.and_then(NonZeroU64::new).ok_or_else(invalid)
 }
 
-/// Whether a word says that there is to be none: `none`, `off`, `no`, `false`, `null` or `disabled`, in either case.
+/// Returns whether `text` is `none`, `off`, `no`, `false`, `null` or `disabled`, ignoring case.
 #[must_use]
 pub fn is_none(text: &str) -> bool {
     ["none", "off", "no", "false", "null", "disabled"].contains(&text.trim().to_lowercase().as_str())
 }
 
-/// Whether there is to be something: what [`is_none`] knows and `0` are no; `yes`, `on`, `true`, `enabled` and `1` are yes.
+/// Parses a boolean. `0` and the words of [`is_none`] are false; `yes`, `on`, `true`, `enabled` and `1` are true.
 #[must_use]
 pub fn flag(text: &str) -> Option<bool> {
     match text.trim().to_lowercase().as_str() {
@@ -124,19 +124,19 @@ pub fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// A unit without the `s` of more than one; letters alone stay.
+/// Removes a unit's plural `s`. Single letters are unchanged.
 fn singular(unit: &str) -> &str {
     unit.strip_suffix('s').filter(|one| one.len() > 1).unwrap_or(unit)
 }
 
-/// A whole number, with or without separators: `1000`, `1_000`, `1 000` or `1,000`.
+/// Parses a whole number, with or without separators: `1000`, `1_000`, `1 000` or `1,000`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message that names the problem.
 pub fn count(text: &str) -> Result<u64, String> {
     let invalid = || format!("invalid number '{text}': expected a whole number, such as 10");
     let text = text.trim();
-    // Where only whole numbers make sense, a comma before three digits can only be one between thousands.
+    // In a whole number, a comma before three digits can only be a thousands separator.
     let is_grouped = text.contains(',') && !text.contains('.');
     let without = if is_grouped { text.replace(',', "_") } else { text.to_owned() };
     match Number::read(&without) {
@@ -153,21 +153,21 @@ struct Number {
 }
 
 impl Number {
-    /// Reads the number that `text` begins with; gives what is behind it, without the space between.
+    /// Parses the number at the start of `text`, and returns it with the rest, without leading spaces.
     ///
     /// # Errors
-    /// Why it can be read in two ways; `None` where it is no number.
+    /// A message if the number is ambiguous; `None` if there is no number.
     fn read(text: &str) -> Result<(Self, &str), Option<String>> {
         let text = text.trim_start();
         let is_part = |(at, c): (usize, char)| {
-            // What stands between digits belongs to the number only if there is a digit behind it.
+            // A separator belongs to the number only if a digit follows it.
             c.is_ascii_digit()
                 || (is_separator(c) && text[at + c.len_utf8()..].starts_with(|c: char| c.is_ascii_digit()))
         };
         let end = text.char_indices().find(|part| !is_part(*part)).map_or(text.len(), |(at, _)| at);
         let (number, rest) = text.split_at(end);
         let separators: Vec<char> = number.chars().filter(|c| !c.is_ascii_digit()).collect();
-        // The last separator is that of the fraction if it is a point or a comma that stands there once.
+        // The last separator is the decimal mark if it is a point or a comma that occurs only once.
         let fraction = separators.last().copied().filter(|last| {
             matches!(last, '.' | ',') && separators.iter().filter(|separator| *separator == last).count() == 1
         });
@@ -187,7 +187,7 @@ impl Number {
         Ok((Self { digits, places: part.len() as u32 }, rest.trim_start()))
     }
 
-    /// So many times `each`, rounded up.
+    /// Multiplies the number by `each`, rounding up.
     fn times(self, each: u64) -> Option<u64> {
         let whole = u128::from(self.digits) * u128::from(each);
         u64::try_from(whole.div_ceil(10_u128.checked_pow(self.places)?)).ok()
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_spell_them() {
+    fn common_size_spellings_are_parsed() {
         for (text, bytes_of) in [
             ("1B", 1),
             ("64KiB", 65_536),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn little_memory_without_a_unit_was_meant_otherwise() {
+    fn small_memory_size_without_a_unit_is_refused() {
         assert_eq!((memory("0"), memory("off"), memory("64B"), memory("64 MiB")), (Ok(0), Ok(0), Ok(64), Ok(64 << 20)));
         assert_eq!(memory("65536"), Ok(65_536));
         let says = memory("64").unwrap_err();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_read_as_people_spell_them() {
+    fn common_duration_spellings_are_parsed() {
         for (text, of) in [
             ("1s", 1),
             ("90s", 90),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_read_as_people_spell_them() {
+    fn common_count_spellings_are_parsed() {
         for (text, of) in
             [("0", 0), (" 10", 10), ("1000", 1000), ("1,000", 1000), ("1_000", 1000), ("12 345 678", 12_345_678)]
         {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn words_for_yes_and_no_are_known() {
+    fn boolean_words_are_parsed() {
         assert_eq!(
             (flag("On"), flag("off"), flag("none"), flag("beside")),
             (Some(true), Some(false), Some(false), None)

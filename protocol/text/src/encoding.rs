@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use std::mem;
 use std::path::Path;
 
-/// The byte order mark, as UTF-8 has it.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+/// The UTF-8 byte order mark.
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 /// Bytes that are decoded at once.
 const CHUNK: usize = 64 << 10;
 
@@ -36,13 +36,13 @@ pub fn read_secret(path: &Path) -> io::Result<String> {
 
 /// Reads text from `inner` as UTF-8.
 ///
-/// Reading fails with `InvalidData` for UTF-16 that is broken, and for what looks like it but has no mark.
+/// Reading fails with `InvalidData` for invalid UTF-16, and for apparent UTF-16 without a byte order mark.
 pub struct Text<R> {
     inner: R,
     kind: Kind,
     /// Bytes of UTF-16 that are not decoded yet.
     raw: Vec<u8>,
-    /// Bytes that are to be given, from `at` on.
+    /// Decoded bytes, of which those from `at` on are not yet returned.
     ready: Vec<u8>,
     at: usize,
 }
@@ -76,15 +76,15 @@ impl<R: Read> Text<R> {
         }
     }
 
-    /// Reads the first bytes, and finds out by them what it is.
+    /// Reads the first bytes, and detects the encoding.
     fn begin(&mut self) -> io::Result<()> {
         let mut first = vec![0; CHUNK];
         let mut len = 0;
         loop {
             let read = self.inner.read(&mut first[len..])?;
             len += read;
-            // Only where a mark may have begun is more waited for: interactive input is not held up.
-            let marks = [MARK, b"\xff\xfe\0\0", b"\xfe\xff", b"\0\0\xfe\xff"];
+            // Wait for more only if a byte order mark may have begun, so that interactive input is not delayed.
+            let marks = [UTF8_BOM, b"\xff\xfe\0\0", b"\xfe\xff", b"\0\0\xfe\xff"];
             if read == 0 || !marks.iter().any(|mark| len < mark.len() && mark.starts_with(&first[..len])) {
                 break;
             }
@@ -96,21 +96,21 @@ impl<R: Read> Text<R> {
             }
             [0xff, 0xfe, ..] => Kind::Utf16(u16::from_le_bytes),
             [0xfe, 0xff, ..] => Kind::Utf16(u16::from_be_bytes),
-            first if looks_wide(first) => {
+            first if looks_like_utf16(first) => {
                 return Err(invalid("it looks like text in UTF-16 without a mark for it: save it as UTF-8"));
             }
-            first if first.starts_with(MARK) => Kind::Marked,
+            first if first.starts_with(UTF8_BOM) => Kind::Marked,
             _ => Kind::Plain,
         };
         match self.kind {
             Kind::Utf16(_) => self.raw = first.split_off(2),
-            Kind::Marked => self.ready = first.split_off(MARK.len()),
+            Kind::Marked => self.ready = first.split_off(UTF8_BOM.len()),
             _ => self.ready = first,
         }
         Ok(())
     }
 
-    /// Makes more ready of what is in UTF-16; nothing at the end.
+    /// Decodes more UTF-16 into the output buffer. Adds nothing at the end of the input.
     fn decode(&mut self, order: fn([u8; 2]) -> u16) -> io::Result<()> {
         let broken = || invalid("it is text in UTF-16, and a character of it is broken: save it as UTF-8");
         self.at = 0;
@@ -119,7 +119,7 @@ impl<R: Read> Text<R> {
         while self.ready.is_empty() && !is_over {
             let mut raw = mem::take(&mut self.raw);
             let before = raw.len();
-            // What `begin` read is decoded before more is waited for.
+            // Decode what `begin` has read before waiting for more.
             if before < 4 {
                 raw.resize(before + CHUNK, 0);
                 let read = self.inner.read(&mut raw[before..])?;
@@ -127,7 +127,7 @@ impl<R: Read> Text<R> {
                 is_over = read == 0;
             }
             let mut units: Vec<u16> = raw.chunks_exact(2).map(|pair| order([pair[0], pair[1]])).collect();
-            // The second half of a character may be still to come.
+            // The second half of a surrogate pair may not have arrived yet.
             if !is_over && units.last().is_some_and(|unit| (0xd800..0xdc00).contains(unit)) {
                 units.pop();
             }
@@ -143,7 +143,7 @@ impl<R: Read> Text<R> {
 }
 
 /// Whether bytes look like Latin letters in UTF-16.
-fn looks_wide(bytes: &[u8]) -> bool {
+fn looks_like_utf16(bytes: &[u8]) -> bool {
     let is_text = |byte: u8| byte >= b' ' || byte.is_ascii_whitespace();
     let all = |text: usize| bytes.chunks_exact(2).take(32).all(|pair| is_text(pair[text]) && pair[1 - text] == 0);
     bytes.len() >= 4 && (all(0) || all(1))
@@ -170,10 +170,10 @@ impl<R: Read> Read for Text<R> {
 mod tests {
     use super::*;
 
-    /// Gives at most so many bytes at once.
-    struct Pieces<'a>(&'a [u8], usize);
+    /// A reader that returns a limited number of bytes for each call.
+    struct ChunkedReader<'a>(&'a [u8], usize);
 
-    impl Read for Pieces<'_> {
+    impl Read for ChunkedReader<'_> {
         fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
             let most = self.1.min(to.len());
             self.0.read(&mut to[..most])
@@ -182,7 +182,7 @@ mod tests {
 
     fn read(bytes: &[u8], at_once: usize) -> Result<String, String> {
         let mut text = Vec::new();
-        Text::new(Pieces(bytes, at_once)).read_to_end(&mut text).map_err(|error| error.to_string())?;
+        Text::new(ChunkedReader(bytes, at_once)).read_to_end(&mut text).map_err(|error| error.to_string())?;
         Ok(String::from_utf8(text).unwrap())
     }
 
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_go_through() {
+    fn binary_data_passes_through() {
         let bytes = [0, 255, 254, 7, 0xef, 0xbb];
         let mut found = Vec::new();
         Text::new(&bytes[..]).read_to_end(&mut found).unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_for_sure_is_refused() {
+    fn ambiguous_or_invalid_utf16_is_refused() {
         for (bytes, word) in [
             (&utf16("one\n", u16::to_le_bytes)[..], "UTF-16 without"),
             (&utf16("one\n", u16::to_be_bytes), "UTF-16 without"),

@@ -23,7 +23,7 @@ pub fn nearest<'k>(word: &str, known: impl Iterator<Item = &'k str>) -> Option<&
     (distance <= (length / 3).max(2) && distance < length).then_some(found)
 }
 
-/// How many letters must be changed, put in or left out to make one word of the other (Levenshtein).
+/// The Levenshtein distance between two words.
 fn distance(a: &[char], b: &[char]) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_meant_is_guessed_when_it_is_near() {
+    fn close_matches_are_suggested() {
         let known = ["name", "parent", "address", "linger_micros"];
         let guess = |word: &str| nearest(word, known.into_iter());
         for (word, meant) in
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_those_of_the_book() {
+    fn distances_match_known_values() {
         let of = |a: &str, b: &str| distance(&a.chars().collect::<Vec<_>>(), &b.chars().collect::<Vec<_>>());
         assert_eq!((of("kitten", "sitting"), of("", "abc"), of("abc", ""), of("a", "a")), (3, 3, 3, 0));
     }

@@ -1,5 +1,5 @@
-//! Lists as plain numbers, one item after the other: what the hot messages between processes are made of. A message
-//! costs one allocation for its list then, not one for each item, and half the bytes.
+//! Lists encoded as flat sequences of numbers, for the hot messages between processes. That needs one allocation for
+//! each list instead of each item, and half the bytes.
 
 use crate::entry::Assign;
 use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, ShardId, Token};
@@ -12,12 +12,12 @@ use crate::wire::values::{check_assign, check_token};
 
 const ENDS_EARLY: &str = "a list of numbers ends inside an item";
 
-/// A value that travels as some numbers of a list.
+/// A value that is encoded as consecutive numbers of a list.
 pub(super) trait Flat: Sized {
     /// The fewest numbers that it takes.
     const LEN: usize;
 
-    /// Puts it at the end of `numbers`.
+    /// Appends its encoding to `numbers`.
     fn put(&self, numbers: &mut Vec<u64>);
 
     /// Takes it from the front of `numbers`, and checks its bounds.
@@ -45,7 +45,8 @@ macro_rules! one_number {
     )+};
 }
 
-/// Implements [`Flat`] from layouts: a value's shape, as a pattern and an expression, and its parts in the order of the wire.
+/// Implements [`Flat`] from layouts: a value's shape, as a pattern and an expression, and its parts in the order of the
+/// wire.
 macro_rules! layouts {
     ($($type:ty: $($name:ident)? $({ $($named:tt)* })? $(( $($tuple:tt)* ))?
         = [$($part:ident: $part_type:ty),+] $(, check: $check:expr)?;)+
@@ -181,7 +182,7 @@ impl Flat for Option<SeqNum> {
     }
 }
 
-/// How many, then the ranges.
+/// A count, followed by the ranges.
 impl Flat for Vec<Range> {
     const LEN: usize = 1;
 

@@ -16,7 +16,7 @@ const MAX_RUN: usize = 4096;
 /// What the messages of a run share: the position that they go to, the sender, and the addressee.
 type Route<'a> = (Position, &'a Incarnation, &'a Option<Incarnation>);
 
-/// Where `first`, the wire form of the first of `messages`, is a run: fills it. Returns how many messages it stands for.
+/// Fills `first`, the wire form of the first of `messages`, if it is a run. Returns how many messages it represents.
 pub(super) fn fill(first: &mut Kind, messages: &[NodeMessage]) -> usize {
     match first {
         Kind::Up(proto::ToParent { kind: Some(Orders(run)), .. }) => pack(messages, as_order, &mut run.numbers),
@@ -52,7 +52,7 @@ fn pack<T: Flat>(
     count
 }
 
-/// Puts the messages that `wire` stands for at the end of `into`: those of a run, or one.
+/// Appends the single message or the run in `wire` to `into`.
 #[inline]
 pub(super) fn expand(wire: proto::NodeMessage, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     match wire.kind {

@@ -1,4 +1,4 @@
-//! Everything that processes say round-trips, and nothing that comes in can break a bound.
+//! Messages between processes round-trip, and no input can violate a bound.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -241,7 +241,7 @@ fn down() -> impl Strategy<Value = FromParent> {
     ]
 }
 
-/// Messages between the same two, of which some go together.
+/// Messages between one pair of incarnations, some of which form runs.
 fn run() -> impl Strategy<Value = Vec<NodeMessage>> {
     let order = (any::<u64>(), color(), 1..=u32::MAX);
     let order = order.prop_map(|(batch, color, count)| ToParent::Order { batch, color, count });
@@ -316,18 +316,18 @@ proptest! {
         let messages = [messages, run].concat();
         let bytes = encoded(&messages);
         prop_assert_eq!(in_full(&decoded(&bytes).unwrap()), in_full(&messages));
-        // What is written by hand agrees with the published protocol.
+        // The hand-written codec agrees with the schema.
         prop_assert_eq!(as_published(bytes), messages.iter().map(published).collect::<Vec<_>>());
     }
 
     #[test]
-    fn bytes_that_came_about_by_chance_do_no_harm(bytes in vec(any::<u8>(), 0..300)) {
+    fn random_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..300)) {
         let _ = decoded(&bytes.into());
     }
 
-    /// Such bytes are seldom a message at all; these nearly are.
+    /// Random bytes are rarely a message, so this mutates valid ones.
     #[test]
-    fn damaged_messages_do_no_harm(messages in vec(message(), 1..3), hits in vec((any::<usize>(), any::<u8>()), 1..4)) {
+    fn corrupted_messages_do_not_panic(messages in vec(message(), 1..3), hits in vec((any::<usize>(), any::<u8>()), 1..4)) {
         let mut bytes = encoded(&messages).to_vec();
         for (place, byte) in hits {
             let place = place % bytes.len();
@@ -352,7 +352,7 @@ proptest! {
     }
 }
 
-/// A message on its own.
+/// The generated form of a single message.
 fn published(message: &NodeMessage) -> proto::NodeMessage {
     let mut alone = BytesMut::new();
     assert_eq!(encode_node_messages(std::slice::from_ref(message), &mut alone), 1);
@@ -361,7 +361,7 @@ fn published(message: &NodeMessage) -> proto::NodeMessage {
     messages.remove(0)
 }
 
-/// A stream as the published protocol reads it, runs taken apart.
+/// Decodes a stream with the generated code, and expands its runs.
 fn as_published(bytes: Bytes) -> Vec<proto::NodeMessage> {
     use proto::{from_parent, to_parent};
     let mut apart = Vec::new();
@@ -443,9 +443,9 @@ fn down_from_here(message: FromParent) -> NodeMessage {
     NodeMessage::Down { to: Position(1), message: PositionEnvelope { from: leader(), to: Some(leader()), message } }
 }
 
-/// What a process of another version, or with a damaged memory, could say.
+/// Values that another version, or a process with corrupted memory, could send.
 #[test]
-fn values_out_of_their_bounds_are_refused_in_words() {
+fn out_of_bounds_values_are_refused_with_a_reason() {
     let entries = |list: Vec<(u64, Body)>| {
         let entry = |(lsn, body)| Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(1), body });
         to_a_member(ToMember::Entries { entries: list.into_iter().map(entry).collect(), commit: Lsn(0) })
@@ -550,7 +550,7 @@ fn lists_that_end_inside_an_item_are_refused() {
     assert!(stables.unwrap_err().to_string().contains("more items"));
 }
 
-/// What one append costs on its way.
+/// The encoded size of the messages for one append.
 #[test]
 fn the_messages_of_an_append_are_small() {
     let assign = Assign::one(a_token(), Color::new(Position(3), false, 12).unwrap(), SeqNum::new(Epoch(5), 70_000), 1);

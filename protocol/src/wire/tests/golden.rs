@@ -1,7 +1,7 @@
-//! The bytes of every kind of message, so that they stay: old and new processes share a cluster during an update.
+//! Pins the bytes of every kind of message, since old and new processes share a cluster during an upgrade.
 //!
-//! The files in `golden/` have one line for each message below, in hexadecimal. A line never changes; a new kind of
-//! message adds one. Fields of a message have different values, so that two of them cannot change places unseen.
+//! The files in `golden/` have one hexadecimal line for each message below. A line never changes; a new kind of message
+//! adds one. The fields of a message have distinct values, so that swapping two of them is detected.
 
 use std::fmt::Debug;
 use std::num::NonZeroU64;
