@@ -10,22 +10,24 @@
 //!   n                   40..42   records, 1 to 4096
 //!   condition_len       42..44   bytes of the condition, 0 for none
 //!   tags_len            44..48   bytes of the tags, 0 for none
-//!   condition                    kind u32 (1 tag, 2 tail, 3 decided: the tag is a token, 4 (version 6): it is an `Extended`),
-//!                                zero u32, number u64 (all ones for none), tag; padded to 8
-//!   tags                         of records that have any, each: which record u16, length u8, bytes; together padded to 8
+//!   condition                    kind u32 (1 tag, 2 tail, 3 decided: the tag is a token, 4 (version 6): it is an
+//!                                `Extended`), zero u32, number u64 (all ones for none), tag; padded to 8
+//!   tags                         of records that have any, each: which record u16, length u8, bytes; together padded
+//!                                to 8
 //!   table                        n times: end u32 (from the first record), full checksum u32
-//!   records                      each: its `Attributes`, if it has any (version 7); number of tags u8, for each tag its
-//!                                length u8 and bytes; the payload
-//! copied                         as staged; the token's shard and session are 0, its seq is the first number; no condition
+//!   records                      each: its `Attributes`, if it has any (version 7); number of tags u8, for each tag
+//!                                its length u8 and bytes; the payload
+//! copied                         as staged; the token's shard and session are 0, its seq is the first number; no
+//!                                condition
 //! repaired                       as copied, one record
 //! shard-log entry
 //!   lsn                  0..8
 //!   epoch                8..12
-//!   variant             12..16   1 assign, 2 hole, 3 epoch end, 4 view, 5 open session, 6 close session, 7 trim,
-//!                                8 decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it, 13 (version 8)
-//!                                command
-//!   assign                       each 48: token 24, color 8, first 8, tokens u32, records u32 (its highest bit: some of
-//!                                the appends have marks, so their records may be removed without a trim)
+//!   variant             12..16   1 assign, 2 hole, 3 epoch end, 4 view, 5 open session, 6 close session, 7 trim, 8
+//!                                decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it, 13 (version
+//!                                8) command
+//!   assign                       each 48: token 24, color 8, first 8, tokens u32, records u32 (its highest bit: some
+//!                                of the appends have marks, so their records may be removed without a trim)
 //!   hole                         color 8, first 8, count u32
 //!   epoch end                    color 8, end 8, next u32
 //!   view                         number u32, then each member u32
@@ -42,8 +44,8 @@
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
 //! part of a checkpoint           address of its first part u64, which part u32, how many u32, bytes
 //! checkpoint                     upto 8, number of segments u32, of staged u32, has fence u32, of trims u32, fence 24,
-//!                                of truncates u64; each segment: generation u32, end u32; each staged: address u64; each
-//!                                trim: color 8, upto 8; each truncate: address u64, upto 8; the replica's state
+//!                                of truncates u64; each segment: generation u32, end u32; each staged: address u64;
+//!                                each trim: color 8, upto 8; each truncate: address u64, upto 8; the replica's state
 //! ```
 
 use std::ops::Range;
@@ -679,13 +681,13 @@ impl PartMeta {
 
 /// A truncation: cancels the entries that precede `address` in the log and have an lsn above `upto`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TakenBack {
+pub(crate) struct Truncation {
     /// The address of the `Truncate` entry.
     pub(crate) address: LogAddress,
     pub(crate) upto: Lsn,
 }
 
-impl TakenBack {
+impl Truncation {
     /// Whether it cancels the entry `lsn` at `address`.
     pub(crate) fn covers(&self, address: LogAddress, lsn: Lsn) -> bool {
         address < self.address && lsn > self.upto
@@ -706,7 +708,7 @@ pub(crate) struct Checkpoint {
     /// The store's trim points, sorted by color.
     pub(crate) trims: Vec<(Color, SeqNum)>,
     /// The truncations that affect live segments, in log order.
-    pub(crate) truncates: Vec<TakenBack>,
+    pub(crate) truncates: Vec<Truncation>,
     /// The replica's state, which is opaque to the store.
     pub(crate) state: Bytes,
 }
@@ -735,7 +737,7 @@ impl Checkpoint {
             into.extend_from_slice(&color.0.to_le_bytes());
             into.extend_from_slice(&upto.to_raw().to_le_bytes());
         }
-        for TakenBack { address, upto } in &self.truncates {
+        for Truncation { address, upto } in &self.truncates {
             into.extend_from_slice(&address.to_raw().to_le_bytes());
             into.extend_from_slice(&upto.0.to_le_bytes());
         }
@@ -758,10 +760,10 @@ impl Checkpoint {
             (0..live).map(|_| Some(LogAddress::new(cursor.u32()?, cursor.u32()?))).collect::<Option<_>>()?;
         let staged = (0..staged).map(|_| cursor.u64().map(LogAddress::from_raw)).collect::<Option<_>>()?;
         let trims: Vec<_> = (0..trims).map(|_| Some((cursor.color()?, cursor.number()?))).collect::<Option<_>>()?;
-        let taken_back = |cursor: &mut Cursor<'_>| {
-            Some(TakenBack { address: LogAddress::from_raw(cursor.u64()?), upto: Lsn(cursor.u64()?) })
+        let truncation = |cursor: &mut Cursor<'_>| {
+            Some(Truncation { address: LogAddress::from_raw(cursor.u64()?), upto: Lsn(cursor.u64()?) })
         };
-        let truncates: Vec<_> = (0..truncates).map(|_| taken_back(&mut cursor)).collect::<Option<_>>()?;
+        let truncates: Vec<_> = (0..truncates).map(|_| truncation(&mut cursor)).collect::<Option<_>>()?;
         let state = bytes.slice(bytes.len() - cursor.0.len()..);
         let is_valid = live.is_sorted_by(|a, b| a.generation < b.generation)
             && trims.is_sorted_by(|a, b| a.0 < b.0)

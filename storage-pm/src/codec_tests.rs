@@ -19,7 +19,7 @@ fn entry(body: Body) -> Entry {
     Entry { lsn: Lsn(7), epoch: Epoch(8), body }
 }
 
-/// One of each, with its bytes. These never change: stores in use have them.
+/// One entry of each kind, with its encoding. These never change, because existing stores contain them.
 fn entries() -> Vec<(Body, &'static str)> {
     let number = SeqNum::new(Epoch(9), 10);
     vec![
@@ -93,7 +93,7 @@ fn short_and_long_entries_are_refused() {
         let mut bytes = Vec::new();
         put_entry(&mut bytes, &entry(body.clone()));
         for len in 0..bytes.len() {
-            // Shorter lists are lists too.
+            // A prefix of a member list is a valid list.
             let is_list = matches!(body, Body::NewView(_)) && len >= LOG_META + 4 && len % 4 == 0;
             assert!(is_list || decode_entry(&bytes[..len]).is_none(), "{body:?} cut to {len}");
         }
@@ -168,7 +168,7 @@ fn a_staged_append_has_these_bytes_and_each_of_them_counts() {
         let mut bad = bytes.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         let found = decode_append(bad.into());
-        // The token is in the entry's own checksum only; the padding is in none that is looked at here.
+        // Only the entry's own checksum covers the token, and none that is checked here covers the padding.
         let own = bit / 8 < 24 || padding.iter().any(|padding| padding.contains(&(bit / 8)));
         assert!(own || found.is_none(), "bit {bit} of byte {}", bit / 8);
     }
@@ -202,11 +202,11 @@ fn a_truncate_has_these_bytes() {
     assert_eq!((bytes.len(), Truncate::decode(&bytes)), (TRUNCATE, Some(truncate)));
     assert_eq!((Truncate::decode(&bytes[..15]), Truncate::decode(&[&bytes[..], &[0]].concat())), (None, None));
     bytes[8] = 7;
-    assert_eq!(Truncate::decode(&bytes), None, "nothing goes");
+    assert_eq!(Truncate::decode(&bytes), None, "it cancels no entry");
 }
 
 #[test]
-fn what_is_committed_is_eight_bytes() {
+fn a_commit_mark_is_eight_bytes() {
     let bytes = Lsn(7).0.to_le_bytes();
     assert_eq!((bytes.len(), decode_committed(&bytes)), (COMMITTED, Some(Lsn(7))));
     assert_eq!((decode_committed(&bytes[..7]), decode_committed(&[0; 9])), (None, None));
@@ -241,7 +241,7 @@ fn a_checkpoint_has_these_bytes() {
         live: vec![LogAddress::new(2, 3), LogAddress::new(4, 5)],
         staged: vec![LogAddress::new(4, 6)],
         trims: vec![(Color(7), SeqNum::new(Epoch(8), 9))],
-        truncates: vec![TakenBack { address: LogAddress::new(10, 11), upto: Lsn(12) }],
+        truncates: vec![Truncation { address: LogAddress::new(10, 11), upto: Lsn(12) }],
         state: "state".into(),
     };
     let mut bytes = Vec::new();
@@ -295,7 +295,7 @@ proptest! {
             .map(crate::common::with_attributes)
             .collect();
         let append = Append::new(token(9), Color(1), condition, records).unwrap();
-        // As text, since `==` passes attributes by.
+        // Compare as text, since `==` ignores attributes.
         prop_assert_eq!(format!("{:?}", decode_append(append_bytes(&append).into())), format!("{:?}", Some(append)));
     }
 }

@@ -490,7 +490,7 @@ fn trusting_the_cache_is_caught() {
 
 #[test]
 fn replaying_truncated_entries_is_caught() {
-    assert_caught(Planted::Store(Bug::TakenBackComesBack));
+    assert_caught(Planted::Store(Bug::TruncationIgnored));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Fuzz targets for what comes from the area: entries, the bodies of entries, checkpoints. They run a while inside
-//! `cargo test`, and as long as one likes under `cargo bolero test`.
+//! Fuzz targets for the area's entries, their bodies, and checkpoints. They run briefly in `cargo test`, and
+//! indefinitely under `cargo bolero test`.
 
 use bytes::Bytes;
 use flexlog_protocol::{
@@ -9,11 +9,11 @@ use flexlog_protocol::{
 
 use crate::codec::{self, Checkpoint, Continue, PartMeta, StagedMeta, Truncate};
 use crate::layout::{ENTRY_HEADER, Kind, LogAddress, finish_head};
-use crate::recover::good_entry;
+use crate::recover::intact_entry;
 
 const SEED: u32 = 99;
 
-/// An entry of this kind and body, its checksum right.
+/// An entry of this kind and body, with a valid checksum.
 fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
     let mut bytes = vec![0; ENTRY_HEADER];
     bytes.extend_from_slice(body);
@@ -50,9 +50,9 @@ fn records(kind: Kind) -> Vec<u8> {
 fn an_entry_of_any_bytes() {
     bolero::check!().for_each(|bytes: &[u8]| {
         for at in 0..bytes.len().min(16) {
-            assert!(good_entry(bytes, at, None, SEED).is_none(), "a checksum that nobody made holds");
+            assert!(intact_entry(bytes, at, None, SEED).is_none(), "random bytes passed the checksum");
         }
-        // Bodies are decoded only where the checksum holds; they must not rely on it.
+        // Recovery decodes only bodies with a valid checksum, but the decoders must not rely on that.
         let _ = codec::decode_entry(bytes);
         let _ = codec::decode_fence(bytes);
         let _ = codec::decode_committed(bytes);
@@ -72,7 +72,7 @@ fn a_shard_log_entry_that_decodes_is_written_the_same() {
         let mut body = vec![1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, variant % 13, 0, 0, 0];
         body.extend_from_slice(rest);
         let bytes = entry(Kind::Entry, &body, body.len());
-        let (header, found) = good_entry(&bytes, 0, Some(3), SEED).expect("its checksum is right");
+        let (header, found) = intact_entry(&bytes, 0, Some(3), SEED).expect("its checksum is right");
         assert_eq!((header.kind, found), (Kind::Entry, &body[..]));
         if let Some(decoded) = codec::decode_entry(found) {
             let mut again = Vec::new();
@@ -101,16 +101,16 @@ fn changed(kind: Kind) {
     let body = records(kind);
     let covered = StagedMeta::decode(&body).expect("sound").records_at();
     let good = entry(kind, &body, covered);
-    assert!(good_entry(&good, 0, Some(3), SEED).is_some());
-    bolero::check!().with_type::<(Vec<(u16, u8)>, bool)>().for_each(|(changes, mended)| {
+    assert!(intact_entry(&good, 0, Some(3), SEED).is_some());
+    bolero::check!().with_type::<(Vec<(u16, u8)>, bool)>().for_each(|(changes, fixes_checksum)| {
         let mut body = body.clone();
         changes.iter().for_each(|(at, to)| body[usize::from(*at) % (2 * covered).min(good.len() - ENTRY_HEADER)] = *to);
         let changed = body != good[ENTRY_HEADER..];
         // A changed head may say that the checksum covers more, or less.
         let covers = StagedMeta::decode(&body).map_or(covered, |meta| meta.records_at()).min(body.len());
-        let bytes = if *mended { entry(kind, &body, covers) } else { [&good[..ENTRY_HEADER], &body].concat() };
-        let found = good_entry(&bytes, 0, Some(3), SEED);
-        assert!(*mended || !changed || found.is_none(), "a change went unnoticed");
+        let bytes = if *fixes_checksum { entry(kind, &body, covers) } else { [&good[..ENTRY_HEADER], &body].concat() };
+        let found = intact_entry(&bytes, 0, Some(3), SEED);
+        assert!(*fixes_checksum || !changed || found.is_none(), "a change went unnoticed");
         let _ = codec::decode_copied(&body);
         let _ = codec::decode_append(Bytes::from(body));
     });

@@ -1,8 +1,8 @@
 //! The index from numbers to records: for each color, runs of contiguous numbers, 8 bytes a number.
 //!
-//! A run lies within one epoch and has at most [`MAX_RUN_LEN`] numbers, so that growing copies little and trimming releases
-//! memory. A number without a record is either between runs, or [`NONE`] within one. A *removed* record (void, or
-//! trimmed under all of its tags) stays readable as long as its segment exists, but does not pin it.
+//! A run lies within one epoch and has at most [`MAX_RUN_LEN`] numbers, so that growing copies little and trimming
+//! releases memory. A number without a record is either between runs, or [`NONE`] within one. A *removed* record (void,
+//! or trimmed under all of its tags) stays readable as long as its segment exists, but does not pin it.
 
 use std::collections::VecDeque;
 
@@ -38,7 +38,7 @@ impl Loc {
         self.0 as u32 & 0x7f_ffff
     }
 
-    pub(crate) fn is_gone(self) -> bool {
+    pub(crate) fn is_removed(self) -> bool {
         self.0 & REMOVED != 0
     }
 
@@ -95,7 +95,7 @@ pub(crate) struct ColorIndex {
 /// Maps the sequence numbers of each color to the locations of their records in the area.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    positions: FxHashMap<Color, usize>,
+    by_color: FxHashMap<Color, usize>,
     colors: Vec<ColorIndex>,
     /// The color that was looked up last.
     last: Option<(Color, usize)>,
@@ -105,24 +105,24 @@ pub(crate) struct Index {
 impl Index {
     #[inline]
     fn color(&mut self, color: Color) -> &mut ColorIndex {
-        let position = match self.last {
-            Some((last, position)) if last == color => position,
+        let nth = match self.last {
+            Some((last, nth)) if last == color => nth,
             _ => {
                 let next = self.colors.len();
-                let position = *self.positions.entry(color).or_insert(next);
-                if position == next {
+                let nth = *self.by_color.entry(color).or_insert(next);
+                if nth == next {
                     self.colors.push(ColorIndex::default());
                 }
-                self.last = Some((color, position));
-                position
+                self.last = Some((color, nth));
+                nth
             }
         };
-        &mut self.colors[position]
+        &mut self.colors[nth]
     }
 
     /// The index of one color, for callers that make several lookups in it.
     pub(crate) fn get(&self, color: Color) -> Option<&ColorIndex> {
-        self.positions.get(&color).map(|position| &self.colors[*position])
+        self.by_color.get(&color).map(|nth| &self.colors[*nth])
     }
 
     /// Maps the numbers from `first` on to the `count` records of the entry at `entry`. Skips trimmed numbers, and
@@ -228,8 +228,8 @@ impl Index {
     /// Forgets a number, if it still points at `loc`.
     pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) {
         let index = self.color(color);
-        let Some((position, offset)) = index.locate(number) else { return };
-        let run = &mut index.runs[position];
+        let Some((nth, offset)) = index.locate(number) else { return };
+        let run = &mut index.runs[nth];
         if !run.locs[offset].is(loc) {
             return;
         }
@@ -238,7 +238,7 @@ impl Index {
             run.skipped += 1;
         }
         if run.skipped == run.locs.len() {
-            index.runs.remove(position);
+            index.runs.remove(nth);
         }
         index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
@@ -251,23 +251,23 @@ impl Index {
 
     /// Whether any number in `low..=high` has a record in the area that is not removed.
     pub(crate) fn any(&self, color: Color, low: SeqNum, high: SeqNum) -> bool {
-        self.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high).any(|(_, loc)| !loc.is_gone())
+        self.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high).any(|(_, loc)| !loc.is_removed())
     }
 
     /// Removes colors that have no records, with their trim points.
     pub(crate) fn remove_colors(&mut self, removed: &FxHashSet<Color>) {
         let mut old = std::mem::take(&mut self.colors);
-        self.positions.retain(|color, _| !removed.contains(color));
-        for position in self.positions.values_mut() {
-            self.colors.push(std::mem::take(&mut old[*position]));
-            *position = self.colors.len() - 1;
+        self.by_color.retain(|color, _| !removed.contains(color));
+        for nth in self.by_color.values_mut() {
+            self.colors.push(std::mem::take(&mut old[*nth]));
+            *nth = self.colors.len() - 1;
         }
         self.last = None;
     }
 
     /// The trim points of all colors that have one.
     pub(crate) fn trims(&self) -> impl Iterator<Item = (Color, SeqNum)> {
-        self.positions.iter().filter_map(|(color, position)| Some((*color, self.colors[*position].trim?)))
+        self.by_color.iter().filter_map(|(color, nth)| Some((*color, self.colors[*nth].trim?)))
     }
 
     /// The trim point of a color.
@@ -293,7 +293,7 @@ impl Index {
             let color = *color;
             self.range(color, SeqNum::MIN, SeqNum::MAX).map(move |(number, loc)| (color, number, loc))
         };
-        self.positions.keys().flat_map(of).filter(|(_, _, loc)| !loc.is_gone())
+        self.by_color.keys().flat_map(of).filter(|(_, _, loc)| !loc.is_removed())
     }
 
     /// The number of readable records.
@@ -309,7 +309,7 @@ impl Index {
                 + index.runs.iter().map(of_run).sum::<usize>()
                 + index.tagged.as_ref().map_or(0, |tagged| tagged.bytes())
         };
-        let map = self.positions.capacity() * size_of::<(Color, usize)>();
+        let map = self.by_color.capacity() * size_of::<(Color, usize)>();
         (map + self.colors.iter().map(of_color).sum::<usize>()) as u64
     }
 }
@@ -327,23 +327,23 @@ impl ColorIndex {
 
     /// The location of a record.
     pub(crate) fn find(&self, number: SeqNum) -> Option<Loc> {
-        self.locate(number).map(|(position, offset)| self.runs[position].locs[offset])
+        self.locate(number).map(|(nth, offset)| self.runs[nth].locs[offset])
     }
 
     /// The index of a record's run, and its index within that run.
     #[inline]
     fn locate(&self, number: SeqNum) -> Option<(usize, usize)> {
-        let position = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
-        let run = &self.runs[position];
+        let nth = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
+        let run = &self.runs[nth];
         let offset = run.offset(number).filter(|offset| *offset >= run.skipped)?;
-        (*run.locs.get(offset)? != NONE).then_some((position, offset))
+        (*run.locs.get(offset)? != NONE).then_some((nth, offset))
     }
 
     /// The first record in `from..upto`. Cheaper than taking the first item of [`Index::range`].
     #[inline]
     pub(crate) fn first(&self, from: SeqNum, upto: SeqNum) -> Option<(SeqNum, Loc)> {
         let start = self.runs.partition_point(|run| run.first <= from).saturating_sub(1);
-        let runs = (start..self.runs.len()).map(|position| &self.runs[position]);
+        let runs = (start..self.runs.len()).map(|nth| &self.runs[nth]);
         runs.take_while(|run| run.first < upto).find_map(|run| {
             let offset =
                 (run.below(from).max(run.skipped)..run.below(upto)).find(|offset| run.locs[*offset] != NONE)?;
@@ -365,7 +365,7 @@ impl ColorIndex {
         let after = self.runs.partition_point(|run| run.first <= upto);
         self.runs.range(..after).rev().find_map(|run| {
             let named = run.skipped..run.below_or_at(upto).max(run.skipped);
-            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
+            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_removed())
         })
     }
 
@@ -377,7 +377,7 @@ impl ColorIndex {
 
     /// The location of a record, for updating.
     fn loc_mut(&mut self, number: SeqNum) -> Option<&mut Loc> {
-        self.locate(number).map(|(position, offset)| &mut self.runs[position].locs[offset])
+        self.locate(number).map(|(nth, offset)| &mut self.runs[nth].locs[offset])
     }
 
     /// Applies `forget` to the tag index, if there is one, and frees the index once it is empty.
@@ -409,7 +409,7 @@ impl ColorIndex {
     #[cold]
     fn put_anywhere(&mut self, number: SeqNum, loc: Loc) -> bool {
         let after = self.runs.partition_point(|run| run.first <= number);
-        if let Some(run) = after.checked_sub(1).and_then(|position| self.runs.get_mut(position))
+        if let Some(run) = after.checked_sub(1).and_then(|nth| self.runs.get_mut(nth))
             && let Some(offset) = run.offset(number).filter(|offset| *offset < run.locs.len())
         {
             if offset < run.skipped {
@@ -493,7 +493,7 @@ mod tests {
         assert!(index.trim_tag(C, &tag(3), n(1, 84)) && !index.trim_tag(C, &tag(3), n(1, 84)));
         // Record 84 still has its other tag.
         assert!(!index.any(C, n(1, 83), n(1, 83)) && index.any(C, n(1, 84), n(1, 84)));
-        assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_gone), "a removed record stays readable");
+        assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_removed), "a removed record stays readable");
         index.void(C, n(1, 84), 2);
         assert_eq!(index.get(C).unwrap().prev(None, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
         assert!(!index.any(C, n(1, 83), n(1, 85)) && index.any(C, n(1, 83), n(1, 86)));

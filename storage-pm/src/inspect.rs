@@ -1,18 +1,17 @@
 //! Read-only inspection and verification of a replica's folder.
 //!
-//! [`inspect`] works on any folder, even one that is damaged or that another process writes: it opens files for reading
-//! only, creates and removes nothing, and goes on past damage as far as it can. [`verify`] reads every meaningful byte,
-//! and so needs a folder that no process writes. Both rely on the rules of recovery (`recover`): they call damaged what
-//! it would refuse, and also damage that it would not look at. They promise to change nothing, and to report damage
-//! with its file and offset.
+//! [`inspect`] works on any folder, even one that is damaged or that another process writes. It only reads, and
+//! continues past damage as far as it can. [`verify`] reads every significant byte, and so needs a folder that no
+//! process writes. Both follow the rules of recovery (`recover`): they report as damage whatever it would refuse, and
+//! also damage that it would not read. They change nothing, and report damage with its file and offset.
 
 mod area;
+mod duplicates;
 mod lines;
 mod numbers;
 mod recover;
 mod report;
 mod ssd;
-mod twice;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -36,10 +35,10 @@ pub use report::{
     SsdFileReport, SsdReport, SuperblockCopy,
 };
 
-/// How often an area that is being written is read again where what was read does not fit together.
+/// The number of attempts to get a consistent view of an area that is being written.
 const ATTEMPTS: usize = 5;
 
-/// Why a folder cannot be looked into.
+/// The reason why a folder cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// There is no area.
@@ -54,66 +53,66 @@ pub enum InspectError {
         /// The area.
         path: PathBuf,
     },
-    /// Another process writes it.
+    /// Another process is using the folder.
     #[error("{} is in use by another process: stop that one first, or look at it with `inspect`", path.display())]
     InUse {
         /// The folder.
         path: PathBuf,
     },
-    /// Archived files cannot be checked, which says nothing about them.
+    /// Archived files cannot be checked. This does not imply damage.
     #[error("{} has files in an archive, and was not checked: {why}", path.display())]
     Archive {
         /// The folder.
         path: PathBuf,
-        /// Why not, and what to do.
+        /// The reason and the next step.
         why: String,
     },
-    /// It cannot be read.
+    /// A file or folder cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// How thorough a look is.
+/// The thoroughness of an inspection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
-    /// Everything in the area; of the SSD files what says what is in them.
+    /// The whole area, and only the indexes of the SSD files.
     Contents,
-    /// Every byte that means something.
+    /// Every significant byte.
     Everything,
 }
 
-/// Says what is in a replica's folder. `ssd`: where its SSD files are, if not in the folder `ssd` in it.
+/// Reports the contents of a replica's folder. `ssd` is the folder of its SSD files, by default its subfolder `ssd`.
 ///
-/// Where another process uses the folder, what it writes meanwhile is left out, and nothing of it is called damage.
+/// If another process uses the folder, its concurrent writes are left out, and nothing is reported as a fault.
 ///
 /// # Errors
-/// See [`InspectError`]; never `InUse`. Damage is no error, it is in the report.
+/// See [`InspectError`]; never `InUse`. Damage is in the report, not an error.
 pub fn inspect(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError> {
     let area = Area::open(folder)?;
-    // Not held: a replica may be started here meanwhile.
-    let in_use = Quiet::of(folder)?.is_none();
+    // Release the lock at once, so that a replica can start meanwhile.
+    let in_use = ReadLock::of(folder)?.is_none();
     let ssd = SsdFolder::of(folder, ssd);
     if !in_use {
         return Ok(area.examine(ssd.as_ref(), None, Depth::Contents, false));
     }
     let mut attempt = 1;
     loop {
-        let mut report = area.again()?.examine(ssd.as_ref(), None, Depth::Contents, true);
+        let mut report = area.refreshed()?.examine(ssd.as_ref(), None, Depth::Contents, true);
         if report.is_sound() || attempt == ATTEMPTS {
             report.in_use = true;
-            report.soften();
+            report.downgrade_faults();
             return Ok(report);
         }
         attempt += 1;
     }
 }
 
-/// Whose store is in a folder; `None` where there is none, or none that says so.
+/// The owner of the store in a folder, or `None` if there is no store with a valid superblock.
 ///
 /// # Errors
 /// `Io`
@@ -130,16 +129,16 @@ pub fn owner_of(folder: &Path) -> Result<Option<Owner>, InspectError> {
     }
 }
 
-/// Reads all of a replica's folder and says what is not as it should be: see [`Report::faults`]. As long as this takes, no
-/// process can start to use the folder.
+/// Reads all of a replica's folder and reports its faults; see [`Report::faults`]. No process can start to use the
+/// folder meanwhile.
 ///
 /// # Errors
-/// See [`InspectError`]. Damage is no error, it is in the report.
+/// See [`InspectError`]. Damage is in the report, not an error.
 pub fn verify(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError> {
     verify_with(folder, ssd, &|_, _| None)
 }
 
-/// The same of a replica that may have archived files, all of which are read. `archive` gives the archive of a store.
+/// Like [`verify`], and also reads all archived files. `archive` returns the archive of a store.
 ///
 /// # Errors
 /// As [`verify`].
@@ -149,7 +148,7 @@ pub fn verify_with(
     archive: &dyn Fn(Owner, StoreId) -> Option<Arc<dyn Archive>>,
 ) -> Result<Report, InspectError> {
     let area = Area::open(folder)?;
-    let Some(_quiet) = Quiet::of(folder)? else { return Err(InspectError::InUse { path: folder.to_owned() }) };
+    let Some(_lock) = ReadLock::of(folder)? else { return Err(InspectError::InUse { path: folder.to_owned() }) };
     let ssd = SsdFolder::of(folder, ssd);
     let unchecked = |why| InspectError::Archive { path: folder.to_owned(), why };
     let mut remote = None;
@@ -161,7 +160,7 @@ pub fn verify_with(
         remote = Some(Remote::strict(archive.ok_or_else(|| unchecked("name it with --archive".to_owned()))?));
     }
     let report = area.examine(ssd.as_ref(), remote.as_ref(), Depth::Everything, false);
-    remote.and_then(|remote| remote.away()).map_or(Ok(report), |why| Err(unchecked(why)))
+    remote.and_then(|remote| remote.last_error()).map_or(Ok(report), |why| Err(unchecked(why)))
 }
 
 /// Calls `each` with every entry of the log of a replica's folder, in the order of the log, until it returns `false`.
@@ -173,7 +172,7 @@ pub fn entries(folder: &Path, report: &Report, each: &mut dyn FnMut(&EntryLine) 
     list_entries(&area, report, each).map_err(|source| InspectError::Io { path: folder.join(AREA), source })
 }
 
-/// The same of an area on `device`, called `what` in messages, which no process writes.
+/// Inspects the area on `device`, which messages call `what`. No process may write to it.
 #[must_use]
 pub fn examine<D: Device>(device: &D, what: &str, ssd: Option<&dyn Folder>, depth: Depth) -> Report {
     examine_with(device, what, ssd, None, depth, false)
@@ -189,8 +188,8 @@ fn examine_with<D: Device>(
 ) -> Report {
     let mut report = Report::new(what, device.len());
     let Some(superblock) = area::superblocks(device, &mut report) else { return report };
-    // What a file holds left the area only after the manifest named it. So the manifest is read first to tell what moved,
-    // and again behind the area, where it may have changed.
+    // Records leave the area only after the manifest lists their file. So read the manifest first to know what has
+    // moved, and again after the area to detect a change.
     let mut tier = ssd::Tier::load(ssd, &superblock, &mut report);
     tier.remote = remote.cloned();
     let log = area::log(device, &superblock, &tier, live, &mut report);
@@ -203,7 +202,8 @@ fn examine_with<D: Device>(
         tier.damaged_records(&log, &mut report);
         let twice = log.check_against(&tier, &mut report);
         if !twice.is_empty()
-            && let Err(error) = twice::compare(device, &superblock, &twice, std::mem::take(&mut tier.sums), &mut report)
+            && let Err(error) =
+                duplicates::compare(device, &superblock, &twice, std::mem::take(&mut tier.sums), &mut report)
         {
             report.fault(what, None, error.to_string());
         }
@@ -212,23 +212,23 @@ fn examine_with<D: Device>(
     report
 }
 
-/// A folder that no process writes. As long as this lives none begins to.
-struct Quiet {
+/// A shared lock on an unused folder, which keeps replicas from starting in it.
+struct ReadLock {
     _lock: Option<File>,
 }
 
-impl Quiet {
-    /// `None`: it is in use.
+impl ReadLock {
+    /// Takes the lock, or returns `None` if the folder is in use.
     fn of(folder: &Path) -> Result<Option<Self>, InspectError> {
         let path = folder.join("lock");
         let io = |source| InspectError::Io { path: path.clone(), source };
         let file = match OpenOptions::new().read(true).open(&path) {
             Ok(file) => file,
-            // A process that used it would have made the file.
+            // Any process that used the folder would have created the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some(Self { _lock: None })),
             Err(error) => return Err(io(error)),
         };
-        // A shared lock changes nothing in the file system, and does not disturb a process that has the other one.
+        // A shared lock changes nothing on disk, and does not disturb a holder of the exclusive lock.
         match flock(&file, FlockOperation::NonBlockingLockShared) {
             Ok(()) => Ok(Some(Self { _lock: Some(file) })),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
@@ -237,7 +237,7 @@ impl Quiet {
     }
 }
 
-/// An area that is only read.
+/// A read-only area.
 #[derive(Debug)]
 struct Area(AreaFile);
 
@@ -251,11 +251,11 @@ impl Area {
             }
             Err(source) => return Err(InspectError::Io { path, source }),
         };
-        Self(AreaFile { path, file: Arc::new(file), len: 0 }).again()
+        Self(AreaFile { path, file: Arc::new(file), len: 0 }).refreshed()
     }
 
-    /// The same with the length that it has now.
-    fn again(&self) -> Result<Self, InspectError> {
+    /// The same area with its current length.
+    fn refreshed(&self) -> Result<Self, InspectError> {
         let path = self.0.path.clone();
         match self.0.file.metadata() {
             Ok(found) if found.is_file() => Ok(Self(AreaFile { len: found.len(), ..self.0.clone() })),
@@ -311,12 +311,12 @@ impl Device for Area {
     }
 }
 
-/// The folder of the SSD files, only read.
+/// A read-only folder of SSD files.
 #[derive(Debug)]
 struct SsdFolder(DirFolder);
 
 impl SsdFolder {
-    /// `None`: there is no such folder.
+    /// Returns `None` if the folder does not exist.
     fn of(folder: &Path, ssd: Option<&Path>) -> Option<Self> {
         let path = ssd.map_or_else(|| folder.join("ssd"), Path::to_owned);
         path.is_dir().then(|| Self(DirFolder::new(path)))

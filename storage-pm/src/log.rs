@@ -238,7 +238,7 @@ impl<D: Device> Log<D> {
     /// # Errors
     /// `Full`, in which case nothing was written, or `Failed`.
     #[inline]
-    pub(crate) fn make_room(&mut self, len: usize, keep: usize) -> Result<(), StoreError> {
+    pub(crate) fn ensure_space(&mut self, len: usize, keep: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
         if fits && self.segments.free() >= keep { Ok(()) } else { self.find_space(len, keep, fits) }
     }
@@ -248,7 +248,7 @@ impl<D: Device> Log<D> {
         if padded(len) > self.capacity() {
             return Err(self.full());
         }
-        if self.want_free(keep + usize::from(!fits))? {
+        if self.try_provide_free(keep + usize::from(!fits))? {
             if fits { Ok(()) } else { self.roll() }
         } else {
             Err(self.full())
@@ -265,15 +265,15 @@ impl<D: Device> Log<D> {
     /// opening, which may be unable to continue in the current one.
     ///
     /// # Errors
-    /// As [`Log::make_room`].
+    /// As [`Log::ensure_space`].
     #[inline]
-    pub(crate) fn make_room_in_reserve(&mut self, len: usize) -> Result<(), StoreError> {
+    pub(crate) fn ensure_space_in_reserve(&mut self, len: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
         if fits { Ok(()) } else { self.find_space(len, self.keep, fits) }
     }
 
     /// Tries to provide `count` free segments. Returns whether it succeeded.
-    pub(crate) fn want_free(&mut self, count: usize) -> Result<bool, StoreError> {
+    pub(crate) fn try_provide_free(&mut self, count: usize) -> Result<bool, StoreError> {
         if self.segments.free() < count {
             self.fenced()?;
         }
@@ -302,7 +302,7 @@ impl<D: Device> Log<D> {
 
     /// Whether a medium that was full can now provide another segment. The next write reports any other error.
     pub(crate) fn finds_space(&mut self) -> bool {
-        self.medium_full && self.want_free(self.segments.free() + 1).unwrap_or(false)
+        self.medium_full && self.try_provide_free(self.segments.free() + 1).unwrap_or(false)
     }
 
     /// Grows the area by about the `len` bytes just written, if the next segment will need that to leave `keep` free.
@@ -334,7 +334,7 @@ impl<D: Device> Log<D> {
 
     /// Closes the head segment and continues in a free one.
     pub(crate) fn roll(&mut self) -> Result<(), StoreError> {
-        if self.segments.free() == 0 && !self.want_free(1)? {
+        if self.segments.free() == 0 && !self.try_provide_free(1)? {
             return Err(self.full());
         }
         let generation = self.generation()?;

@@ -1,10 +1,11 @@
-//! Offloads older records from the store's area to the SSD tier ([`crate::ssd`]), and caches the records that were read.
+//! Offloads older records from the store's area to the SSD tier ([`crate::ssd`]), and caches the records that were
+//! read.
 //!
 //! One background job runs at a time. The store selects records of closed segments, all at or below a committed LSN, so
 //! their numbers never change. The job reads them from the area, writes one SSD file and adds it to the manifest. Only
-//! when that is durable does the store drop them from its index, and only a later checkpoint frees the segments. A crash
-//! in between leaves the records in both tiers; recovery detects that by the segment generations that the manifest lists
-//! with the file.
+//! when that is durable does the store drop them from its index, and only a later checkpoint frees the segments. A
+//! crash in between leaves the records in both tiers; recovery detects that by the segment generations that the
+//! manifest lists with the file.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -169,7 +170,7 @@ impl Offload {
 
     /// Makes the pending trims wait for the checkpoint that ends at `address`, which may be the only record of the
     /// latest ones.
-    pub(crate) fn told_up_to(&mut self, address: LogAddress) {
+    pub(crate) fn defer_trims_to(&mut self, address: LogAddress) {
         self.pending_trims.iter_mut().for_each(|(trim_address, ..)| *trim_address = address);
     }
 
@@ -411,7 +412,7 @@ fn read_segments(
 /// Whether a record is removed and can be omitted from the file. One that was copied without a tag is kept even if it
 /// is void, because only its entry could tell `verify` that it may be missing.
 fn is_left_out(segments: &SegmentContents, segment_bytes: u64, moved: &Moved) -> bool {
-    moved.loc.is_gone() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
+    moved.loc.is_removed() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
 }
 
 /// A record's checksum and encoded bytes.

@@ -24,7 +24,7 @@ use uuid::Uuid;
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
 use crate::layout::{HEAD_BYTES, is_zero};
 use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
-use crate::recover::{Problem, Reader};
+use crate::recover::{Reader, RecoveryError};
 use crate::replay::Replayed;
 use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
 use crate::store::Store;
@@ -559,27 +559,27 @@ impl<D: Device> Advanced<D> {
         self.closed.superblock.sequence += 1;
         self.closed.write()?;
         let Closed { device, what, superblock, options, lock, .. } = self.closed;
-        let to_error = |problem: Problem| match problem {
-            Problem::Corrupt(offset) => OpenError::Corrupt { what: what.clone(), offset },
-            Problem::Io(source) => OpenError::Io { what: what.clone(), source },
+        let to_error = |problem: RecoveryError| match problem {
+            RecoveryError::Corrupt(offset) => OpenError::Corrupt { what: what.clone(), offset },
+            RecoveryError::Io(source) => OpenError::Io { what: what.clone(), source },
         };
         let reader = Reader::new(&device, &superblock);
         let mut found = reader.find().map_err(to_error)?;
         if found.generation >= self.generation {
             // The valid superblock is older than the log, so a newer copy was lost.
-            return Err(to_error(Problem::Corrupt(0)));
+            return Err(to_error(RecoveryError::Corrupt(0)));
         }
         planted_bug!(GenerationReuse => self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1));
         let kept = std::mem::take(&mut found.kept);
         let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(to_error)?;
-        found.spoiled.append(&mut replayed.spoiled);
-        found.spoiled.sort_unstable();
-        replayed.find_left_behind(tier.as_ref(), &found.spoiled);
-        found.spoiled.extend(replayed.find_absent(tier.as_ref()));
-        for at in &found.spoiled {
+        found.damaged_entries.append(&mut replayed.damaged_entries);
+        found.damaged_entries.sort_unstable();
+        replayed.find_left_behind(tier.as_ref(), &found.damaged_entries);
+        found.damaged_entries.extend(replayed.find_absent(tier.as_ref()));
+        for at in &found.damaged_entries {
             // A staged record cannot be repaired: it has no number by which to ask another member for it.
             if replayed.staged.values().any(|(_, staged, _)| staged.entry == *at) {
-                return Err(to_error(Problem::Corrupt(*at)));
+                return Err(to_error(RecoveryError::Corrupt(*at)));
             }
             tracing::warn!(
                 area = what,

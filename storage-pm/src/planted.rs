@@ -8,7 +8,7 @@ pub(crate) enum Bug {
     /// An opening continues the generations from the recovered log instead of the durable limit.
     GenerationReuse,
     /// Recovery ignores truncations.
-    TakenBackComesBack,
+    TruncationIgnored,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

@@ -2,9 +2,9 @@
 //!
 //! Segments are scanned for entries with a valid length, generation and checksums. The first entries of the segments
 //! link them into a chain, which is followed back from the newest. An invalid entry ends the log, unless any valid
-//! entry proves that its address was durable: then bytes were lost, which is [`Problem::Corrupt`]. If only an entry's
-//! records are damaged, the entry is kept, and reads report them as damaged until they are repaired. Bytes after the
-//! end never join the log, because the next segment's first entry records where it ended.
+//! entry proves that its address was durable: then bytes were lost, which is [`RecoveryError::Corrupt`]. If only an
+//! entry's records are damaged, the entry is kept, and reads report them as damaged until they are repaired. Bytes
+//! after the end never join the log, because the next segment's first entry records where it ended.
 //!
 //! The newest complete checkpoint lists the earlier segments that are still live. It and the `Truncate` entries
 //! determine which shard-log entries are cancelled, and every reader of the log skips those.
@@ -26,7 +26,7 @@ use flexlog_protocol::{Assign, Body, Entry, Lsn, Token};
 use memmap2::MmapMut;
 use rustc_hash::FxHashSet;
 
-use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, TakenBack, Truncate};
+use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, Truncate, Truncation};
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Kind, LogAddress, entry_crc, u32_at};
 use crate::superblock::Superblock;
 
@@ -40,14 +40,14 @@ const KEPT_BYTES: usize = 64 << 20;
 
 /// The reason why recovery failed.
 #[derive(Debug)]
-pub(crate) enum Problem {
+pub(crate) enum RecoveryError {
     /// Durable bytes are damaged at this area offset.
     Corrupt(u64),
     /// The medium cannot be read.
     Io(io::Error),
 }
 
-impl From<io::Error> for Problem {
+impl From<io::Error> for RecoveryError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
@@ -61,11 +61,11 @@ pub(crate) struct Found {
     /// The newest complete checkpoint, and the address of its first part.
     pub(crate) checkpoint: Option<(LogAddress, Checkpoint)>,
     /// The truncations, in log order.
-    pub(crate) taken_back: Vec<TakenBack>,
+    pub(crate) truncations: Vec<Truncation>,
     /// The log can continue directly after its last entry, because no later bytes can be mistaken for an entry.
     pub(crate) clean: bool,
     /// Area offsets of the entries with damaged records.
-    pub(crate) spoiled: Vec<u64>,
+    pub(crate) damaged_entries: Vec<u64>,
     /// The highest address below which the log is known to have been durable.
     pub(crate) fenced: LogAddress,
     /// The highest generation that was seen.
@@ -95,18 +95,20 @@ impl Found {
     }
 
     /// Whether the shard-log entry at `address` was truncated.
-    pub(crate) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
-        planted_bug!(TakenBackComesBack => return false);
-        self.taken_back.iter().any(|taken| taken.covers(address, lsn))
+    pub(crate) fn is_truncated(&self, address: LogAddress, lsn: Lsn) -> bool {
+        planted_bug!(TruncationIgnored => return false);
+        self.truncations.iter().any(|truncation| truncation.covers(address, lsn))
     }
 
     /// The tokens that a truncated entry had numbered, if the truncation follows the newest checkpoint. They are staged
     /// again, although the checkpoint does not list them.
     pub(crate) fn staged_again(&self, address: LogAddress, entry: &Entry) -> impl Iterator<Item = Token> {
         // Lsns are reused, so later truncations may cover the entry too. The first one cancelled it.
-        let by = self.taken_back.iter().find(|taken| taken.covers(address, entry.lsn));
+        let by = self.truncations.iter().find(|truncation| truncation.covers(address, entry.lsn));
         let assigns = match &entry.body {
-            Body::Assign(assigns) if by.is_some_and(|taken| taken.address > self.checkpoint_at()) => &assigns[..],
+            Body::Assign(assigns) if by.is_some_and(|truncation| truncation.address > self.checkpoint_at()) => {
+                &assigns[..]
+            }
             _ => &[],
         };
         assigns.iter().flat_map(Assign::each).map(|(token, _)| token)
@@ -140,18 +142,18 @@ struct Scan {
     /// The end of the longest prefix of entries with valid heads.
     valid_end: u32,
     /// Offsets of the entries in that prefix that have damaged records.
-    spoiled: Vec<u32>,
+    damaged_entries: Vec<u32>,
     /// No later bytes were, or could be mistaken for, an entry of this generation.
     clean: bool,
     parts: Vec<Part>,
-    truncates: Vec<TakenBack>,
+    truncates: Vec<Truncation>,
 }
 
 impl Scan {
     /// The end of the longest prefix of valid entries. A durable entry with damaged records counts as valid, because
     /// its head is known and its records can be repaired.
     fn valid_end_given(&self, generation: u32, fenced: LogAddress) -> u32 {
-        let torn = self.spoiled.iter().find(|at| LogAddress::new(generation, **at) >= fenced);
+        let torn = self.damaged_entries.iter().find(|at| LogAddress::new(generation, **at) >= fenced);
         torn.copied().unwrap_or(self.valid_end)
     }
 }
@@ -193,7 +195,7 @@ struct Scanned {
 struct Loaded<'a> {
     bytes: Bytes<'a>,
     /// Entries with damaged records.
-    spoiled: Vec<u32>,
+    damaged_entries: Vec<u32>,
 }
 
 /// Reads an area for recovery.
@@ -244,7 +246,7 @@ impl<'a, D: Device> Reader<'a, D> {
         {
             facts.note(&header);
             if !is_intact {
-                scan.spoiled.push(scan.valid_end);
+                scan.damaged_entries.push(scan.valid_end);
             }
             let end = scan.valid_end + header.stride() as u32;
             let at = LogAddress::new(generation, scan.valid_end);
@@ -254,8 +256,8 @@ impl<'a, D: Device> Reader<'a, D> {
                     scan.parts.extend(PartMeta::decode(body).map(part));
                 }
                 Kind::Truncate => {
-                    let taken_back = |truncate: Truncate| TakenBack { address: at, upto: truncate.upto };
-                    scan.truncates.extend(Truncate::decode(body).map(taken_back));
+                    let truncation = |truncate: Truncate| Truncation { address: at, upto: truncate.upto };
+                    scan.truncates.extend(Truncate::decode(body).map(truncation));
                 }
                 _ => {}
             }
@@ -311,7 +313,7 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// Finds the log, scanning as few segments as possible.
-    pub(crate) fn find(&self) -> Result<Found, Problem> {
+    pub(crate) fn find(&self) -> Result<Found, RecoveryError> {
         let (mut firsts, mut headless, mut facts) = (BTreeMap::new(), Vec::new(), Facts::default());
         // Read only the start of a segment that was never used, because a range that was read may no longer count as
         // blank.
@@ -336,14 +338,14 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// Finds the log after scanning every segment.
-    pub(crate) fn find_whole(&self) -> Result<Found, Problem> {
+    pub(crate) fn find_with_full_scan(&self) -> Result<Found, RecoveryError> {
         let scanned = self.scan_all()?;
         self.search(scanned.firsts(), scanned)
     }
 
     /// Finds the log while another process writes to the area. The result has everything that existed at the start, and
     /// nothing later. The device must not have a cache of its own.
-    pub(crate) fn find_meanwhile(&self) -> Result<Found, Problem> {
+    pub(crate) fn find_concurrently(&self) -> Result<Found, RecoveryError> {
         let mut newest: Option<(u32, usize)> = None;
         for slot in 0..self.slots {
             newest = newest.max(self.first_entry(slot)?.map(|(generation, _)| (generation, slot)));
@@ -399,10 +401,10 @@ impl<'a, D: Device> Reader<'a, D> {
         };
         let slot = |end: LogAddress| Some((search.firsts.get(&end.generation)?.slot, end));
         let chain: Vec<_> = chain.into_iter().filter(in_log).filter_map(slot).collect();
-        let taken_back = search.taken_back(&chain, checkpoint.as_ref());
-        let spoiled = search.spoiled(chain.iter());
+        let truncations = search.truncations(&chain, checkpoint.as_ref());
+        let damaged_entries = search.damaged_entries(chain.iter());
         let Facts { fenced, generation, .. } = search.scanned.facts;
-        Ok(Found { chain, checkpoint, taken_back, spoiled, fenced, generation, ..Found::default() })
+        Ok(Found { chain, checkpoint, truncations, damaged_entries, fenced, generation, ..Found::default() })
     }
 
     /// The generation and body of a segment's first entry, if it is valid.
@@ -413,7 +415,7 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     fn decode_first(&self, bytes: &[u8], slot: usize) -> Option<(u32, Continue)> {
-        good_entry(bytes, 0, None, self.seed)
+        intact_entry(bytes, 0, None, self.seed)
             .filter(|(header, _)| header.kind == Kind::Continue)
             .and_then(|(header, body)| Some((header.generation, Continue::decode(body)?)))
             .filter(|(_, first)| first.slot as usize == slot)
@@ -444,7 +446,7 @@ impl<'a, D: Device> Reader<'a, D> {
         })
     }
 
-    fn search(&self, firsts: Firsts, scanned: Scanned) -> Result<Found, Problem> {
+    fn search(&self, firsts: Firsts, scanned: Scanned) -> Result<Found, RecoveryError> {
         let mut search = Search { reader: self, firsts, scanned };
         // What is at or after this address is not part of the log.
         let mut upper = LogAddress::new(u32::MAX, u32::MAX);
@@ -452,8 +454,8 @@ impl<'a, D: Device> Reader<'a, D> {
             match search.below(upper)? {
                 Attempt::Found(found) => return Ok(*found),
                 // Each attempt ends before the previous one's bad address, so the loop terminates.
-                Attempt::Bad(address) if address >= search.scanned.facts.fenced => upper = address,
-                Attempt::Bad(address) => return Err(Problem::Corrupt(search.byte_of(address))),
+                Attempt::Invalid(address) if address >= search.scanned.facts.fenced => upper = address,
+                Attempt::Invalid(address) => return Err(RecoveryError::Corrupt(search.byte_of(address))),
             }
         }
     }
@@ -466,11 +468,11 @@ impl<'a, D: Device> Reader<'a, D> {
         found: &Found,
         mut kept: Kept,
         mut each: impl FnMut(Stored<'_>) -> Option<()>,
-    ) -> Result<Vec<u64>, Problem> {
-        let mut spoiled = Vec::new();
+    ) -> Result<Vec<u64>, RecoveryError> {
+        let mut damaged_entries = Vec::new();
         for batch in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
             let load = |slot: usize, end: LogAddress, kept: Option<MmapMut>| self.load(found, slot, end, kept);
-            let loaded: Vec<Result<Loaded<'_>, Problem>> = std::thread::scope(|scope| {
+            let loaded: Vec<Result<Loaded<'_>, RecoveryError>> = std::thread::scope(|scope| {
                 let mut batch = batch.iter().map(|(slot, end)| (*slot, *end, kept.remove(slot)));
                 let first = batch.next();
                 let others: Vec<_> =
@@ -481,28 +483,35 @@ impl<'a, D: Device> Reader<'a, D> {
             });
             for ((slot, end), loaded) in batch.iter().zip(loaded) {
                 let loaded = loaded?;
-                spoiled.extend(loaded.spoiled.iter().map(|at| self.byte(*slot, *at)));
+                damaged_entries.extend(loaded.damaged_entries.iter().map(|at| self.byte(*slot, *at)));
                 self.replay_segment(*slot, *end, &loaded.bytes, &mut each)?;
             }
         }
-        Ok(spoiled)
+        Ok(damaged_entries)
     }
 
     /// Loads a segment of the log, and scans it if that has not happened yet.
-    fn load(&self, found: &Found, slot: usize, end: LogAddress, kept: Option<MmapMut>) -> Result<Loaded<'a>, Problem> {
+    fn load(
+        &self,
+        found: &Found,
+        slot: usize,
+        end: LogAddress,
+        kept: Option<MmapMut>,
+    ) -> Result<Loaded<'a>, RecoveryError> {
         let bytes = kept.map_or_else(|| self.segment(slot), |kept| Ok(Bytes::Read(kept)))?;
-        let mut spoiled = Vec::new();
+        let mut damaged_entries = Vec::new();
         if end.generation < found.scanned {
             let scan = self.scan_bytes(&bytes, slot, &mut Facts::default());
             let scan = scan.filter(|(generation, _)| *generation == end.generation).map(|(_, scan)| scan);
             // Only fully durable segments are left unscanned, so an early end is corruption.
             let valid_end = scan.as_ref().map_or(0, |scan| scan.valid_end);
             if valid_end < end.offset {
-                return Err(Problem::Corrupt(self.byte(slot, valid_end)));
+                return Err(RecoveryError::Corrupt(self.byte(slot, valid_end)));
             }
-            spoiled.extend(scan.into_iter().flat_map(|scan| scan.spoiled).filter(|at| *at < end.offset));
+            damaged_entries
+                .extend(scan.into_iter().flat_map(|scan| scan.damaged_entries).filter(|at| *at < end.offset));
         }
-        Ok(Loaded { bytes, spoiled })
+        Ok(Loaded { bytes, damaged_entries })
     }
 
     /// Calls `each` with every entry of a segment up to `end`.
@@ -512,16 +521,16 @@ impl<'a, D: Device> Reader<'a, D> {
         end: LogAddress,
         bytes: &[u8],
         mut each: impl FnMut(Stored<'_>) -> Option<()>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), RecoveryError> {
         let mut offset = 0;
         while offset < end.offset {
             let at = self.byte(slot, offset);
             // These bytes passed the scan, so an invalid header means that they were damaged since.
-            let header = Header::peek(&bytes[offset as usize..]).ok_or(Problem::Corrupt(at))?;
+            let header = Header::peek(&bytes[offset as usize..]).ok_or(RecoveryError::Corrupt(at))?;
             let from = offset as usize + ENTRY_HEADER;
-            let body = bytes.get(from..from + header.body_len as usize).ok_or(Problem::Corrupt(at))?;
+            let body = bytes.get(from..from + header.body_len as usize).ok_or(RecoveryError::Corrupt(at))?;
             let address = LogAddress::new(end.generation, offset);
-            each(Stored { slot, address, at, kind: header.kind, body }).ok_or(Problem::Corrupt(at))?;
+            each(Stored { slot, address, at, kind: header.kind, body }).ok_or(RecoveryError::Corrupt(at))?;
             offset += header.stride() as u32;
         }
         Ok(())
@@ -618,7 +627,7 @@ impl Facts {
 
 enum Attempt {
     Found(Box<Found>),
-    Bad(LogAddress),
+    Invalid(LogAddress),
 }
 
 struct Search<'a, D> {
@@ -647,7 +656,7 @@ impl<D: Device> Search<'_, D> {
     }
 
     /// Tries to find the log, assuming that it ends at or before `upper`.
-    fn below(&mut self, upper: LogAddress) -> Result<Attempt, Problem> {
+    fn below(&mut self, upper: LogAddress) -> Result<Attempt, RecoveryError> {
         let mut newest = self.firsts.iter().rev();
         let head = newest.find(|(generation, _)| LogAddress::new(**generation, 0) < upper).map(|(head, _)| *head);
         self.scan(head.into_iter())?;
@@ -655,7 +664,7 @@ impl<D: Device> Search<'_, D> {
         let Some((head, scan)) = head.and_then(|head| Some((head, self.scanned.scans.get(&head)?))) else {
             let start = LogAddress::default();
             if facts.fenced > start {
-                return Ok(Attempt::Bad(start));
+                return Ok(Attempt::Invalid(start));
             }
             return Ok(Attempt::Found(Box::new(Found { generation: facts.generation, ..Found::default() })));
         };
@@ -664,7 +673,7 @@ impl<D: Device> Search<'_, D> {
         let cut = end >= upper || end.offset < scan.valid_end;
         end = end.min(upper);
         if facts.fenced > end {
-            return Ok(Attempt::Bad(end));
+            return Ok(Attempt::Invalid(end));
         }
         let clean = scan.clean && !cut && facts.torn <= head;
         // Follow the links back from the newest segment.
@@ -690,7 +699,7 @@ impl<D: Device> Search<'_, D> {
                     let fenced = self.scanned.facts.fenced;
                     // Where damage hides the checkpoint, the damage is what must be reported.
                     let bad = chain.iter().find_map(|end| self.first_invalid(*end)).filter(|bad| *bad < fenced);
-                    return Ok(Attempt::Bad(bad.filter(|_| missing < fenced).unwrap_or(missing)));
+                    return Ok(Attempt::Invalid(bad.filter(|_| missing < fenced).unwrap_or(missing)));
                 }
                 None => chain,
             },
@@ -705,42 +714,42 @@ impl<D: Device> Search<'_, D> {
             let bad = if end.generation < scanned { None } else { self.first_invalid(end) };
             match (bad, self.firsts.get(&end.generation)) {
                 (None, Some(first)) => slots.push((first.slot, end)),
-                (bad, _) => return Ok(Attempt::Bad(bad.unwrap_or(end))),
+                (bad, _) => return Ok(Attempt::Invalid(bad.unwrap_or(end))),
             }
         }
         // If the end is not clean, writing continues in a newer generation, so that new entries never precede a torn
         // segment that could become valid.
-        let taken_back = self.taken_back(&slots, checkpoint.as_ref());
-        let spoiled = self.spoiled(slots.iter().filter(|(_, end)| end.generation >= scanned));
+        let truncations = self.truncations(&slots, checkpoint.as_ref());
+        let damaged_entries = self.damaged_entries(slots.iter().filter(|(_, end)| end.generation >= scanned));
         let Facts { fenced, generation, .. } = self.scanned.facts;
         let chain = slots;
         let kept = std::mem::take(&mut self.scanned.kept);
-        let found = Found { chain, checkpoint, taken_back, clean, spoiled, fenced, generation, scanned, kept };
+        let found = Found { chain, checkpoint, truncations, clean, damaged_entries, fenced, generation, scanned, kept };
         Ok(Attempt::Found(Box::new(found)))
     }
 
     /// Area offsets of the entries in `chain` that have damaged records.
-    fn spoiled<'b>(&self, chain: impl Iterator<Item = &'b (usize, LogAddress)>) -> Vec<u64> {
+    fn damaged_entries<'b>(&self, chain: impl Iterator<Item = &'b (usize, LogAddress)>) -> Vec<u64> {
         let of = |(slot, end): &(usize, LogAddress)| {
             let (slot, end) = (*slot, *end);
             let scan = self.scanned.scans.get(&end.generation).into_iter();
-            scan.flat_map(|scan| &scan.spoiled).filter(move |at| **at < end.offset).map(move |at| (slot, *at))
+            scan.flat_map(|scan| &scan.damaged_entries).filter(move |at| **at < end.offset).map(move |at| (slot, *at))
         };
         chain.flat_map(of).map(|(slot, at)| self.reader.byte(slot, at)).collect()
     }
 
     /// The truncations in the log's segments and in its checkpoint.
-    fn taken_back(
+    fn truncations(
         &self,
         chain: &[(usize, LogAddress)],
         checkpoint: Option<&(LogAddress, Checkpoint)>,
-    ) -> Vec<TakenBack> {
+    ) -> Vec<Truncation> {
         let in_segments = chain.iter().filter_map(|(_, end)| Some((end, self.scanned.scans.get(&end.generation)?)));
-        let in_segments =
-            in_segments.flat_map(|(end, scan)| scan.truncates.iter().filter(move |taken| taken.address < *end));
+        let in_segments = in_segments
+            .flat_map(|(end, scan)| scan.truncates.iter().filter(move |truncation| truncation.address < *end));
         let recorded = checkpoint.into_iter().flat_map(|(_, checkpoint)| &checkpoint.truncates);
-        let mut all: Vec<TakenBack> = in_segments.chain(recorded).copied().collect();
-        all.sort_unstable_by_key(|taken| taken.address);
+        let mut all: Vec<Truncation> = in_segments.chain(recorded).copied().collect();
+        all.sort_unstable_by_key(|truncation| truncation.address);
         all.dedup();
         all
     }
@@ -754,7 +763,7 @@ impl<D: Device> Search<'_, D> {
 
     /// Finds the newest complete checkpoint. Segments are scanned from the newest back, so everything after it is
     /// scanned too.
-    fn checkpoint(&mut self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, Problem> {
+    fn checkpoint(&mut self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, RecoveryError> {
         let mut from = chain.len().saturating_sub(1);
         loop {
             let newest = &chain[from..];
@@ -767,7 +776,7 @@ impl<D: Device> Search<'_, D> {
         }
     }
 
-    fn checkpoint_in(&self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, Problem> {
+    fn checkpoint_in(&self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, RecoveryError> {
         let mut parts: Vec<(usize, &Part)> = Vec::new();
         for end in chain {
             let scan = self.scanned.scans.get(&end.generation).into_iter();
@@ -789,12 +798,12 @@ impl<D: Device> Search<'_, D> {
         for (slot, part) in run {
             let mut entry = vec![0; (part.end.offset - part.at.offset) as usize];
             self.reader.device.read(self.reader.byte(*slot, part.at.offset), &mut entry)?;
-            let header = Header::peek(&entry).ok_or_else(|| Problem::Corrupt(self.byte_of(part.at)))?;
+            let header = Header::peek(&entry).ok_or_else(|| RecoveryError::Corrupt(self.byte_of(part.at)))?;
             let body = entry.get(ENTRY_HEADER + PART_META..ENTRY_HEADER + header.body_len as usize);
-            bytes.extend_from_slice(body.ok_or_else(|| Problem::Corrupt(self.byte_of(part.at)))?);
+            bytes.extend_from_slice(body.ok_or_else(|| RecoveryError::Corrupt(self.byte_of(part.at)))?);
         }
         let checkpoint = Checkpoint::decode(bytes.into());
-        Ok(Some((name, checkpoint.ok_or_else(|| Problem::Corrupt(self.byte_of(name)))?)))
+        Ok(Some((name, checkpoint.ok_or_else(|| RecoveryError::Corrupt(self.byte_of(name)))?)))
     }
 }
 
@@ -812,7 +821,7 @@ fn valid_head<'a>(bytes: &'a [u8], at: usize, header: &Header, seed: u32) -> Opt
 }
 
 /// The header and body of the entry at `at`, if it is entirely intact.
-pub(crate) fn good_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Option<(Header, &[u8])> {
+pub(crate) fn intact_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Option<(Header, &[u8])> {
     entry_with_valid_head(bytes, at, generation, seed)
         .filter(|(.., is_intact)| *is_intact)
         .map(|(header, body, _)| (header, body))

@@ -9,7 +9,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::codec::{self, StagedMeta};
 use crate::index::{Index, Loc};
 use crate::layout::{self, Kind, LogAddress};
-use crate::recover::{Found, Kept, Problem, Reader, Stored};
+use crate::recover::{Found, Kept, Reader, RecoveryError, Stored};
 use crate::segments::{Segments, Span};
 use crate::ssd::{FileMeta, SsdError, Tier};
 use crate::store::StagedAt;
@@ -48,7 +48,7 @@ pub(crate) struct Replayed {
     /// Appends that are staged again, because the entries that numbered them were truncated after the checkpoint.
     restaged: FxHashSet<Token>,
     /// Area offsets of the entries with damaged records that the replay found.
-    pub(crate) spoiled: Vec<u64>,
+    pub(crate) damaged_entries: Vec<u64>,
     /// Numbered appends that are not in the area.
     absent: Vec<Absent>,
     /// Appends in segments that moved to SSD files.
@@ -81,7 +81,7 @@ impl Replayed {
         found: &Found,
         kept: Kept,
         tier: Option<&Tier>,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, RecoveryError> {
         let moved = moved_from(tier.into_iter().flat_map(Tier::files));
         let mut replayed = Self { segment_bytes: reader.segment_bytes, moved, ..Self::default() };
         replayed.segments.grow(reader.slots);
@@ -94,7 +94,7 @@ impl Replayed {
                 replayed.index.trim(*color, *upto);
             }
         }
-        replayed.spoiled = reader.replay(found, kept, |stored| replayed.apply(found, stored))?;
+        replayed.damaged_entries = reader.replay(found, kept, |stored| replayed.apply(found, stored))?;
         let may_wait = found.may_wait();
         replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.restaged.contains(token));
         replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
@@ -117,8 +117,8 @@ impl Replayed {
             Kind::Copied => self.copied(stored)?,
             Kind::Repaired => self.repaired(stored)?,
             Kind::Entry => match codec::decode_entry(body)? {
-                entry if found.is_taken_back(address, entry.lsn) => {
-                    self.segments.get_mut(stored.slot).taken_back = true;
+                entry if found.is_truncated(address, entry.lsn) => {
+                    self.segments.get_mut(stored.slot).has_truncated_entries = true;
                     self.restaged.extend(found.staged_again(address, &entry));
                 }
                 entry => self.entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?,
@@ -152,11 +152,11 @@ impl Replayed {
     }
 
     /// A segment moves without its damaged records if they were repaired. If a crash then loses the repair, this points
-    /// their numbers at the damaged bytes again, so that they are fetched once more. `spoiled` must be sorted.
-    pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, spoiled: &[u64]) {
+    /// their numbers at the damaged bytes again, so that they are fetched once more. `damaged_entries` must be sorted.
+    pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, damaged_entries: &[u64]) {
         for MovedAppend { slot, by, append, first, tags } in std::mem::take(&mut self.moved_appends) {
             let StagedAt { entry, color, records, .. } = append;
-            if spoiled.binary_search(&entry).is_err() {
+            if damaged_entries.binary_search(&entry).is_err() {
                 continue;
             }
             for (nth, number) in self.missing(tier, color, first, records) {
@@ -218,7 +218,7 @@ impl Replayed {
         let before = self.index.find(color, number);
         if let Some(before) = before {
             let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;
-            self.segments.stand_in(stored.slot, generation);
+            self.segments.note_repair(stored.slot, generation);
         }
         if self.has_moved(stored.address.generation) {
             // The repaired copy is in an SSD file.

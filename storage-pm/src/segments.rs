@@ -102,9 +102,9 @@ pub(crate) struct Segment {
     pub(crate) stuck: bool,
     /// Generations of the segments whose damaged records were repaired in this one. While any of them is live, recovery
     /// must find the repairs.
-    pub(crate) stands_in_for: Vec<u32>,
+    pub(crate) repaired_generations: Vec<u32>,
     /// Some of its shard-log entries were truncated.
-    pub(crate) taken_back: bool,
+    pub(crate) has_truncated_entries: bool,
 }
 
 /// The segments of an area: which are in use, and which can be freed.
@@ -169,7 +169,7 @@ impl Segments {
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         for segment in self.list.iter_mut().filter(|segment| segment.lsn > upto) {
             segment.lsn = upto;
-            segment.taken_back = true;
+            segment.has_truncated_entries = true;
         }
         for segment in &mut self.list {
             segment.numbered = segment.numbered.min(upto);
@@ -177,11 +177,11 @@ impl Segments {
     }
 
     /// Whether a live segment that is not in `leaving` has entries that the truncation at `address` may have cancelled.
-    pub(crate) fn any_taken_back(&self, address: LogAddress, leaving: &[usize]) -> bool {
+    pub(crate) fn any_truncated(&self, address: LogAddress, leaving: &[usize]) -> bool {
         let mut list = self.list.iter().enumerate();
         list.any(|(slot, segment)| {
             let stays = segment.used == SegmentState::Live && !leaving.contains(&slot);
-            stays && segment.taken_back && segment.generation <= address.generation
+            stays && segment.has_truncated_entries && segment.generation <= address.generation
         })
     }
 
@@ -200,10 +200,10 @@ impl Segments {
     }
 
     /// Notes that a record in the segment `slot` repairs one in the segment of `generation`.
-    pub(crate) fn stand_in(&mut self, slot: usize, generation: u32) {
+    pub(crate) fn note_repair(&mut self, slot: usize, generation: u32) {
         let segment = &mut self.list[slot];
-        if segment.generation != generation && !segment.stands_in_for.contains(&generation) {
-            segment.stands_in_for.push(generation);
+        if segment.generation != generation && !segment.repaired_generations.contains(&generation) {
+            segment.repaired_generations.push(generation);
         }
     }
 
@@ -236,7 +236,7 @@ impl Segments {
                 || segment.lsn > upto
                 // Recovery must report the marks of appends that were numbered after the checkpoint.
                 || segment.numbered > upto
-                || segment.stands_in_for.iter().any(|other| self.is_live(*other))
+                || segment.repaired_generations.iter().any(|other| self.is_live(*other))
                 || segment.own.iter().chain(segment.given.iter()).any(|(color, span)| has_records(color, span));
             (!is_pinned).then_some(slot)
         })

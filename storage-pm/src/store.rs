@@ -6,11 +6,11 @@
 
 mod blockers;
 mod final_trims;
-mod gone;
 mod moving;
 mod overflow;
 mod read;
 mod relocation;
+mod removal;
 mod repair;
 mod returning;
 mod room;
@@ -30,7 +30,7 @@ use flexlog_protocol::{
 };
 use rustc_hash::FxHashMap;
 
-use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, TakenBack};
+use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, Truncation};
 use crate::index::Index;
 use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, LogAddress, padded};
 use crate::log::Log;
@@ -42,8 +42,8 @@ use crate::segments::Span;
 use crate::ssd::Tier;
 use crate::superblock::WITH_ATTRIBUTES;
 use blockers::Blocker;
-use gone::Gone;
 use overflow::Overflow;
+use removal::Removal;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
@@ -77,21 +77,21 @@ pub struct Store<D> {
     /// area offset. The index lacks them, but a truncation of that entry must find them.
     shadowed: FxHashMap<Token, (Lsn, u64)>,
     /// Removals that take effect once the log is durable up to the given address, its end when they were requested.
-    going: VecDeque<(LogAddress, Gone)>,
+    pending_removals: VecDeque<(LogAddress, Removal)>,
     /// The newest `Fence` in the log.
     fence: Option<Incarnation>,
     /// Truncations that affect live segments, in log order.
-    taken_back: Vec<TakenBack>,
+    truncations: Vec<Truncation>,
     /// Area offsets of the entries that had damaged records when the store was opened.
-    spoiled: Vec<u64>,
+    damaged_entries: Vec<u64>,
     blockers: Vec<Blocker>,
     since: SinceCheckpoint,
     /// A checkpoint should be written now.
-    wanted: bool,
+    wants_checkpoint: bool,
     /// A checkpoint would free space once more entries are committed.
-    wanted_later: bool,
+    wants_checkpoint_later: bool,
     /// The two flags above were computed after the last commit, and after space became short.
-    is_considered: bool,
+    is_checkpoint_need_current: bool,
     /// Size of the last checkpoint, as an estimate for the next.
     checkpoint_bytes: usize,
     /// The highest lsn known to be both committed and durable.
@@ -99,7 +99,7 @@ pub struct Store<D> {
     /// A reported commit lsn that is not yet durable, with the end of the log at that time.
     committing: Option<(Lsn, LogAddress)>,
     /// The caller reports commits through `background`, not only through checkpoints.
-    told: bool,
+    knows_commits: bool,
     offload: Option<Offload>,
     overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
@@ -123,8 +123,8 @@ impl<D: Device> Store<D> {
     ) -> Result<(Self, Recovered), StoreError> {
         let Replayed { index, staged, waiting, numbered: mut marks, entries, committed, fence, .. } = replayed;
         let segments = found.chain.iter().filter(|(_, end)| end.generation > found.checkpoint_at().generation).count();
-        let Found { checkpoint, taken_back, mut spoiled, .. } = found;
-        spoiled.sort_unstable();
+        let Found { checkpoint, truncations, mut damaged_entries, .. } = found;
+        damaged_entries.sort_unstable();
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
         staged.sort_unstable_by_key(|(.., staged)| staged.token);
@@ -132,20 +132,20 @@ impl<D: Device> Store<D> {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
             shadowed: FxHashMap::default(),
-            going: VecDeque::new(),
+            pending_removals: VecDeque::new(),
             fence,
-            taken_back,
-            spoiled,
+            truncations,
+            damaged_entries,
             blockers: Vec::new(),
             // Earlier trims are unknown, so assume that a checkpoint may free space.
             since: SinceCheckpoint { lsns: 0, trims: 1, segments: segments as u64 },
-            wanted: false,
-            wanted_later: false,
-            is_considered: false,
+            wants_checkpoint: false,
+            wants_checkpoint_later: false,
+            is_checkpoint_need_current: false,
             checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
-            told: false,
+            knows_commits: false,
             offload: tier.map(|tier| Offload::new(tier, index.trims().collect())),
             overflow: Overflow::default(),
             high_mark: options.high_mark,
@@ -155,9 +155,9 @@ impl<D: Device> Store<D> {
             _lock: lock,
         };
         // Allocate now, so that the first append does not wait. If there is no space, staging reports it.
-        store.log.want_free(store.reserve())?;
+        store.log.try_provide_free(store.reserve())?;
         // Each opening may use a segment, so without checkpoints restarts alone would fill the area.
-        store.consider();
+        store.update_checkpoint_need();
         // After a process crash, recovered bytes may be only in a cache. Make them durable before reporting them.
         let now = store.fence()?;
         store.wait(now)?;
@@ -229,7 +229,7 @@ impl<D: Device> Store<D> {
         if !self.log.fits(ENTRY_HEADER + len) {
             self.require_free(self.log.keep + 1)?;
         }
-        self.log.make_room_in_reserve(ENTRY_HEADER + len)?;
+        self.log.ensure_space_in_reserve(ENTRY_HEADER + len)?;
         self.since.segments += u64::from(head != self.log.head());
         fill(self.log.begin());
         debug_assert_eq!(self.log.begun(), ENTRY_HEADER + len);
@@ -272,25 +272,26 @@ impl<D: Device> Store<D> {
     }
 
     /// Recomputes whether a checkpoint is wanted.
-    fn consider(&mut self) {
+    fn update_checkpoint_need(&mut self) {
         let max = self.log.max_segments();
         let segment = self.log.segment_bytes();
         let interval = (8 * self.checkpoint_bytes as u64 / segment)
             .clamp(*CHECKPOINT_INTERVAL_SEGMENTS.start(), *CHECKPOINT_INTERVAL_SEGMENTS.end());
         // The last free segment is only for a checkpoint that frees others.
-        let has_space = self.log.available() >= RESERVE || !self.told;
+        let has_space = self.log.available() >= RESERVE || !self.knows_commits;
         if has_space && self.since.segments >= interval.min(max as u64 / 4 + 1) {
-            self.wanted = true;
+            self.wants_checkpoint = true;
             return;
         }
-        let low = self.log.available() < (max / 2).max(self.reserve() + 2) || self.above_mark();
+        let low = self.log.available() < (max / 2).max(self.reserve() + 2) || self.is_above_high_mark();
         // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
         let grows = self.log.segments.free() <= self.reserve() && 4 * (self.checkpoint_bytes as u64) < segment;
-        let changed = self.since.trims > 0 || self.since.lsns >= RECHECK_ENTRIES || self.is_tight();
+        let changed = self.since.trims > 0 || self.since.lsns >= RECHECK_ENTRIES || self.is_short_of_space();
         // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
-        let upto = if self.told { self.committed } else { Lsn(u64::MAX) };
-        self.wanted = (low || grows) && changed && self.would_free(upto);
-        self.wanted_later = !self.wanted && self.is_tight() && self.would_free(Lsn(u64::MAX));
+        let upto = if self.knows_commits { self.committed } else { Lsn(u64::MAX) };
+        self.wants_checkpoint = (low || grows) && changed && self.would_free(upto);
+        self.wants_checkpoint_later =
+            !self.wants_checkpoint && self.is_short_of_space() && self.would_free(Lsn(u64::MAX));
     }
 
     /// Whether a checkpoint up to `upto` would free any segment.
@@ -318,9 +319,9 @@ impl<D: Device> Store<D> {
         }
         let len = ENTRY_HEADER + codec::staged_len(append);
         let reserve = self.reserve();
-        if let Err(error) = self.log.make_room(len, reserve) {
+        if let Err(error) = self.log.ensure_space(len, reserve) {
             self.overflow.has_refused = true;
-            self.consider();
+            self.update_checkpoint_need();
             return Err(error);
         }
         self.overflow = Overflow::default();
@@ -334,7 +335,7 @@ impl<D: Device> Store<D> {
         self.drop_final_trims();
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
-        let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.taken_back.len());
+        let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.truncations.len());
         let max_bytes = CHECKPOINT_META + lists + state.len();
         let (segments, piece) = self.split_checkpoint(max_bytes);
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
@@ -342,10 +343,10 @@ impl<D: Device> Store<D> {
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
         if !fits && !self.require_free(segments + self.log.keep)? {
             // A retry would fail too until something changes.
-            self.wanted = false;
+            self.wants_checkpoint = false;
             return Err(self.log.full());
         }
-        self.log.make_room_in_reserve(first)?;
+        self.log.ensure_space_in_reserve(first)?;
         let head = self.log.head();
         let name = self.log.next();
         let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
@@ -357,9 +358,9 @@ impl<D: Device> Store<D> {
             self.staged.values().map(|staged| self.log.address_of(staged.entry)).collect();
         staged.sort_unstable();
         // Drop truncations that affect only the segments being freed.
-        let mut taken_back = self.taken_back.clone();
-        taken_back.retain(|taken| self.log.segments.any_taken_back(taken.address, &leaving));
-        let truncates = taken_back.clone();
+        let mut truncations = self.truncations.clone();
+        truncations.retain(|truncation| self.log.segments.any_truncated(truncation.address, &leaving));
+        let truncates = truncations.clone();
         let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists + state.len());
         // The replica's state may be large, so append it directly instead of copying it into the struct.
         Checkpoint { upto, fence: self.fence, live, staged, trims, truncates, state: Bytes::new() }.put(&mut bytes);
@@ -372,14 +373,14 @@ impl<D: Device> Store<D> {
                 body.extend_from_slice(piece);
             })?;
         }
-        leaving.iter().for_each(|slot| self.forget_gone(&self.records_in(*slot)));
+        leaving.iter().for_each(|slot| self.forget_removed(&self.records_in(*slot)));
         self.log.segments.leave(&leaving, self.log.next());
-        self.taken_back = taken_back;
+        self.truncations = truncations;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
         self.checkpoint_bytes = bytes.len();
         self.committing.get_or_insert((upto, self.log.next()));
         self.since = SinceCheckpoint::default();
-        self.wanted = false;
+        self.wants_checkpoint = false;
         Ok(())
     }
 }
@@ -398,7 +399,7 @@ impl<D: Device> LogStore for Store<D> {
         }
         if before != self.log.head() {
             self.since.segments += 1;
-            self.consider();
+            self.update_checkpoint_need();
         }
         Ok(())
     }
@@ -422,7 +423,7 @@ impl<D: Device> LogStore for Store<D> {
         }
         self.since.lsns += 1;
         if self.since.lsns.is_multiple_of(RECHECK_ENTRIES) {
-            self.consider();
+            self.update_checkpoint_need();
         }
         Ok(())
     }
@@ -442,12 +443,12 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn truncate(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError> {
-        self.take_back(upto, entries)
+        self.truncate_entries(upto, entries)
     }
 
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
         self.log.check()?;
-        self.settle_gone();
+        self.apply_removals();
         self.relocate_staged(upto)?;
         // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
         // a completely full area could not benefit from a trim.
@@ -455,7 +456,7 @@ impl<D: Device> LogStore for Store<D> {
         let result = self.write_checkpoint(upto, state);
         self.log.keep = 1;
         if let Some(offload) = self.offload.as_mut().filter(|_| result.is_ok()) {
-            offload.told_up_to(self.log.next());
+            offload.defer_trims_to(self.log.next());
         }
         result
     }
@@ -465,7 +466,7 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn checkpoint_wanted(&self) -> bool {
-        self.wanted
+        self.wants_checkpoint
     }
 
     fn trim(&mut self, color: Color, upto: SeqNum) {
@@ -474,16 +475,16 @@ impl<D: Device> LogStore for Store<D> {
             if let Some(offload) = &mut self.offload {
                 offload.trim(color, upto, self.log.next());
             }
-            self.consider();
+            self.update_checkpoint_need();
         }
     }
 
     fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) {
-        self.going.push_back((self.log.next(), Gone::Tag { color, tag: tag.clone(), upto }));
+        self.pending_removals.push_back((self.log.next(), Removal::Tag { color, tag: tag.clone(), upto }));
     }
 
     fn void(&mut self, color: Color, first: SeqNum, count: u32) {
-        self.going.push_back((self.log.next(), Gone::Void { color, first, count }));
+        self.pending_removals.push_back((self.log.next(), Removal::Void { color, first, count }));
     }
 
     fn drop_staged(&mut self, tokens: &[Token]) {
@@ -494,7 +495,7 @@ impl<D: Device> LogStore for Store<D> {
                 self.since.trims += 1;
             }
         }
-        self.consider();
+        self.update_checkpoint_need();
     }
 
     fn check_medium(&mut self) -> Result<(), StoreError> {
@@ -512,12 +513,12 @@ impl<D: Device> LogStore for Store<D> {
         if let Some(offload) = &mut self.offload
             && let Some((batch, outcome)) = offload.ended(now)
         {
-            self.take_in(batch, outcome)?;
+            self.apply_outcome(batch, outcome)?;
         }
         self.log.check()?;
-        self.settle_gone();
+        self.apply_removals();
         self.release_blockers();
-        self.told = true;
+        self.knows_commits = true;
         let durable = self.log.durable();
         // A newer commit may be durable too, and no further call need come for it.
         loop {
@@ -526,16 +527,19 @@ impl<D: Device> LogStore for Store<D> {
             }
             let Some((upto, _)) = self.committing.take_if(|(_, address)| *address <= durable) else { break };
             self.committed = self.committed.max(upto);
-            self.is_considered = false;
+            self.is_checkpoint_need_current = false;
         }
         // Check again once space becomes short, or a segment that is already empty would stay in use.
-        let is_tight = self.is_tight();
-        if !std::mem::replace(&mut self.is_considered, is_tight) && is_tight && !self.wanted {
-            self.consider();
+        let is_short_of_space = self.is_short_of_space();
+        if !std::mem::replace(&mut self.is_checkpoint_need_current, is_short_of_space)
+            && is_short_of_space
+            && !self.wants_checkpoint
+        {
+            self.update_checkpoint_need();
         }
         if self.is_stuck_in_head() {
             self.log.roll()?;
-            self.consider();
+            self.update_checkpoint_need();
         }
         self.overflow_if_blocked(now)?;
         let Some(offload) = &mut self.offload else { return Ok(None) };
@@ -547,7 +551,7 @@ impl<D: Device> LogStore for Store<D> {
             return Ok(Some(reclaim));
         }
         let may_move = offload.may_move(now);
-        if may_move && (self.above_mark() || self.is_tight()) { self.start_move() } else { Ok(None) }
+        if may_move && (self.is_above_high_mark() || self.is_short_of_space()) { self.start_move() } else { Ok(None) }
     }
 
     fn take_damage(&mut self) -> Vec<ReadError> {
@@ -559,11 +563,11 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn room(&self) -> Room {
-        if !self.is_tight() {
+        if !self.is_short_of_space() {
             Room::Enough
         } else if self.is_freeing_space() {
             Room::Soon
-        } else if self.left_at_last() > 0 {
+        } else if self.left_for_new_appends() > 0 {
             Room::Enough
         } else if self.may_move() && (self.staged.len() > 0 || self.may_overflow() && !self.log.is_medium_full()) {
             // Staged appends move to SSD files once they are numbered.
@@ -643,7 +647,7 @@ impl<D: Device> LogStore for Store<D> {
             ssd_refusal: self.offload.as_ref().and_then(Offload::refusal).map(str::to_owned),
             archive_warning: self.offload.as_ref().and_then(|offload| offload.tier.archive_warning()),
             room: self.room(),
-            free_bytes: self.left_at_last(),
+            free_bytes: self.left_for_new_appends(),
         }
     }
 }

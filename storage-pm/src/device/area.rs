@@ -1,4 +1,4 @@
-//! What the devices over a file have in common: the file with its bounds, and the memory of a failure.
+//! Shared parts of the file-backed devices: the area's file with its bounds, and a latch for final errors.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -14,7 +14,7 @@ use rustix::fs::{SeekFrom, seek};
 pub(crate) struct AreaFile {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<File>,
-    /// Bytes that can be used.
+    /// The usable length in bytes.
     pub(crate) len: u64,
 }
 
@@ -25,19 +25,23 @@ impl AreaFile {
         Ok(Self { path: path.to_owned(), len: file.metadata()?.len(), file: Arc::new(file) })
     }
 
-    /// Refuses what is not within its length.
+    /// Refuses a range that extends beyond the length.
     #[inline]
     pub(super) fn check(&self, at: u64, len: usize) -> io::Result<()> {
-        if at.checked_add(len as u64).is_some_and(|end| end <= self.len) { Ok(()) } else { Err(self.beyond(at, len)) }
+        if at.checked_add(len as u64).is_some_and(|end| end <= self.len) {
+            Ok(())
+        } else {
+            Err(self.out_of_bounds(at, len))
+        }
     }
 
     #[cold]
-    fn beyond(&self, at: u64, len: usize) -> io::Error {
+    fn out_of_bounds(&self, at: u64, len: usize) -> io::Error {
         let what = format!("{len} bytes at {at} are beyond the {} of {}", self.len, self.path.display());
         io::Error::new(io::ErrorKind::UnexpectedEof, what)
     }
 
-    /// Whether the file says that it has no data in this range.
+    /// Whether the file system reports this whole range as a hole.
     pub(super) fn has_hole(&self, at: u64, len: u64) -> bool {
         match seek(&self.file, SeekFrom::Data(at)) {
             Ok(data) => data >= at + len,
@@ -45,22 +49,22 @@ impl AreaFile {
         }
     }
 
-    /// Looks whether it is still there, and not shorter than it was.
+    /// Checks that the file still exists and has not been replaced or truncated.
     pub(super) fn check_medium(&self) -> io::Result<()> {
         let Self { path, file, len } = self;
-        let gone = |what: &str| {
+        let fail = |what: &str| {
             let what = format!("{} {what} while it was in use", path.display());
             Err(io::Error::new(io::ErrorKind::NotFound, what))
         };
         let open = file.metadata()?;
         if open.is_file() && open.len() < *len {
-            return gone(&format!("was cut to {} of {len} bytes", open.len()));
+            return fail(&format!("was cut to {} of {len} bytes", open.len()));
         }
         match fs::metadata(path) {
             Ok(found) if (found.dev(), found.ino()) == (open.dev(), open.ino()) => Ok(()),
-            Ok(_) => gone("was replaced by another file"),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => gone("was removed"),
-            // It cannot be looked at now, which says nothing about the file.
+            Ok(_) => fail("was replaced by another file"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => fail("was removed"),
+            // Other errors do not show that the file is gone.
             Err(_) => Ok(()),
         }
     }
@@ -72,7 +76,7 @@ impl AreaReader for AreaFile {
     }
 }
 
-/// An error that is final, if there was one: what the medium holds is unknown from then on.
+/// A latch for a final error, after which the medium's contents are unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Failure(Option<io::Error>);
 
@@ -83,7 +87,7 @@ impl Failure {
         copy(self.0.get_or_insert_with(|| io::Error::new(kind, what)))
     }
 
-    /// That error again.
+    /// Returns the latched error, if any.
     #[inline]
     pub(crate) fn check(&self) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |error| Err(copy(error)))

@@ -4,9 +4,9 @@
 //! merges adjacent writes, and ends with one fdatasync. The caller never waits for the disk. Reads check the queue and
 //! the worker's current batch before the file, which they reach through a mapping as long as that works.
 //!
-//! An error of the worker is final: after a failed fdatasync the disk's content is unknown. The exception is a disk
-//! without room for a write, allocated or not: the worker waits, and writes the whole batch again once there is room.
-//! That happens on copy-on-write file systems (btrfs, also with `nocow` once there is a snapshot) and thin volumes.
+//! An error of the worker is final: after a failed fdatasync the disk's content is unknown. The exception is a full
+//! disk: the worker waits for space, and then writes the whole batch again. Even allocated ranges can lack space on
+//! copy-on-write file systems (btrfs, also with `nocow` once there is a snapshot) and thin volumes.
 
 use std::fs::File;
 use std::io;
@@ -26,7 +26,7 @@ use super::space::{allocate, fill_holes, write_in_place};
 use super::{AreaFile, Failure};
 use crate::log::is_full;
 
-/// Writes in order; a run is one contiguous range, its bytes in `bytes`.
+/// Queued writes in order. A run is one contiguous range, whose data is in `bytes`.
 #[derive(Debug, Default)]
 struct Batch {
     runs: Vec<Run>,
@@ -40,35 +40,36 @@ struct Run {
     len: usize,
 }
 
-/// How often it is looked whether a full disk has room again.
-const ROOM_EVERY: Duration = Duration::from_millis(500);
-/// The worker keeps as much allocated beyond what the device has as was written since the opening, up to this, so that growing
-/// does not wait for the disk. It is no part of the file's length: the next opening would take it for the area's.
-const AHEAD: u64 = 32 << 20;
-/// A queue that took more than this is not kept for the next batch.
-const KEPT_BYTES: usize = 16 << 20;
-/// Longer reads take a system call, which costs them less than the faults of a mapping would.
-const MAPPED_UPTO: usize = 64 << 10;
+/// The interval between retries on a full disk.
+const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum preallocation. The worker allocates as much beyond the device's length as was written since the opening,
+/// so that growing does not wait for the disk. This does not extend the file, or the next opening would take it for
+/// part of the area.
+const MAX_PREALLOCATION: u64 = 32 << 20;
+/// A batch buffer larger than this is not reused.
+const MAX_REUSED_BYTES: usize = 16 << 20;
+/// Longer reads use a system call, which costs less than the page faults of a mapping.
+const MAX_MAPPED_READ: usize = 64 << 10;
 
 impl Batch {
     fn push(&mut self, at: u64, parts: &[&[u8]]) {
-        // The log pads its writes to whole lines and goes on within the padding, so a write may begin in the last run.
-        let goes_on = self.runs.last().is_some_and(|run| run.at <= at && at <= run.at + run.len as u64);
-        if !goes_on {
+        // The log pads its writes to whole lines and continues within the padding, so a write may overlap the last run.
+        let extends_last = self.runs.last().is_some_and(|run| run.at <= at && at <= run.at + run.len as u64);
+        if !extends_last {
             self.runs.push(Run { at, start: self.bytes.len(), len: 0 });
         }
         let Some(run) = self.runs.last_mut() else { return };
         let mut offset = run.start + (at - run.at) as usize;
         for part in parts {
-            let over = part.len().min(self.bytes.len() - offset);
-            self.bytes[offset..offset + over].copy_from_slice(&part[..over]);
-            self.bytes.extend_from_slice(&part[over..]);
+            let overlap = part.len().min(self.bytes.len() - offset);
+            self.bytes[offset..offset + overlap].copy_from_slice(&part[..overlap]);
+            self.bytes.extend_from_slice(&part[overlap..]);
             offset += part.len();
         }
         run.len = self.bytes.len() - run.start;
     }
 
-    /// Puts what this batch has of the range into it.
+    /// Copies this batch's writes over the overlapping parts of `into`.
     fn overlay(&self, at: u64, into: &mut [u8]) {
         let end = at + into.len() as u64;
         for run in &self.runs {
@@ -82,7 +83,7 @@ impl Batch {
     }
 
     fn recycle(&mut self) {
-        if self.bytes.capacity() > KEPT_BYTES {
+        if self.bytes.capacity() > MAX_REUSED_BYTES {
             *self = Self::default();
         }
         self.runs.clear();
@@ -93,40 +94,41 @@ impl Batch {
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
-struct Desk {
+struct WorkerState {
     job: Option<(u64, Arc<Batch>)>,
     stop: bool,
     error: Failure,
-    /// There is no room for what the worker has in hand.
+    /// The disk has no space for the worker's current batch.
     full: bool,
     wake: Option<Wake>,
 }
 
 #[derive(Default)]
 struct Shared {
-    desk: Mutex<Desk>,
+    state: Mutex<WorkerState>,
     /// Signals a job or the end to the worker, and a finished job to waiting threads.
     changed: Condvar,
     done: AtomicU64,
     failed: AtomicBool,
-    /// The device's length, and the bytes of the file that are allocated.
+    /// The device's length.
     len: AtomicU64,
+    /// The allocated length of the file.
     allocated: AtomicU64,
-    /// `None` where the file cannot be mapped, and once the mapping was given up.
+    /// `None` if the file cannot be mapped, or the mapping was abandoned.
     map: Mutex<Option<ReadMap>>,
 }
 
 impl Shared {
-    fn desk(&self) -> MutexGuard<'_, Desk> {
-        // No thread panics while it holds the desk.
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, WorkerState> {
+        // No thread panics while it holds this lock.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn map(&self) -> MutexGuard<'_, Option<ReadMap>> {
         self.map.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads through the mapping, and returns whether it could. What is wrong otherwise, a system call can tell.
+    /// Reads through the mapping, and returns whether that worked. If not, a system call will report the cause.
     fn read_mapped(&self, at: u64, into: &mut [u8]) -> bool {
         let mut map = self.map();
         map.take_if(|map| !map.read(at, into));
@@ -134,7 +136,7 @@ impl Shared {
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.failed.load(Ordering::Acquire) { self.desk().error.check() } else { Ok(()) }
+        if self.failed.load(Ordering::Acquire) { self.state().error.check() } else { Ok(()) }
     }
 }
 
@@ -142,7 +144,7 @@ impl Shared {
 pub struct FileDevice {
     area: AreaFile,
     queue: Batch,
-    in_hand: Option<Arc<Batch>>,
+    in_flight: Option<Arc<Batch>>,
     spare: Batch,
     started: u64,
     shared: Arc<Shared>,
@@ -156,7 +158,7 @@ impl std::fmt::Debug for FileDevice {
 }
 
 impl FileDevice {
-    /// Opens or creates the area at `path`, which is to grow to `limit` bytes, and starts the worker.
+    /// Opens or creates the area at `path`, which may grow to `limit` bytes, and starts the worker.
     ///
     /// # Errors
     /// Those of the file system, and of starting a thread.
@@ -172,14 +174,16 @@ impl FileDevice {
         let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), map, ..Shared::default() });
         let worker = {
             let (area, shared) = (area.clone(), Arc::clone(&shared));
-            std::thread::Builder::new().name("flexlog-disk".to_owned()).spawn(move || work(area, &shared, limit))?
+            std::thread::Builder::new()
+                .name("flexlog-disk".to_owned())
+                .spawn(move || run_worker(area, &shared, limit))?
         };
         let (queue, spare) = (Batch::default(), Batch::default());
-        Ok(Self { area, queue, in_hand: None, spare, started: 0, shared, worker: Some(worker) })
+        Ok(Self { area, queue, in_flight: None, spare, started: 0, shared, worker: Some(worker) })
     }
 
-    fn put_away(&mut self) {
-        if let Some(mut batch) = self.in_hand.take().and_then(Arc::into_inner) {
+    fn recycle_batch(&mut self) {
+        if let Some(mut batch) = self.in_flight.take().and_then(Arc::into_inner) {
             batch.recycle();
             self.spare = batch;
         }
@@ -188,7 +192,7 @@ impl FileDevice {
 
 impl Device for FileDevice {
     fn describe(&self) -> String {
-        let full = if self.shared.desk().full { ", which is full: writes wait for room" } else { "" };
+        let full = if self.shared.state().full { ", which is full: writes wait for room" } else { "" };
         format!("file on a disk (fdatasync){full}")
     }
 
@@ -200,7 +204,7 @@ impl Device for FileDevice {
         if len > self.area.len {
             let allocated = self.shared.allocated.load(Ordering::Acquire);
             if len > allocated {
-                // Or what was cut off would come back as zeros.
+                // Otherwise growing a truncated file would refill it with zeros unnoticed.
                 self.check_medium()?;
                 allocate(&self.area.file, allocated, len)?;
                 self.shared.allocated.fetch_max(len, Ordering::AcqRel);
@@ -225,11 +229,11 @@ impl Device for FileDevice {
             // A caller that keeps to the contract never gets here.
             self.wait(FenceId(self.started))?;
         }
-        self.put_away();
+        self.recycle_batch();
         let batch = Arc::new(std::mem::replace(&mut self.queue, std::mem::take(&mut self.spare)));
         self.started += 1;
-        self.in_hand = Some(Arc::clone(&batch));
-        self.shared.desk().job = Some((self.started, batch));
+        self.in_flight = Some(Arc::clone(&batch));
+        self.shared.state().job = Some((self.started, batch));
         self.shared.changed.notify_all();
         Ok(FenceId(self.started))
     }
@@ -238,24 +242,24 @@ impl Device for FileDevice {
         self.shared.check()?;
         let done = self.shared.done.load(Ordering::Acquire);
         if done == self.started {
-            self.put_away();
+            self.recycle_batch();
         }
         Ok(FenceId(done))
     }
 
     fn wait(&mut self, fence: FenceId) -> io::Result<()> {
-        let mut desk = self.shared.desk();
+        let mut state = self.shared.state();
         while self.shared.done.load(Ordering::Acquire) < fence.0.min(self.started)
             && !self.shared.failed.load(Ordering::Acquire)
         {
-            desk = self.shared.changed.wait(desk).unwrap_or_else(PoisonError::into_inner);
+            state = self.shared.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        drop(desk);
+        drop(state);
         self.shared.check()
     }
 
     fn drop_caches(&mut self) -> io::Result<()> {
-        // The worker has nothing in hand: this comes before the first write.
+        // The worker is idle, because this precedes the first write.
         disk::drop_caches(&self.area.file)
     }
 
@@ -264,15 +268,15 @@ impl Device for FileDevice {
     }
 
     fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {
-        self.shared.desk().wake = Some(wake.into());
+        self.shared.state().wake = Some(wake.into());
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         self.area.check(at, into.len())?;
-        if into.len() > MAPPED_UPTO || !self.shared.read_mapped(at, into) {
+        if into.len() > MAX_MAPPED_READ || !self.shared.read_mapped(at, into) {
             self.area.file.read_exact_at(into, at)?;
         }
-        if let Some(batch) = &self.in_hand {
+        if let Some(batch) = &self.in_flight {
             batch.overlay(at, into);
         }
         self.queue.overlay(at, into);
@@ -291,35 +295,35 @@ impl Device for FileDevice {
 
 impl Drop for FileDevice {
     fn drop(&mut self) {
-        self.shared.desk().stop = true;
+        self.shared.state().stop = true;
         self.shared.changed.notify_all();
         if let Some(worker) = self.worker.take() {
-            // It ends after the job it has in hand; it does not panic.
+            // The worker exits after its current job, and does not panic.
             let _ = worker.join();
         }
     }
 }
 
-fn work(mut area: AreaFile, shared: &Shared, limit: u64) {
+fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
     let mut written = 0;
     loop {
-        let idle = |desk: &mut Desk| desk.job.is_none() && !desk.stop;
-        let job = shared.changed.wait_while(shared.desk(), idle).unwrap_or_else(PoisonError::into_inner).job.take();
+        let idle = |state: &mut WorkerState| state.job.is_none() && !state.stop;
+        let job = shared.changed.wait_while(shared.state(), idle).unwrap_or_else(PoisonError::into_inner).job.take();
         let Some((fence, batch)) = job else { return };
         written += batch.bytes.len() as u64;
         let result = write_when_possible(&area.file, &batch, shared, &area.path);
-        // The batch goes back before the fence is told, so that its memory can be used again.
+        // Release the batch before reporting the fence, so that its memory can be reused.
         drop(batch);
         let wake = {
-            let mut desk = shared.desk();
+            let mut state = shared.state();
             match &result {
                 Ok(()) => shared.done.store(fence, Ordering::Release),
                 Err(error) => {
-                    desk.error.note(error.kind(), format!("{}: {error}", area.path.display()));
+                    state.error.note(error.kind(), format!("{}: {error}", area.path.display()));
                     shared.failed.store(true, Ordering::Release);
                 }
             }
-            desk.wake.clone()
+            state.wake.clone()
         };
         shared.changed.notify_all();
         if let Some(wake) = wake {
@@ -329,7 +333,7 @@ fn work(mut area: AreaFile, shared: &Shared, limit: u64) {
             return;
         }
         area.len = shared.len.load(Ordering::Acquire);
-        allocate_ahead(&area, shared, limit, written.min(AHEAD));
+        allocate_ahead(&area, shared, limit, written.min(MAX_PREALLOCATION));
     }
 }
 
@@ -337,22 +341,22 @@ fn allocate_ahead(area: &AreaFile, shared: &Shared, limit: u64, ahead: u64) {
     let allocated = shared.allocated.load(Ordering::Acquire);
     let wanted = (area.len + ahead).min(limit);
     if allocated < wanted && allocated < area.len + ahead / 2 {
-        // Where that fails, growing says so.
-        let there = area.check_medium().is_ok();
-        if there && fallocate(&area.file, FallocateFlags::KEEP_SIZE, allocated, wanted - allocated).is_ok() {
+        // If this fails, `grow` reports the error.
+        let exists = area.check_medium().is_ok();
+        if exists && fallocate(&area.file, FallocateFlags::KEEP_SIZE, allocated, wanted - allocated).is_ok() {
             shared.allocated.fetch_max(wanted, Ordering::AcqRel);
         }
     }
 }
 
-/// Writes a batch; waits for room where there is none, as long as fences have a listener. They have none while the
-/// store is being opened: a start is not to wait.
+/// Writes a batch, waiting for space on a full disk as long as fences have a listener. They have none while the store
+/// is opening, so a start never waits.
 fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path) -> io::Result<()> {
     let mut result = write_out(file, batch);
     loop {
-        let mut desk = shared.desk();
-        let waits = result.as_ref().is_err_and(is_full) && desk.wake.is_some() && !desk.stop;
-        if waits != std::mem::replace(&mut desk.full, waits) {
+        let mut state = shared.state();
+        let waits = result.as_ref().is_err_and(is_full) && state.wake.is_some() && !state.stop;
+        if waits != std::mem::replace(&mut state.full, waits) {
             let area = path.display().to_string();
             match &result {
                 Err(error) => tracing::warn!(area, %error, "no room for what is written: it waits until there is some"),
@@ -362,10 +366,10 @@ fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path)
         if !waits {
             return result;
         }
-        drop(shared.changed.wait_timeout(desk, ROOM_EVERY));
-        // Pages that are mapped would stay in the cache.
+        drop(shared.changed.wait_timeout(state, FULL_RETRY_INTERVAL));
+        // Mapped pages would stay in the cache.
         *shared.map() = None;
-        // All of the batch again: some of it may be taken for written and is not.
+        // Rewrite the whole batch, since the kernel may consider pages clean that were not written.
         result = disk::drop_caches(file).and_then(|()| write_out(file, batch));
     }
 }
@@ -381,7 +385,7 @@ fn write_out(file: &File, batch: &Batch) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// One that is full of sevens, durably.
+    /// A device that is durably filled with sevens.
     fn filled(folder: &Path) -> FileDevice {
         let mut device = FileDevice::open(&folder.join("area"), 1 << 20).unwrap();
         device.grow(1 << 17).unwrap();

@@ -1,16 +1,16 @@
 //! The `mmap` device: an area on tmpfs, mapped into memory.
 //!
-//! It stands in for persistent memory: same instructions, same order, but the bytes outlive the process only, not the
-//! machine. One mapping of the limit's length is made up front (address space, not memory), so that growing never moves
-//! it; what has not been allocated in the file is never touched, so a full tmpfs is an error and not a signal.
+//! It stands in for persistent memory, with the same instructions in the same order, but its data survives only the
+//! process, not the machine. The whole limit is mapped up front (address space, not memory), so growing never moves the
+//! mapping. Unallocated parts of the file are never touched, so a full tmpfs causes an error, not a signal.
 //!
-//! A write that ends with a line, as all of the log's do, is streamed past the cache however short it is. Its last line
-//! is kept beside, so that the next write can begin in it without loading it: a plain store to a line that was just
-//! streamed was measured to take 500 ns, where streaming it again takes 110. Other writes are copied and written back.
+//! A write that ends on a cache line boundary, as all of the log's do, is streamed past the cache however short it is.
+//! A copy of its last line is kept, so that the next write can start in it without loading it: a plain store to a line
+//! that was just streamed was measured at 500 ns, and streaming it again at 110 ns. Other writes are copied and written
+//! back.
 //!
-//! Where lines are to be written back by msync (`FLEXLOG_FLUSH=msync`, and processors whose instructions are not known)
-//! a fence can fail. That is final: the device then refuses all but reads. So it does once a part of the area is gone
-//! (`sigbus.rs`).
+//! If lines are written back by msync (`FLEXLOG_FLUSH=msync`, or an unknown processor), a fence can fail. That is
+//! final: the device then serves only reads. The same holds once a page of the area is lost (`sigbus.rs`).
 //!
 //! `ReadMap` is the mapping through which the `file` device reads.
 #![allow(unsafe_code)]
@@ -31,17 +31,17 @@ use super::{AreaFile, Failure, FsKind, fs_kind};
 /// Pages are faulted in this much at a time, so that no write waits for long.
 const CHUNK: u64 = 256 << 10;
 
-/// Address space behind the limit, for a store that cannot be opened without going beyond it.
-const BEYOND: u64 = 64 << 20;
+/// Extra address space after the limit, for a store that must exceed it.
+const EXTRA_ADDRESS_SPACE: u64 = 64 << 20;
 
 const NO_LINE: u64 = u64::MAX;
 
-/// How an area is to be mapped.
+/// Options for mapping an area.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mapping {
-    /// The bytes that it is to grow to. What asks for much more than that is refused as `StorageFull`.
+    /// The size that the area may grow to. Growing far beyond it fails with `StorageFull`.
     pub limit: u64,
-    /// Fault in everything when it is allocated, not as it is written. For measurements.
+    /// Fault in pages on allocation instead of on their first write. For benchmarks.
     pub prefault: bool,
 }
 
@@ -49,27 +49,27 @@ pub struct Mapping {
 #[derive(Debug)]
 pub struct MmapDevice {
     area: AreaFile,
-    /// Goes before the mapping that it watches over.
+    /// Declared before the mapping, so that it is dropped first.
     guard: SigbusGuard,
     map: MmapRaw,
     persist: Persist,
     prefault: bool,
-    /// Which chunks were faulted in, and the one that was asked for last.
+    /// Which chunks have been faulted in.
     faulted: Vec<bool>,
+    /// The chunk of the last write.
     chunk: usize,
-    /// The line at `line_at`, as it is in the map. Nothing where `line_at` is [`NO_LINE`].
+    /// A copy of the mapped line at `line_at`. Invalid if that is [`NO_LINE`].
     line: [u8; LINE],
     line_at: u64,
-    /// What msync has to be told of, where that is the way.
+    /// The range for the next msync, if that is the flush method.
     dirty: Option<(u64, u64)>,
-    /// What msync said when it failed, or what became of the area.
+    /// The final error of msync or of a lost page.
     failed: Failure,
     fences: u64,
 }
 
 impl MmapDevice {
-    /// Opens or creates the area at `path`. Lines are written back as `FLEXLOG_FLUSH` says, or else in the best way that
-    /// the processor has.
+    /// Opens or creates the area at `path`. The flush method is that of `FLEXLOG_FLUSH`, or else the processor's best.
     ///
     /// # Errors
     /// `Unsupported` on a file system that is not in memory; a `FLEXLOG_FLUSH` that is unknown, or that the processor
@@ -78,7 +78,7 @@ impl MmapDevice {
         Self::open_with(path, options, Flush::wanted()?)
     }
 
-    /// As [`MmapDevice::open`], with lines written back in this way.
+    /// Like [`MmapDevice::open`], with an explicit flush method.
     ///
     /// # Errors
     /// As [`MmapDevice::open`].
@@ -96,7 +96,7 @@ impl MmapDevice {
             return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} {why}", path.display())));
         }
         let len = area.len;
-        // A hole in the file would be filled by the first write to it, and kill the process where the medium is full.
+        // On a full medium, the first write to a hole would kill the process.
         if len > 0 {
             fill_holes(&area.file, len)?;
         }
@@ -122,10 +122,10 @@ impl MmapDevice {
         Ok(device)
     }
 
-    /// Streams `bytes`, whole lines to a whole line: nothing but the copy, the raw limit that stores are measured by.
+    /// Streams whole lines to an aligned offset. This is only the copy, the upper bound in benchmarks of the store.
     ///
     /// # Errors
-    /// As [`Device::write`], and `InvalidInput` for what is not whole lines.
+    /// As [`Device::write`], and `InvalidInput` if the range is not whole lines.
     #[inline]
     pub fn stream(&mut self, at: u64, bytes: &[u8]) -> io::Result<()> {
         self.area.check(at, bytes.len())?;
@@ -142,7 +142,7 @@ impl MmapDevice {
         Ok(())
     }
 
-    /// Ends the device where a page of the area was lost: what is written there goes nowhere.
+    /// Fails the device if a page of the area was lost, since writes to it are discarded.
     #[inline]
     fn check_pages(&mut self) -> io::Result<()> {
         if self.guard.any_lost() { Err(self.lost_pages()) } else { Ok(()) }
@@ -171,7 +171,7 @@ impl MmapDevice {
         flushed.map_err(|error| self.failed.note(error.kind(), format!("{}: msync: {error}", self.area.path.display())))
     }
 
-    /// Faults in the pages of a range. Where that fails, the writes themselves do it, one page at a time.
+    /// Faults in the pages of a range. If that fails, the writes fault them in one at a time.
     fn fault_in(&mut self, from: u64, to: u64) {
         let to = to.min(self.area.len);
         if to > from {
@@ -190,17 +190,17 @@ impl MmapDevice {
         self.chunk = chunk;
     }
 
-    /// Makes the line at `at` the kept one.
+    /// Loads the line at `at` into the copy.
     #[cold]
     fn load_line(&mut self, at: u64) {
         // SAFETY: the caller checked that the line is below `len`.
         self.line.copy_from_slice(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(at as usize), LINE) });
     }
 
-    /// Writes `parts`, which end with a line.
+    /// Writes `parts`, which end on a line boundary.
     #[inline]
     fn write_streamed(&mut self, at: u64, parts: &[&[u8]]) {
-        // Bytes of the kept line that are as they shall be, and where that line goes.
+        // The number of valid bytes in the line copy, and that line's offset.
         let mut filled = (at % LINE as u64) as usize;
         let mut to = at - filled as u64;
         if filled > 0 && self.line_at != to {
@@ -271,7 +271,7 @@ impl Device for MmapDevice {
             let what = format!("{} may not grow beyond {} bytes", self.area.path.display(), self.map.len());
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
-        // Or what was cut off would come back as zeros.
+        // Otherwise growing a truncated file would refill it with zeros unnoticed.
         self.check_medium()?;
         allocate(&self.area.file, self.area.len, len)?;
         let from = self.area.len;
@@ -307,7 +307,7 @@ impl Device for MmapDevice {
 
     #[inline]
     fn fence(&mut self) -> io::Result<FenceId> {
-        // Before msync too: what was streamed may still be on its way to the memory that msync reads.
+        // Fence before msync too, because streamed data may not have reached memory yet.
         self.persist.fence();
         if self.persist.flush() == Flush::Msync {
             self.msync()?;
@@ -353,50 +353,51 @@ impl Device for MmapDevice {
     fn will_read(&self, at: u64, len: u64) {
         let len = len.min(self.area.len.saturating_sub(at));
         if len > 0 {
-            // Where this is not possible, each page is faulted in when it is read: slower, and as good.
+            // If this fails, each page is faulted in when it is read, which is only slower.
             let _ = self.map.advise_range(Advice::PopulateRead, at as usize, len as usize);
         }
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
-        // The file and the mapping are the same pages, and reading the file needs no promise about concurrent writes.
+        // The file shares its pages with the mapping, and reading it is safe during concurrent writes.
         Ok(Arc::new(self.area.clone()))
     }
 }
 
-/// An area on a disk, mapped to be read: what the page cache has costs no system call.
+/// A read-only mapping of an area on a disk, so that reads from the page cache need no system call.
 #[derive(Debug)]
 pub(super) struct ReadMap {
-    /// Goes before the mapping that it watches over.
+    /// Declared before the mapping, so that it is dropped first.
     guard: SigbusGuard,
     map: MmapRaw,
 }
 
 impl ReadMap {
-    /// Maps an area that is to grow to `limit` bytes.
+    /// Maps an area that may grow to `limit` bytes.
     pub(super) fn new(area: &AreaFile, limit: u64) -> io::Result<Self> {
         let map = MmapOptions::new().len(address_space(area, limit)?).map_raw_read_only(&*area.file)?;
         Ok(Self { guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
     }
 
-    /// Copies bytes from `at`, and returns whether they are the file's. If not, the mapping is of no more use: the area
-    /// has outgrown it, or a page could not be read and zeros stand in its place for good.
+    /// Copies bytes from `at`, and returns whether they are valid. If not, the mapping is unusable: the area has
+    /// outgrown it, or an unreadable page was permanently replaced by zeros.
     pub(super) fn read(&self, at: u64, into: &mut [u8]) -> bool {
         if at.saturating_add(into.len() as u64) > self.map.len() as u64 {
             return false;
         }
-        // SAFETY: the range is within the mapping, where the guard stands in for pages that the file lacks. The kernel may
-        // write to it meanwhile, so no reference to it is made; any bytes are valid in `into`.
+        // SAFETY: the range is within the mapping, where the guard stands in for pages that the file lacks. The kernel
+        // may write to it meanwhile, so no reference to it is made; any bytes are valid in `into`.
         unsafe { std::ptr::copy_nonoverlapping(self.map.as_ptr().add(at as usize), into.as_mut_ptr(), into.len()) };
-        // The handler runs within the copy, which the compiler does not know.
+        // The compiler does not know that the signal handler may run during the copy.
         compiler_fence(Ordering::SeqCst);
         !self.guard.any_lost()
     }
 }
 
-/// Bytes to map for an area that is to grow to `limit`.
+/// The number of bytes to map for an area that may grow to `limit`.
 fn address_space(area: &AreaFile, limit: u64) -> io::Result<usize> {
-    usize::try_from(limit.max(area.len).saturating_add(BEYOND)).map_err(|_| io::ErrorKind::OutOfMemory.into())
+    usize::try_from(limit.max(area.len).saturating_add(EXTRA_ADDRESS_SPACE))
+        .map_err(|_| io::ErrorKind::OutOfMemory.into())
 }
 
 #[cfg(test)]
@@ -414,7 +415,7 @@ mod tests {
         assert_eq!(device.fence().unwrap(), FenceId(1));
         assert_eq!(device.dirty, None);
         device.write(200, &[b"lost"]).unwrap();
-        // No write makes this: it is what a call that the kernel turns down looks like.
+        // Force msync to fail with a range that no write can produce.
         device.dirty = Some((0, u64::MAX / 2));
         let error = device.fence().unwrap_err();
         assert!(error.to_string().contains("area: msync"), "{error}");

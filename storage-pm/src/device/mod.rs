@@ -1,7 +1,7 @@
 //! The byte devices: [`mmap`] on tmpfs, [`mod@file`] on any disk, `pmem2` on persistent memory (in builds with that
-//! feature), and [`sim`], which can lose what was not fenced.
+//! feature), and [`sim`], which can lose unfenced writes.
 //!
-//! Each promises what [`flexlog_protocol::media::Device`] asks, and passes the one suite in `tests/quick/devices.rs`.
+//! Each implements [`flexlog_protocol::media::Device`] and passes the shared suite in `tests/quick/devices.rs`.
 //! [`device_for`] chooses the device for a folder.
 
 use std::fs::{self, File};
@@ -35,12 +35,12 @@ pub(crate) use persist::prefetch;
 pub use pmem2::Pmem2Device;
 pub use sim::{Fences, SimDevice, SimMedia, SplitMix};
 
-/// What a file system is, as far as a device cares.
+/// The kinds of file system that matter for the choice of a device.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FsKind {
-    /// tmpfs or ramfs: the file is memory, and gone with the machine.
+    /// tmpfs or ramfs: the file is in memory and does not survive the machine.
     Memory,
-    /// The file is on memory that persists, mapped without a page cache.
+    /// The file is on persistent memory, mapped without a page cache.
     Dax,
     /// A disk of any kind.
     Disk,
@@ -69,17 +69,17 @@ pub enum DeviceKind {
 /// The name of an area in its folder.
 pub(crate) const AREA: &str = "area";
 
-/// The device that suits `folder`, which is there: `Mmap` on tmpfs and ramfs; `Pmem2` where the area in it is (a link
-/// to) a character device, and on a DAX file system if this build has it; else `File`.
+/// The device that suits the existing `folder`: `Mmap` on tmpfs and ramfs; `Pmem2` if its area is (a link to) a
+/// character device, or on a DAX file system if this build supports it; otherwise `File`.
 ///
 /// # Errors
 /// Those of the file system.
 pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     let area = folder.join(AREA);
-    // Asked before it is opened: other special files may wait for a peer.
+    // Check the type before opening, because other special files may block.
     let file = match fs::metadata(&area) {
         Ok(found) if found.file_type().is_char_device() => return Ok(DeviceKind::Pmem2),
-        // Where it is, whether it may be read or not: opening it says that, by its name.
+        // `O_PATH` needs no read permission. Opening the device reports that later, with the file's name.
         Ok(found) if found.is_file() => open(&area, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map(File::from)?,
         Ok(_) => File::open(folder)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => unnamed_file(folder)?,
@@ -92,8 +92,7 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
     })
 }
 
-/// A file in `folder` that has no name and goes when it is closed: only regular files say that they are DAX, folders on
-/// the same file system do not. Where there can be none this is the folder itself.
+/// An anonymous temporary file in `folder`, because only regular files report DAX. Falls back to the folder itself.
 fn unnamed_file(folder: &Path) -> io::Result<File> {
     let folder = File::open(folder)?;
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
@@ -119,7 +118,7 @@ pub(crate) fn open_pmem2(path: &Path) -> io::Result<AnyDevice> {
     Err(io::Error::new(io::ErrorKind::Unsupported, what))
 }
 
-/// The device of a folder, whichever it is.
+/// Any of the devices that a folder can use.
 #[derive(Debug)]
 pub enum AnyDevice {
     /// Memory.
@@ -219,7 +218,7 @@ mod tests {
         assert_eq!(device_for(folder.path()).unwrap(), DeviceKind::Mmap);
         assert!(unnamed_file(folder.path()).unwrap().metadata().unwrap().is_file());
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-        // Nothing can be made in this one, so it is asked itself.
+        // No file can be created here, so the folder itself is returned.
         assert!(unnamed_file(Path::new("/proc/self")).unwrap().metadata().unwrap().is_dir());
         assert_eq!(device_for(&folder.path().join("none")).unwrap_err().kind(), io::ErrorKind::NotFound);
     }

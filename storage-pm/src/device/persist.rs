@@ -1,4 +1,4 @@
-//! Copying bytes into mapped memory and getting them out of the caches: all the instructions that Rust cannot express.
+//! Copies bytes into mapped memory and flushes them from the caches, with instructions that Rust cannot express.
 //!
 //! [`Persist::stream`] and [`Persist::write_back`] leave whole cache lines either streamed (non-temporal) or copied and
 //! written back; on persistent memory they are durable once [`Persist::fence`] returns. The write-back instruction is
@@ -29,10 +29,10 @@ pub(crate) fn prefetch(bytes: &[u8]) {
     let _ = bytes;
 }
 
-/// The environment variable that names the way to write lines back, in place of the best one that the processor has.
+/// The environment variable that overrides the flush method.
 const VARIABLE: &str = "FLEXLOG_FLUSH";
 
-/// How lines are written back.
+/// A method of writing cache lines back to memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flush {
     /// `clwb`: the line may stay in the cache.
@@ -48,7 +48,7 @@ pub enum Flush {
 impl Flush {
     const ALL: [Self; 4] = [Self::Clwb, Self::ClflushOpt, Self::Clflush, Self::Msync];
 
-    /// What `FLEXLOG_FLUSH` calls it.
+    /// Its name in `FLEXLOG_FLUSH`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -59,60 +59,60 @@ impl Flush {
         }
     }
 
-    /// The ways of this processor, the best first. [`Flush::Msync`] is always among them.
+    /// The methods that this processor supports, best first. Always includes [`Flush::Msync`].
     #[cfg(target_arch = "x86_64")]
     #[must_use]
     #[allow(unused_unsafe)] // whether `__cpuid` is unsafe depends on the compiler's version
     pub fn here() -> Vec<Self> {
         // SAFETY: every x86_64 processor has `cpuid`; leaf 7 is asked for only where leaf 0 says that there is one.
         let ebx = unsafe { if __cpuid(0).eax >= 7 { __cpuid_count(7, 0).ebx } else { 0 } };
-        let mut ways = Vec::from(Self::ALL);
-        ways.retain(|way| match way {
+        let mut methods = Vec::from(Self::ALL);
+        methods.retain(|method| match method {
             Self::Clwb => ebx & 1 << 24 != 0,
             Self::ClflushOpt => ebx & 1 << 23 != 0,
             Self::Clflush | Self::Msync => true,
         });
-        ways
+        methods
     }
 
-    /// The ways of this processor, the best first. [`Flush::Msync`] is always among them.
+    /// The methods that this processor supports, best first. Always includes [`Flush::Msync`].
     #[cfg(not(target_arch = "x86_64"))]
     #[must_use]
     pub fn here() -> Vec<Self> {
         vec![Self::Msync]
     }
 
-    /// The way that `FLEXLOG_FLUSH` asks for; where it is not set, the best of this processor.
+    /// The method that `FLEXLOG_FLUSH` names, or else this processor's best.
     pub(super) fn wanted() -> io::Result<Self> {
         let asked = std::env::var_os(VARIABLE);
         choose(asked.as_ref().map(|asked| asked.to_string_lossy()).as_deref(), &Self::here())
     }
 }
 
-fn names(ways: &[Flush]) -> String {
-    ways.iter().map(|way| way.name()).collect::<Vec<_>>().join(", ")
+fn names(methods: &[Flush]) -> String {
+    methods.iter().map(|method| method.name()).collect::<Vec<_>>().join(", ")
 }
 
-/// `here`: what the processor has, the best first.
-fn choose(asked: Option<&str>, here: &[Flush]) -> io::Result<Flush> {
+/// Selects the method `asked`, or else the first of `supported`.
+fn choose(asked: Option<&str>, supported: &[Flush]) -> io::Result<Flush> {
     let Some(asked) = asked else {
-        return Ok(here.first().copied().unwrap_or(Flush::Msync));
+        return Ok(supported.first().copied().unwrap_or(Flush::Msync));
     };
-    let Some(way) = Flush::ALL.into_iter().find(|way| way.name() == asked) else {
+    let Some(method) = Flush::ALL.into_iter().find(|method| method.name() == asked) else {
         let what = format!("{VARIABLE} is `{asked}`, which is not one of {}: correct or unset it", names(&Flush::ALL));
         return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
     };
-    if here.contains(&way) {
-        return Ok(way);
+    if supported.contains(&method) {
+        return Ok(method);
     }
-    let what = format!("{VARIABLE} is `{asked}`, which this processor lacks: it has {}", names(here));
+    let what = format!("{VARIABLE} is `{asked}`, which this processor lacks: it has {}", names(supported));
     Err(io::Error::new(io::ErrorKind::Unsupported, what))
 }
 
-/// A way that this machine has.
+/// A flush method that this processor is known to support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Persist {
-    /// Only [`Persist::new`] makes one: an instruction that the processor lacks would kill the process.
+    /// Set only by [`Persist::new`], because an unsupported instruction would kill the process.
     flush: Flush,
 }
 
@@ -155,7 +155,7 @@ impl Persist {
         }
     }
 
-    /// Writes back the lines of `len` bytes from `at`. Nothing where the way is [`Flush::Msync`].
+    /// Writes back the lines of `len` bytes from `at`. Does nothing for [`Flush::Msync`].
     ///
     /// # Safety
     /// The bytes may be read.
@@ -187,7 +187,7 @@ impl Persist {
         let _ = (at, len);
     }
 
-    /// The one memory fence: everything streamed or written back before is with the memory when this returns.
+    /// The memory fence. On return, everything streamed or written back before has reached memory.
     #[inline]
     pub(super) fn fence(self) {
         #[cfg(target_arch = "x86_64")]
@@ -219,7 +219,7 @@ mod tests {
     struct Lines([u8; 5 * LINE]);
 
     #[test]
-    fn each_way_streams_exactly_the_lines_it_is_told() {
+    fn each_method_streams_exactly_the_given_lines() {
         let from: Vec<u8> = (0..4 * LINE as u32 + 1).map(|i| i as u8 | 1).collect();
         for flush in Flush::here() {
             let persist = Persist::new(flush).unwrap();
@@ -238,17 +238,17 @@ mod tests {
     }
 
     #[test]
-    fn the_best_way_is_taken_unless_another_is_asked_for() {
+    fn the_best_method_is_the_default() {
         assert_eq!(choose(None, &Flush::ALL).unwrap(), Flush::Clwb);
         assert_eq!(choose(None, &[Flush::Clflush, Flush::Msync]).unwrap(), Flush::Clflush);
         assert_eq!(choose(None, &[Flush::Msync]).unwrap(), Flush::Msync);
-        for way in Flush::ALL {
-            assert_eq!(choose(Some(way.name()), &Flush::ALL).unwrap(), way);
+        for method in Flush::ALL {
+            assert_eq!(choose(Some(method.name()), &Flush::ALL).unwrap(), method);
         }
     }
 
     #[test]
-    fn a_way_that_is_unknown_or_lacking_is_refused_by_name() {
+    fn an_unknown_or_unsupported_method_is_refused_by_name() {
         for unknown in ["", "CLWB", "clwb ", "fsync"] {
             let error = choose(Some(unknown), &Flush::ALL).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
@@ -261,11 +261,11 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_the_processor_lacks_is_not_made() {
+    fn an_unsupported_method_cannot_be_constructed() {
         let here = Flush::here();
         assert_eq!(here.last(), Some(&Flush::Msync));
-        for way in Flush::ALL {
-            assert_eq!(Persist::new(way).is_ok(), here.contains(&way), "{way:?}");
+        for method in Flush::ALL {
+            assert_eq!(Persist::new(method).is_ok(), here.contains(&method), "{method:?}");
         }
     }
 }

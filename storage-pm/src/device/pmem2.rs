@@ -1,12 +1,11 @@
 //! The `pmem2` device: an area on persistent memory, through libpmem2.
 //!
-//! The area is a file on a DAX file system, or a devdax device. libpmem2 maps it (with MAP_SYNC, for a file), finds out
-//! what a store needs to be durable, and hands out the functions that do it: the line written back, or nothing where
-//! the caches outlive the power too. Where it would take an msync the area is refused: libpmem2 ends the process when
-//! one fails.
+//! The area is a file on a DAX file system, or a devdax device. libpmem2 maps it (with MAP_SYNC, for a file), detects
+//! what makes a write durable, and provides the functions for that: a cache line flush, or nothing if the caches are
+//! persistent too. An area that would need msync is refused, because libpmem2 aborts the process when one fails.
 //!
-//! A file is allocated before it is mapped, so a full medium is an error and not a signal. Growing maps it anew; no
-//! slice of the old mapping exists then, as growing takes `&mut self`. A devdax device has a fixed size.
+//! A file is allocated before it is mapped, so a full medium causes an error, not a signal. Growing remaps it; no slice
+//! of the old mapping exists then, since growing takes `&mut self`. A devdax device has a fixed size.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -26,44 +25,44 @@ use super::pmem2_sys as sys;
 use super::sigbus::SigbusGuard;
 use super::{AreaFile, FsKind, fs_kind};
 
-/// Whole lines of a part are streamed where they are more bytes than this; all else is copied, and written back together
-/// with its neighbours. It is where libpmem2 itself begins to stream.
-const COPIED_UPTO: usize = 256;
+/// The whole lines of a part are streamed if they exceed this size, which is libpmem2's own threshold. Everything else
+/// is copied, and written back together with its neighbours.
+const STREAMING_THRESHOLD: usize = 256;
 
 const OUTLIVES: &str = "outlives the machine";
 
-/// What is mapped for a moment to find out whether an empty file can be.
-const PROBE: u64 = 4096;
+/// The size of the trial mapping of an empty file.
+const PROBE_BYTES: u64 = 4096;
 
-/// What a store needs, to be durable.
+/// The unit in which writes must be flushed to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Granularity {
-    /// Nothing but to be done.
+    /// No flush is needed.
     Byte,
-    /// Its line written back.
+    /// Each cache line must be written back.
     CacheLine,
 }
 
 fn error(what: &str, code: c_int) -> io::Error {
     // SAFETY: the library returns a string of this thread, which is copied before the next call.
-    let said = unsafe {
-        let said = sys::pmem2_errormsg();
-        if said.is_null() { String::new() } else { CStr::from_ptr(said).to_string_lossy().into_owned() }
+    let message = unsafe {
+        let message = sys::pmem2_errormsg();
+        if message.is_null() { String::new() } else { CStr::from_ptr(message).to_string_lossy().into_owned() }
     };
     let kind = match code {
         sys::E_GRANULARITY_NOT_SUPPORTED => {
             let why = "libpmem2 can map it with the granularity PAGE only: each fence would be an msync, and one that \
                        fails would end the process; use the file device, which serves such a disk";
-            return io::Error::new(io::ErrorKind::Unsupported, format!("{what}: {why} ({said})"));
+            return io::Error::new(io::ErrorKind::Unsupported, format!("{what}: {why} ({message})"));
         }
         sys::E_INVALID_FILE_TYPE => io::ErrorKind::Unsupported,
         code if code < 0 && code > sys::E_FIRST => io::Error::from_raw_os_error(-code).kind(),
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, format!("{what}: libpmem2 says: {said} ({code})"))
+    io::Error::new(kind, format!("{what}: libpmem2 says: {message} ({code})"))
 }
 
-/// 0, or what went wrong.
+/// Converts a return code of libpmem2 to a result.
 fn check(what: &str, code: c_int) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(error(what, code)) }
 }
@@ -92,7 +91,7 @@ impl Drop for Config {
 struct Source(*mut sys::Source);
 
 impl Source {
-    /// The source uses the file's descriptor, so it must go before the file.
+    /// The source uses the file's descriptor, so it must be dropped before the file.
     fn new(file: &File, what: &str) -> io::Result<Self> {
         let mut source = null_mut();
         // SAFETY: the library writes a pointer to where it is told.
@@ -115,7 +114,7 @@ impl Drop for Source {
     }
 }
 
-/// A mapping of the whole area, as long as it was when it was mapped.
+/// A mapping of the whole area, at the length that it had when it was mapped.
 #[derive(Debug)]
 struct Map {
     guard: SigbusGuard,
@@ -178,13 +177,13 @@ impl Map {
     /// # Safety
     /// The range is within the mapping, and nothing reads or writes it meanwhile.
     unsafe fn copy(&self, at: usize, parts: &[&[u8]]) {
-        // What was copied and has to be written back.
+        // The range that was copied and must still be written back.
         let (mut from, mut to) = (at, at);
         for part in parts {
-            // Only whole lines are streamed: a line that is copied and streamed costs both.
+            // Stream only whole lines, since a line that is both copied and streamed pays for both.
             let head = to.next_multiple_of(LINE) - to;
             let streamed = part.len().saturating_sub(head) / LINE * LINE;
-            let (head, rest) = if streamed > COPIED_UPTO { part.split_at(head) } else { (*part, &[][..]) };
+            let (head, rest) = if streamed > STREAMING_THRESHOLD { part.split_at(head) } else { (*part, &[][..]) };
             // SAFETY: the caller's promise. `part` cannot overlap the mapping, of which there is no other slice.
             unsafe {
                 self.copy_plainly(&mut to, head);
@@ -246,12 +245,12 @@ impl Drop for Map {
 #[derive(Debug)]
 pub struct Pmem2Device {
     area: AreaFile,
-    /// What it is, human-readable.
+    /// A description of the medium, for people.
     medium: String,
     /// A devdax device does not grow.
     fixed: bool,
-    /// `None` while the area is empty. Shared, so that a reader of durable bytes can keep the mapping that it reads from
-    /// while the area grows.
+    /// `None` while the area is empty. Shared, so that a reader of durable bytes can keep the mapping that it reads
+    /// from while the area grows.
     map: Option<Arc<Map>>,
     fences: u64,
 }
@@ -275,11 +274,11 @@ impl Pmem2Device {
         }
         let len = if fixed { Source::new(file, &what)?.size(&what)? } else { metadata.len() };
         if !fixed {
-            // A hole in the file would be filled by the first write to it, and kill the process where there is no room.
-            allocate(file, 0, if len == 0 { PROBE } else { len }, &what)?;
+            // On a full medium, the first write to a hole would kill the process.
+            allocate(file, 0, if len == 0 { PROBE_BYTES } else { len }, &what)?;
         }
         let map = Map::new(file, len, &what).inspect_err(|_| {
-            // The file shall be as it was; the error that counts is the one above.
+            // Restore the file. Errors are ignored in favor of the mapping error.
             if len == 0 && !fixed {
                 let _ = file.set_len(0);
                 if is_new {
@@ -296,14 +295,14 @@ impl Pmem2Device {
             Some(Arc::new(map))
         };
         if is_new && let Some(folder) = path.parent() {
-            // The bytes are the device's business, and so is the name that they are found by.
+            // The new file's name must be durable too.
             File::open(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })?.sync_all()?;
         }
         Ok(Self { area: AreaFile { len, ..area }, medium, fixed, map, fences: 0 })
     }
 
-    /// Pages were lost. Where it is one of those that were just written, what was written is lost too. A bad block among what
-    /// is only read is damage to the records that are in it, and they are repaired elsewhere.
+    /// Called after pages were lost. Fails if one of them was just written, since that write is lost. A bad block that
+    /// is only read merely damages its records, which are then repaired.
     #[cold]
     fn check_pages(&self, at: u64, len: u64) -> io::Result<()> {
         self.check_medium()?;
@@ -324,7 +323,7 @@ fn allocate(file: &File, from: u64, to: u64, what: &str) -> io::Result<()> {
     })
 }
 
-/// What the area is on and what that promises, human-readable.
+/// Describes the medium and its guarantee, for people.
 fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<String> {
     let granularity = match granularity {
         Granularity::Byte => "byte",
@@ -336,7 +335,7 @@ fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<
         (true, _) => ("a devdax device", OUTLIVES),
         (false, FsKind::Memory) => ("tmpfs", "does not outlive the machine"),
         (false, FsKind::Disk) if forced => ("the page cache of a disk", "does not outlive the machine"),
-        // Older kernels do not say that a file is DAX; that it was mapped with MAP_SYNC does.
+        // Older kernels do not report DAX, but a successful mapping with MAP_SYNC proves it.
         (false, FsKind::Dax | FsKind::Disk) => ("a DAX file", OUTLIVES),
     };
     let (forced, condition) = match (forced, promise) {
@@ -365,10 +364,10 @@ impl Device for Pmem2Device {
             let what = format!("{what} is a device of {} bytes and cannot grow to {len}", self.area.len);
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
-        // Or what was cut off would come back as zeros.
+        // Otherwise growing a truncated file would refill it with zeros unnoticed.
         self.check_medium()?;
         allocate(&self.area.file, self.area.len, len, &what)?;
-        // MAP_SYNC makes durable where the blocks are, but not how long the file is.
+        // MAP_SYNC makes the block mapping durable, but not the file's length.
         self.area.file.sync_data()?;
         self.map = Some(Arc::new(Map::new(&self.area.file, len, &what)?));
         self.area.len = len;
@@ -418,8 +417,8 @@ impl Device for Pmem2Device {
 
     fn slice(&self, at: u64, len: usize) -> Option<&[u8]> {
         self.area.check(at, len).ok()?;
-        // SAFETY: the range was checked, and `len` is within the mapping. Writing takes `&mut self`, so the bytes do not
-        // change while the slice lives.
+        // SAFETY: the range was checked, and `len` is within the mapping. Writing takes `&mut self`, so the bytes do
+        // not change while the slice lives.
         self.map.as_ref().map_or(Some(&[]), |map| Some(unsafe { map.bytes(at as usize, len) }))
     }
 

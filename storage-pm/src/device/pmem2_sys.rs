@@ -1,4 +1,4 @@
-//! libpmem2's functions, as its header declares them: those that the `pmem2` device calls, and no more.
+//! Declarations of the libpmem2 functions that the `pmem2` device calls.
 //!
 //! Written by hand from `libpmem2.h` 1.12, so that no build needs a C compiler. The library promises that these keep
 //! their form (symbol version `LIBPMEM2_1.0`). Functions that return an `int` return 0, or a negative number: that of
@@ -9,36 +9,36 @@ use std::ffi::{c_char, c_int, c_uint, c_void};
 
 /// The first of the library's own error numbers; those of `errno` are above.
 pub(super) const E_FIRST: c_int = -100_000;
-/// The kind of file is none that the library maps.
+/// The library cannot map this type of file.
 pub(super) const E_INVALID_FILE_TYPE: c_int = -100_005;
 /// The file can only be mapped with a coarser granularity than was asked for.
 pub(super) const E_GRANULARITY_NOT_SUPPORTED: c_int = -100_009;
 
-/// `enum pmem2_granularity`, whose values are 0 to 2: what a store needs, to be durable.
+/// `enum pmem2_granularity`, with the values 0 to 2: the unit in which writes must be flushed.
 pub(super) type Granularity = c_uint;
-/// Nothing: the caches are kept when the power goes.
+/// No flush is needed, because the caches survive a power cut.
 pub(super) const GRANULARITY_BYTE: Granularity = 0;
-/// The line written back.
+/// Each cache line must be written back.
 pub(super) const GRANULARITY_CACHE_LINE: Granularity = 1;
 
-/// Do not wait for what was written: that is for a later drain.
+/// Do not wait for the writes. A later drain does.
 pub(super) const F_MEM_NODRAIN: c_uint = 1 << 0;
-/// Past the cache.
+/// Bypass the cache.
 pub(super) const F_MEM_NONTEMPORAL: c_uint = 1 << 1;
 
-/// `struct pmem2_config`, known to the library alone.
+/// The opaque `struct pmem2_config`.
 #[repr(C)]
 pub(super) struct Config {
     _opaque: [u8; 0],
 }
 
-/// `struct pmem2_source`, known to the library alone.
+/// The opaque `struct pmem2_source`.
 #[repr(C)]
 pub(super) struct Source {
     _opaque: [u8; 0],
 }
 
-/// `struct pmem2_map`, known to the library alone.
+/// The opaque `struct pmem2_map`.
 #[repr(C)]
 pub(super) struct Map {
     _opaque: [u8; 0],
@@ -71,6 +71,6 @@ unsafe extern "C" {
     pub(super) fn pmem2_get_drain_fn(map: *mut Map) -> Option<DrainFn>;
     pub(super) fn pmem2_get_memcpy_fn(map: *mut Map) -> Option<MemcpyFn>;
 
-    /// What the last failed call of this thread says, until its next call.
+    /// The message of this thread's last failed call, valid until its next call.
     pub(super) fn pmem2_errormsg() -> *const c_char;
 }

@@ -1,8 +1,8 @@
-//! A SIGBUS handler for memory mappings whose pages can disappear, because the file is truncated or a memory block is bad.
-//! Without it, an access to such a page would kill the process with all of its replicas.
+//! A SIGBUS handler for memory mappings whose pages can disappear, because the file is truncated or a memory block is
+//! bad. Without it, an access to such a page would kill the process with all of its replicas.
 //!
-//! The handler maps a page of zeros there, and the access continues. Zeros are neither a valid record nor a valid entry,
-//! so a read reports ordinary damage. A write to that page is lost, so the store checks after each write
+//! The handler maps a page of zeros there, and the access continues. Zeros are neither a valid record nor a valid
+//! entry, so a read reports ordinary damage. A write to that page is lost, so the store checks after each write
 //! ([`SigbusGuard::lost`]).
 #![allow(unsafe_code)]
 
@@ -14,27 +14,28 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 
-/// What a page may be: a plain one, or one of the larger ones of devdax.
-const PAGES: [usize; 3] = [4 << 10, 2 << 20, 1 << 30];
-/// Pages of a mapping that can be told apart; with more lost ones all of it counts as lost.
-const MOST: usize = 32;
+/// The possible page sizes: a normal page, or the huge pages of devdax.
+const PAGE_SIZES: [usize; 3] = [4 << 10, 2 << 20, 1 << 30];
+/// The number of lost pages tracked per mapping. Beyond that, the whole mapping counts as lost.
+const MAX_LOST_PAGES: usize = 32;
 
-/// A mapping as the handler sees it. Never freed, as the handler may look at any time; used again for later ones.
+/// The handler's record of a mapping. It is reused but never freed, because the handler may read it at any time.
 #[derive(Default)]
 struct Watched {
     taken: AtomicBool,
-    /// Where it begins in memory; 0 for none.
+    /// The start address, or 0 if the record is unused.
     start: AtomicUsize,
     len: AtomicUsize,
-    /// How many pages are replaced, or about to be, and what they span, from the start of the mapping.
+    /// The number of pages that are replaced, or about to be.
     count: AtomicUsize,
-    pages: [(AtomicUsize, AtomicUsize); MOST],
+    /// The byte ranges of those pages, relative to `start`.
+    pages: [(AtomicUsize, AtomicUsize); MAX_LOST_PAGES],
     next: AtomicPtr<Watched>,
 }
 
 static FIRST: AtomicPtr<Watched> = AtomicPtr::new(null_mut());
-/// What was done about the signal before.
-static BEFORE: OnceLock<libc::sigaction> = OnceLock::new();
+/// The signal action that was installed before ours.
+static PREVIOUS_ACTION: OnceLock<libc::sigaction> = OnceLock::new();
 
 fn each_watched() -> impl Iterator<Item = &'static Watched> {
     let at = |pointer: &AtomicPtr<Watched>| {
@@ -44,7 +45,7 @@ fn each_watched() -> impl Iterator<Item = &'static Watched> {
     std::iter::successors(at(&FIRST), move |watched| at(&watched.next))
 }
 
-/// Watches over a mapping as long as it lives, which must not be longer than the mapping.
+/// Guards a mapping against SIGBUS. It must not outlive the mapping.
 pub(super) struct SigbusGuard(&'static Watched);
 
 impl std::fmt::Debug for SigbusGuard {
@@ -54,7 +55,7 @@ impl std::fmt::Debug for SigbusGuard {
 }
 
 impl SigbusGuard {
-    /// Watches over the `len` bytes that are mapped at `start`.
+    /// Guards the `len` bytes that are mapped at `start`.
     ///
     /// # Errors
     /// The signal cannot be handled.
@@ -73,7 +74,7 @@ impl SigbusGuard {
             }
         });
         for (from, to) in &watched.pages {
-            // Where a page was just counted and not noted yet, any may be it.
+            // A page that is counted but not yet recorded must match any range.
             from.store(0, Ordering::Release);
             to.store(usize::MAX, Ordering::Release);
         }
@@ -83,7 +84,7 @@ impl SigbusGuard {
         Ok(Self(watched))
     }
 
-    /// The mapping is about to go.
+    /// Stops guarding, before the mapping is unmapped.
     pub(super) fn end(&self) {
         self.0.start.store(0, Ordering::Release);
     }
@@ -94,10 +95,10 @@ impl SigbusGuard {
         self.0.count.load(Ordering::Relaxed) > 0
     }
 
-    /// The first byte of a lost page among these bytes of the mapping, if there is one.
+    /// The offset of the first lost page that overlaps `within`, if any.
     pub(super) fn lost(&self, within: Range<u64>) -> Option<u64> {
         let count = self.0.count.load(Ordering::Acquire);
-        if count > MOST {
+        if count > MAX_LOST_PAGES {
             return Some(within.start);
         }
         let pages = self.0.pages[..count].iter();
@@ -113,20 +114,20 @@ impl Drop for SigbusGuard {
     }
 }
 
-/// Has the signal handled, once for the process.
+/// Installs the handler, once per process.
 fn install() -> io::Result<()> {
-    static DONE: OnceLock<Option<i32>> = OnceLock::new();
-    let failed = DONE.get_or_init(|| {
-        let mut before = MaybeUninit::uninit();
-        // SAFETY: the first call writes the action that is in force to where it is told, and changes nothing; all zeros are
-        // an action, whose fields are then set; the handler has the form that SA_SIGINFO asks for.
+    static INSTALLED: OnceLock<Option<i32>> = OnceLock::new();
+    let failed = INSTALLED.get_or_init(|| {
+        let mut previous = MaybeUninit::uninit();
+        // SAFETY: the first call writes the action that is in force to where it is told, and changes nothing; all zeros
+        // are an action, whose fields are then set; the handler has the form that SA_SIGINFO asks for.
         unsafe {
-            if libc::sigaction(libc::SIGBUS, std::ptr::null(), before.as_mut_ptr()) != 0 {
+            if libc::sigaction(libc::SIGBUS, std::ptr::null(), previous.as_mut_ptr()) != 0 {
                 return io::Error::last_os_error().raw_os_error();
             }
-            let _ = BEFORE.set(before.assume_init());
+            let _ = PREVIOUS_ACTION.set(previous.assume_init());
             let mut action: libc::sigaction = std::mem::zeroed();
-            let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus;
+            let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_sigbus;
             action.sa_sigaction = handler as usize;
             action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
             libc::sigemptyset(&mut action.sa_mask);
@@ -139,43 +140,43 @@ fn install() -> io::Result<()> {
     failed.map_or(Ok(()), |errno| Err(io::Error::from_raw_os_error(errno)))
 }
 
-/// The handler. It calls nothing but system calls, and takes no lock.
-extern "C" fn on_bus(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+/// The signal handler. It makes only system calls, and takes no lock.
+extern "C" fn on_sigbus(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel hands over what the signal is about, and the thread has its errno.
     let (code, at, errno) = unsafe { ((*info).si_code, (*info).si_addr() as usize, libc::__errno_location()) };
     // SAFETY: as above; the interrupted code finds it as it was.
-    let kept = unsafe { *errno };
-    // Those from other processes have no address.
+    let saved_errno = unsafe { *errno };
+    // Signals sent by other processes have no address.
     let replaced = code > 0 && each_watched().any(|watched| watched.replace(at));
     if !replaced {
         // SAFETY: an action that was in force, or all zeros, which is the default. The faulting thread touches the
         // memory again when this returns, and is dealt with as before; what another process sent is sent again, to end
         // this one.
         unsafe {
-            let before = BEFORE.get().copied().filter(|_| code > 0).unwrap_or_else(|| std::mem::zeroed());
-            libc::sigaction(signal, &before, null_mut());
+            let previous = PREVIOUS_ACTION.get().copied().filter(|_| code > 0).unwrap_or_else(|| std::mem::zeroed());
+            libc::sigaction(signal, &previous, null_mut());
             if code <= 0 {
                 libc::raise(signal);
             }
         }
     }
     // SAFETY: as above.
-    unsafe { *errno = kept };
+    unsafe { *errno = saved_errno };
 }
 
 impl Watched {
-    /// Puts zeros in the place of the page at `at`. Returns whether it is a page of this mapping, and that was done.
+    /// Maps zeros over the page at `at`. Returns whether the page belongs to this mapping and was replaced.
     fn replace(&self, at: usize) -> bool {
         let (start, len) = (self.start.load(Ordering::Acquire), self.len.load(Ordering::Acquire));
         if start == 0 || at < start || at - start >= len {
             return false;
         }
-        // Noted first: a store that writes to the zeros finds it.
-        let noted = self.pages.get(self.count.fetch_add(1, Ordering::AcqRel));
-        for page in PAGES {
+        // Record the page first, so that a store that writes to the zeros notices.
+        let record = self.pages.get(self.count.fetch_add(1, Ordering::AcqRel));
+        for page in PAGE_SIZES {
             let from = (at / page * page).max(start);
-            let to = (at / page * page + page).min(start + len.next_multiple_of(PAGES[0]));
-            if let Some((first, end)) = noted {
+            let to = (at / page * page + page).min(start + len.next_multiple_of(PAGE_SIZES[0]));
+            if let Some((first, end)) = record {
                 end.store(to - start, Ordering::Release);
                 first.store(from - start, Ordering::Release);
             }
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_gone_reads_as_zeros_and_is_told() {
+    fn lost_pages_read_as_zeros_and_are_reported() {
         for _ in 0..2 {
             let mut file = tempfile::tempfile_in("/dev/shm").unwrap();
             file.write_all(&[7; 4 * 4096]).unwrap();

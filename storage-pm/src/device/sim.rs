@@ -1,10 +1,10 @@
-//! The `sim` device: a medium in memory that can lose what was not fenced, for tests and the simulator.
+//! The `sim` device: an in-memory medium that can lose unfenced writes, for tests and the simulator.
 //!
-//! [`SimMedia`] is the medium: it outlives the device that a store holds, says when fences are done, injects faults, and
-//! gives out images of what a crash would leave, any subset of the unfenced 8-byte words, drawn from a seed.
+//! [`SimMedia`] is the medium, which outlives the device that a store holds. It controls when fences complete, injects
+//! faults, and produces crash images with any subset of the unfenced 8-byte words, chosen by a seed.
 //!
-//! It has a cache like that of a kernel before a disk: after a fence that failed, readers see what was written, some pages of
-//! it are on the medium, and later fences do nothing about the others.
+//! It models a kernel's page cache: after a failed fence, readers still see the written data, only some of its pages
+//! are on the medium, and later fences do not write the others.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,15 +33,15 @@ const LINE: u64 = 64;
 /// Bytes of a page of the cache.
 const PAGE: usize = 4096;
 
-/// When fences are done.
+/// Determines when fences complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Fences {
-    /// When they are asked for, as on memory.
+    /// Immediately, as in memory.
     #[default]
     AtOnce,
-    /// When [`SimMedia::finish_fence`] says so, as on a disk.
+    /// When [`SimMedia::finish_fence`] is called, to model a disk.
     WhenTold,
-    /// They claim to be done at once and do nothing: a broken medium, for checking the checkers.
+    /// They report success but do nothing. A planted bug.
     Lying,
 }
 
@@ -49,11 +49,11 @@ type Wake = Arc<dyn Fn() + Send + Sync>;
 
 #[derive(Clone, Default)]
 struct State {
-    /// What a reader sees.
-    seen: Vec<u8>,
-    /// What the last fence that is done left; of the one that failed, some pages. As long as `seen`.
-    kept: Vec<u8>,
-    /// Writes since then, in order, each with the fence that covers it once that was asked for.
+    /// The bytes that a reader sees.
+    visible: Vec<u8>,
+    /// The bytes as of the last completed fence, with some pages of a failed one. As long as `visible`.
+    durable: Vec<u8>,
+    /// Later writes, in order, each with the fence that covers it once that has started.
     writes: Vec<(Option<u64>, u64, Vec<u8>)>,
     started: u64,
     done: u64,
@@ -75,7 +75,7 @@ pub struct SimMedia(Arc<Mutex<State>>);
 impl std::fmt::Debug for SimMedia {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.state();
-        write!(f, "SimMedia({} bytes, {} unfenced writes)", state.seen.len(), state.writes.len())
+        write!(f, "SimMedia({} bytes, {} unfenced writes)", state.visible.len(), state.writes.len())
     }
 }
 
@@ -86,12 +86,12 @@ impl State {
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
         self.check()?;
-        if len > self.seen.len() as u64 {
+        if len > self.visible.len() as u64 {
             if len > self.limit {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated medium is full"));
             }
-            self.seen.resize(len as usize, 0);
-            self.kept.resize(len as usize, 0);
+            self.visible.resize(len as usize, 0);
+            self.durable.resize(len as usize, 0);
         }
         Ok(())
     }
@@ -101,9 +101,9 @@ impl State {
         self.broken |= self.break_at_write.is_some_and(|n| self.write_count >= n);
         self.check()?;
         let bytes = parts.concat();
-        let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= self.seen.len() as u64);
-        let Some(end) = end else { return Err(beyond(at, bytes.len(), self.seen.len())) };
-        self.seen[at as usize..end as usize].copy_from_slice(&bytes);
+        let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= self.visible.len() as u64);
+        let Some(end) = end else { return Err(out_of_bounds(at, bytes.len(), self.visible.len())) };
+        self.visible[at as usize..end as usize].copy_from_slice(&bytes);
         self.writes.push((None, at, bytes));
         Ok(())
     }
@@ -112,7 +112,7 @@ impl State {
         let fence = self.started + 1;
         if !self.broken && self.break_at_fence.is_some_and(|n| fence >= n) {
             self.broken = true;
-            self.lose();
+            self.apply_failed_fence();
         }
         self.check()?;
         if self.done < self.started {
@@ -125,31 +125,31 @@ impl State {
         }
         self.writes.iter_mut().for_each(|write| write.0 = write.0.or(Some(fence)));
         if self.fences == Fences::AtOnce {
-            self.settle(fence);
+            self.complete_fence(fence);
         }
         Ok(FenceId(fence))
     }
 
-    fn settle(&mut self, upto: u64) {
-        let Self { kept, writes, .. } = self;
+    fn complete_fence(&mut self, upto: u64) {
+        let Self { durable, writes, .. } = self;
         writes.retain(|(fence, at, bytes)| {
             let covered = fence.is_some_and(|fence| fence <= upto);
             if covered {
-                kept[*at as usize..*at as usize + bytes.len()].copy_from_slice(bytes);
+                durable[*at as usize..*at as usize + bytes.len()].copy_from_slice(bytes);
             }
             !covered
         });
         self.done = upto;
     }
 
-    /// A fence failed: of what it was to cover any page may be there, and the others will never be written.
-    fn lose(&mut self) {
+    /// Applies a failed fence: a random subset of its pages is durable, and the rest is never written.
+    fn apply_failed_fence(&mut self) {
         let mut draw = SplitMix(self.started ^ self.write_count << 16);
         let odds = draw.draw() % 3;
         let pages: BTreeSet<usize> = self.writes.drain(..).flat_map(|(_, at, bytes)| pages(at, bytes.len())).collect();
         for page in pages.into_iter().filter(|_| draw.draw() % 2 < odds) {
-            let range = page * PAGE..((page + 1) * PAGE).min(self.seen.len());
-            self.kept[range.clone()].copy_from_slice(&self.seen[range]);
+            let range = page * PAGE..((page + 1) * PAGE).min(self.visible.len());
+            self.durable[range.clone()].copy_from_slice(&self.visible[range]);
         }
     }
 }
@@ -160,7 +160,7 @@ fn pages(at: u64, len: usize) -> std::ops::Range<usize> {
 }
 
 impl SimMedia {
-    /// An empty medium that takes `limit` bytes.
+    /// An empty medium with a capacity of `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
         Self::of(Vec::new(), limit)
@@ -176,25 +176,25 @@ impl SimMedia {
         SimDevice(self.clone())
     }
 
-    /// Sets when fences are done.
+    /// Sets when fences complete.
     pub fn set_fences(&self, fences: Fences) {
         self.state().fences = fences;
     }
 
-    /// From now on dropping the caches only fences, so reads still see what a failed fence did not make durable: for
-    /// checking the checkers.
+    /// Plants a bug: from now on, dropping the caches only fences, so reads still see what a failed fence did not
+    /// persist.
     pub fn keep_caches(&self) {
         self.state().keeps_caches = true;
     }
 
-    /// Ends the fence that is under way, where fences are done when told. Returns whether there was one.
+    /// Completes the pending fence under [`Fences::WhenTold`]. Returns whether there was one.
     pub fn finish_fence(&self) -> bool {
         let mut state = self.state();
         if state.done == state.started {
             return false;
         }
         let upto = state.started;
-        state.settle(upto);
+        state.complete_fence(upto);
         let wake = state.wake.clone();
         drop(state);
         if let Some(wake) = wake {
@@ -203,49 +203,49 @@ impl SimMedia {
         true
     }
 
-    /// The `n`th fence from now on fails, and everything after it; 1 is the next. What it was to cover can be read, by the
-    /// next process too, and is not durable.
+    /// Makes the `n`th fence from now fail, and every operation after it. 1 is the next. Its writes stay readable, even
+    /// by the next process, but are not durable.
     pub fn fail_fence(&self, n: u64) {
         let mut state = self.state();
         state.break_at_fence = Some(state.started + n);
     }
 
-    /// The `n`th write from now on fails, and everything after it; 1 is the next.
+    /// Makes the `n`th write from now fail, and every operation after it. 1 is the next.
     pub fn fail_write(&self, n: u64) {
         let mut state = self.state();
         state.break_at_write = Some(state.write_count + n);
     }
 
-    /// The medium takes so many bytes from now on; what it has stays.
+    /// Sets the capacity. Existing data is kept.
     pub fn set_limit(&self, limit: u64) {
         self.state().limit = limit;
     }
 
-    /// A new medium that holds what a power cut now could leave: all that was fenced, and of the writes since then some
-    /// of the 8-byte words, or of the 64-byte lines, or all, or nothing, as the seed has it.
+    /// A new medium with the state after a power cut now: all fenced writes, and a subset of the later words, lines or
+    /// pages that `seed` chooses.
     #[must_use]
     pub fn crash(&self, seed: u64) -> Self {
         let mut draw = SplitMix(seed);
         let state = self.state();
-        let mut kept = state.kept.clone();
+        let mut durable = state.durable.clone();
         let grain = [8, 8, 64, 64, 4096][(draw.draw() % 5) as usize];
-        // Out of 8: from nothing to everything.
+        // The survival probability, in eighths.
         let odds = draw.draw() % 9;
         for (_, at, bytes) in &state.writes {
             let (mut at, mut bytes) = (*at as usize, bytes.as_slice());
             while !bytes.is_empty() {
                 let n = bytes.len().min(grain - at % grain);
                 if draw.draw() % 8 < odds {
-                    kept[at..at + n].copy_from_slice(&bytes[..n]);
+                    durable[at..at + n].copy_from_slice(&bytes[..n]);
                 }
                 at += n;
                 bytes = &bytes[n..];
             }
         }
-        Self::of(kept, state.limit)
+        Self::of(durable, state.limit)
     }
 
-    /// The lines of 64 bytes that have something which no done fence covers, in order.
+    /// The indexes of the 64-byte lines with unfenced writes, in order.
     #[must_use]
     pub fn lines(&self) -> Vec<u64> {
         let state = self.state();
@@ -254,32 +254,32 @@ impl SimMedia {
         lines.into_iter().collect()
     }
 
-    /// A new medium that holds what a power cut now leaves if it keeps those of [`SimMedia::lines`] whose bit is set, the
-    /// lowest 64, as a reader sees them; and the others as the last done fence left them.
+    /// A new medium with the state after a power cut that keeps exactly the lines whose bit is set in `choice`, among
+    /// the first 64 of [`SimMedia::lines`]. The others revert to the last completed fence.
     #[must_use]
     pub fn crash_with(&self, choice: u64) -> Self {
         let lines = self.lines();
         let state = self.state();
-        let mut kept = state.kept.clone();
+        let mut durable = state.durable.clone();
         for (_, line) in lines.iter().enumerate().filter(|(bit, _)| *bit < 64 && choice >> bit & 1 == 1) {
-            let (from, to) = ((line * LINE) as usize, (((line + 1) * LINE) as usize).min(kept.len()));
-            kept[from..to].copy_from_slice(&state.seen[from..to]);
+            let (from, to) = ((line * LINE) as usize, (((line + 1) * LINE) as usize).min(durable.len()));
+            durable[from..to].copy_from_slice(&state.visible[from..to]);
         }
-        Self::of(kept, state.limit)
+        Self::of(durable, state.limit)
     }
 
-    /// The medium as it is, what is not fenced included, and apart from this one from now on.
+    /// An independent copy of the medium, including its unfenced writes.
     #[must_use]
     pub fn snapshot(&self) -> Self {
         Self::with(State { step: None, wake: None, ..self.state().clone() })
     }
 
-    /// Has `step` called after each write, fence and growth.
+    /// Registers `step`, which is called after each write, fence and growth.
     pub fn on_step(&self, step: Box<dyn Fn() + Send + Sync>) {
         self.state().step = Some(step.into());
     }
 
-    /// Runs `change`, and the observer if it went well.
+    /// Runs `change`, and then the observer if it succeeded.
     fn step<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let done = change(&mut self.state())?;
         let step = self.state().step.clone();
@@ -289,43 +289,43 @@ impl SimMedia {
         Ok(done)
     }
 
-    /// A new medium that is as the next process finds this one: the last one died, the machine did not.
+    /// A new medium as the next process sees this one, after a process crash without a power cut.
     #[must_use]
     pub fn copy(&self) -> Self {
         let state = self.state();
         let writes = state.writes.iter().map(|(_, at, bytes)| (None, *at, bytes.clone())).collect();
-        let (seen, kept) = (state.seen.clone(), state.kept.clone());
-        Self::with(State { seen, kept, writes, limit: state.limit, ..State::default() })
+        let (visible, durable) = (state.visible.clone(), state.durable.clone());
+        Self::with(State { visible, durable, writes, limit: state.limit, ..State::default() })
     }
 
     fn of(bytes: Vec<u8>, limit: u64) -> Self {
-        Self::with(State { seen: bytes.clone(), kept: bytes, limit, ..State::default() })
+        Self::with(State { visible: bytes.clone(), durable: bytes, limit, ..State::default() })
     }
 
     fn with(state: State) -> Self {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// What a reader sees.
+    /// The bytes that a reader sees.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
-        self.state().seen.clone()
+        self.state().visible.clone()
     }
 
-    /// Changes bytes behind the store's back.
+    /// Overwrites bytes, as media damage would.
     ///
     /// # Panics
     /// Beyond the end of the medium.
     pub fn damage(&self, at: u64, bytes: &[u8]) {
         let mut state = self.state();
         let range = at as usize..at as usize + bytes.len();
-        state.seen[range.clone()].copy_from_slice(bytes);
-        state.kept[range].copy_from_slice(bytes);
-        // What is yet to be made durable is what it is now.
-        let State { seen, writes, .. } = &mut *state;
+        state.visible[range.clone()].copy_from_slice(bytes);
+        state.durable[range].copy_from_slice(bytes);
+        // Update the pending writes, so that they do not undo the damage.
+        let State { visible, writes, .. } = &mut *state;
         for (_, from, written) in writes {
             let (from, to) = (*from as usize, *from as usize + written.len());
-            written.copy_from_slice(&seen[from..to]);
+            written.copy_from_slice(&visible[from..to]);
         }
     }
 }
@@ -334,7 +334,7 @@ impl SimMedia {
 #[derive(Debug)]
 pub struct SimDevice(SimMedia);
 
-fn beyond(at: u64, len: usize, end: usize) -> io::Error {
+fn out_of_bounds(at: u64, len: usize, end: usize) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, format!("{len} bytes at {at} are beyond the {end} of the medium"))
 }
 
@@ -344,7 +344,7 @@ impl Device for SimDevice {
     }
 
     fn len(&self) -> u64 {
-        self.0.state().seen.len() as u64
+        self.0.state().visible.len() as u64
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
@@ -369,7 +369,7 @@ impl Device for SimDevice {
         state.check()?;
         if state.done < fence.0 {
             let upto = state.started;
-            state.settle(upto);
+            state.complete_fence(upto);
         }
         Ok(())
     }
@@ -379,8 +379,8 @@ impl Device for SimDevice {
         self.wait(fence)?;
         let mut state = self.0.state();
         if state.fences != Fences::Lying && !state.keeps_caches {
-            let State { seen, kept, .. } = &mut *state;
-            seen.clone_from(kept);
+            let State { visible, durable, .. } = &mut *state;
+            visible.clone_from(durable);
         }
         Ok(())
     }
@@ -391,8 +391,8 @@ impl Device for SimDevice {
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.0.state();
-        let bytes = state.seen.get(at as usize..).and_then(|bytes| bytes.get(..into.len()));
-        let Some(bytes) = bytes else { return Err(beyond(at, into.len(), state.seen.len())) };
+        let bytes = state.visible.get(at as usize..).and_then(|bytes| bytes.get(..into.len()));
+        let Some(bytes) = bytes else { return Err(out_of_bounds(at, into.len(), state.visible.len())) };
         into.copy_from_slice(bytes);
         Ok(())
     }
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_that_waits_to_be_told_covers_only_what_was_written_before_it() {
+    fn a_deferred_fence_covers_only_earlier_writes() {
         let media = SimMedia::new(1 << 20);
         media.set_fences(Fences::WhenTold);
         let mut device = media.device();
@@ -447,6 +447,6 @@ mod tests {
         assert!(device.fenced().unwrap() < fence);
         assert!(media.finish_fence() && !media.finish_fence());
         assert_eq!(device.fenced().unwrap(), fence);
-        assert_eq!(media.state().kept[..16], [1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(media.state().durable[..16], [1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
     }
 }

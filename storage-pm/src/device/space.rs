@@ -8,14 +8,14 @@ use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioc
 use rustix::io::Errno;
 
 const BTRFS_MAGIC: u64 = 0x9123_683e;
-/// Zeros are written so many at a time.
+/// The buffer for writing zeros.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Makes `file`, which has `from` bytes, `to` bytes long, with space for all of them. File systems that cannot reserve any
-/// (ext3, ramfs, NFS 3) are given zeros instead.
+/// Extends `file` from `from` to `to` bytes, and allocates them. On file systems without `fallocate` (ext3, ramfs, NFS
+/// 3) it writes zeros instead.
 ///
 /// # Errors
-/// Those of the file system, `StorageFull` among them: the file is as long as it was then.
+/// Those of the file system, including `StorageFull`. The file then keeps its length.
 pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), from, to - from) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
@@ -25,7 +25,7 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     while at < to {
         let n = (to - at).min(ZEROS.len() as u64) as usize;
         if let Err(error) = file.write_all_at(&ZEROS[..n], at) {
-            // What is left of it would only take space. Where even that fails, the next attempt writes over it.
+            // Release the partial extension. If that fails too, the next attempt overwrites it.
             let _ = file.set_len(from);
             return Err(error);
         }
@@ -34,8 +34,8 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a file of `len` bytes the space that it lacks: a copy of an area may have holes, and no room to fill them. Where the
-/// file system cannot, it is as it is.
+/// Allocates the holes in a file of `len` bytes, since a copied area may be sparse and the disk may later be full. Does
+/// nothing on file systems without `fallocate`.
 ///
 /// # Errors
 /// Those of the file system, `StorageFull` among them.
@@ -46,10 +46,10 @@ pub(super) fn fill_holes(file: &File, len: u64) -> io::Result<()> {
     }
 }
 
-/// Has a new, empty file written in place where the file system would write elsewhere each time, for which it may lack room.
+/// Turns off copy-on-write for a new, empty file on btrfs, so that overwrites need no free space.
 pub(super) fn write_in_place(file: &File) {
     if fstatfs(file).is_ok_and(|found| found.f_type as u64 & 0xffff_ffff == BTRFS_MAGIC) {
-        // Where it cannot, the area is as good, but for a disk that is full.
+        // A failure matters only once the disk is full.
         let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
     }
 }

@@ -1,4 +1,4 @@
-//! The area: its superblocks, its segments, and what the entries of its log say.
+//! Inspection of the area: its superblocks, its segments, and the entries of its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +13,10 @@ use super::ssd::Tier;
 use crate::codec::{self, StagedMeta};
 use crate::layout::{HEAD_BYTES, Kind, LogAddress};
 use crate::open::{find_superblock, is_segment_size};
-use crate::recover::{Found, Problem, Reader, Stored};
+use crate::recover::{Found, Reader, RecoveryError, Stored};
 use crate::superblock::{self, Superblock};
 
-/// Reads the superblock; `None`, and the report says why: there is nothing more to be read.
+/// Reads the superblock. Returns `None`, with the reason in the report, if nothing further can be read.
 pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<Superblock> {
     let mut copies = [None; 2];
     for (nth, copy) in copies.iter_mut().enumerate() {
@@ -25,7 +25,7 @@ pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<
         if device.len() >= offset + bytes.len() as u64 {
             match device.read(offset, &mut bytes) {
                 Ok(()) => *copy = Superblock::decode(&bytes),
-                Err(error) => report.bad(offset, error.to_string()),
+                Err(error) => report.area_fault(offset, error.to_string()),
             }
         }
         let sequence = copy.map_or(0, |copy| copy.sequence);
@@ -34,7 +34,7 @@ pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<
     let found = match find_superblock(device) {
         Ok(superblock::Found::Superblock(found)) => Ok(found),
         Ok(superblock::Found::Nothing) => {
-            report.remark(0, "nothing was ever stored here");
+            report.area_note(0, "nothing was ever stored here");
             return None;
         }
         Ok(superblock::Found::Foreign) => Err((0, "this is not a FlexLog store".to_owned())),
@@ -42,26 +42,26 @@ pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<
         Ok(superblock::Found::Damaged) => Err((0, "neither copy of the superblock is good".to_owned())),
         Err(error) => Err((0, error.to_string())),
     };
-    let found = found.map_err(|(offset, what)| report.bad(offset, what)).ok()?;
+    let found = found.map_err(|(offset, what)| report.area_fault(offset, what)).ok()?;
     for (nth, copy) in copies.iter().enumerate() {
         report.superblocks[nth].counts = *copy == Some(found);
         if copy.is_none() {
             let offset = report.superblocks[nth].offset;
-            report.bad(offset, "this copy of the superblock is not good; the other one counts, and the next start writes this one again");
+            report.area_fault(offset, "this copy of the superblock is not good; the other one counts, and the next start writes this one again");
         }
     }
     report.identity = Some(found);
     let segment = found.segment_bytes;
     if !is_segment_size(segment) {
-        report.bad(found.offset() + 88, format!("a segment of {segment} bytes is not possible"));
+        report.area_fault(found.offset() + 88, format!("a segment of {segment} bytes is not possible"));
         return None;
     }
     Some(found)
 }
 
-/// An append that waits for its numbers.
+/// A staged append.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct StagedAppend {
     address: LogAddress,
     at: u64,
     records: u32,
@@ -69,81 +69,83 @@ struct Waiting {
     is_marked: bool,
 }
 
-/// What the log says.
+/// The state collected from the log's entries.
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    waiting: FxHashMap<Token, Waiting>,
+    waiting: FxHashMap<Token, StagedAppend>,
     /// Numbers with a record in the area that did not move.
-    here: RunSet,
+    assigned: RunSet,
     /// Numbers with a record in the area that was copied there and did not move.
     copied: RunSet,
-    /// Those of them that take the place of damaged ones, and are whole.
+    /// Copied numbers that are intact repairs.
     repaired: RunSet,
-    /// Numbers with a record in the area that was copied, and another copy of it there.
+    /// Copied numbers of which the area has more than one record.
     twice: RunSet,
     /// Numbers with a record in the area that the manifest says has moved.
     moved: RunSet,
-    /// Numbers that were given to appends that are not in the area.
+    /// Numbers assigned to appends that are not in the area.
     absent: RunSet,
-    /// Numbers of appends with conditions or tags: their records may be gone though nothing was trimmed.
+    /// Numbers of appends with conditions or tags, whose records may be removed without a trim.
     marked: RunSet,
     trims: BTreeMap<Color, SeqNum>,
     fence: Option<Incarnation>,
     pub(super) last: Lsn,
     pub(super) end: LogAddress,
-    /// Which records of an entry are damaged, by the entry's byte of the area, as long as their numbers are not known.
-    spoiled: FxHashMap<u64, Vec<u32>>,
-    /// Records that are damaged: number, and byte of their entry.
+    /// The indexes of damaged records whose numbers are not yet known, by their entry's area offset.
+    damaged_entries: FxHashMap<u64, Vec<u32>>,
+    /// The damaged records, with their entry's area offset.
     bad: Vec<(Color, SeqNum, u64)>,
-    /// Some of the area cannot be read as it was written, so less is there than should be.
+    /// Part of the area is damaged, so entries may be missing.
     damaged: bool,
-    /// What got its numbers from entries that were taken back since the checkpoint.
-    again: FxHashSet<Token>,
+    /// Appends that are staged again, because the entries that numbered them were truncated after the checkpoint.
+    restaged: FxHashSet<Token>,
 }
 
 /// Reads the log.
 pub(super) fn log<D: Device>(device: &D, superblock: &Superblock, tier: &Tier, live: bool, report: &mut Report) -> Log {
     let reader = Reader::new(device, superblock);
-    let found = if live { reader.find_meanwhile() } else { reader.find_whole() };
+    let found = if live { reader.find_concurrently() } else { reader.find_with_full_scan() };
     let (found, refused) = match found {
         Ok(found) => (found, None),
         Err(problem) => match reader.salvage() {
             Ok(found) => (found, Some(problem)),
             Err(error) => {
-                report.bad(HEAD_BYTES, error.to_string());
+                report.area_fault(HEAD_BYTES, error.to_string());
                 return Log { damaged: true, ..Log::default() };
             }
         },
     };
     if found.generation >= superblock.generation_limit {
-        report.bad(superblock.offset() + 96, "the log is newer than this copy of the superblock");
+        report.area_fault(superblock.offset() + 96, "the log is newer than this copy of the superblock");
     }
     let mut walk = Walk { reader: &reader, report, log: Log::default(), found: &found, tier, last: None };
     walk.log.damaged = refused.is_some();
     walk.segments();
     let mut log = walk.finish();
     match refused {
-        Some(Problem::Corrupt(offset)) if report.findings.iter().all(|finding| finding.offset != Some(offset)) => {
-            report.bad(offset, "what was durable here is not as it was written");
+        Some(RecoveryError::Corrupt(offset))
+            if report.findings.iter().all(|finding| finding.offset != Some(offset)) =>
+        {
+            report.area_fault(offset, "what was durable here is not as it was written");
         }
-        Some(Problem::Io(error)) => report.bad(HEAD_BYTES, error.to_string()),
-        Some(Problem::Corrupt(_)) | None => {}
+        Some(RecoveryError::Io(error)) => report.area_fault(HEAD_BYTES, error.to_string()),
+        Some(RecoveryError::Corrupt(_)) | None => {}
     }
     if !live && !found.clean && !found.chain.is_empty() {
         let what =
             "the log ends here; what stands behind it was written and never durable, or stands there from before";
-        report.remark(report.log.offset, what);
+        report.area_note(report.log.offset, what);
     }
-    for (color, run) in log.here.sort() {
-        report.bad(run.at, format!("the number {color}/{} names two records", run.first));
+    for (color, run) in log.assigned.sort() {
+        report.area_fault(run.at, format!("the number {color}/{} names two records", run.first));
     }
     log.moved.sort();
     log.repaired.sort();
     log.absent.sort();
     log.marked.sort();
-    // What was copied twice is there twice.
+    // Collect the numbers that have more than one copy.
     log.twice.add_all(log.copied.sort());
-    log.twice.add_all(log.copied.shared(&log.here));
+    log.twice.add_all(log.copied.shared(&log.assigned));
     log
 }
 
@@ -153,7 +155,7 @@ struct Walk<'a, D> {
     log: Log,
     found: &'a Found,
     tier: &'a Tier,
-    /// The LSN of the last entry, if nothing is missing behind it.
+    /// The lsn of the last entry, unless damage follows it.
     last: Option<Lsn>,
 }
 
@@ -164,7 +166,7 @@ impl<D: Device> Walk<'_, D> {
             let generation = first.as_ref().ok().and_then(|first| first.as_ref()).map(|(generation, _)| *generation);
             let state = match first {
                 Err(error) => {
-                    self.report.bad(self.reader.byte(slot, 0), error.to_string());
+                    self.report.area_fault(self.reader.byte(slot, 0), error.to_string());
                     SegmentState::Unknown
                 }
                 Ok(None) if self.log.damaged => SegmentState::Unknown,
@@ -174,7 +176,7 @@ impl<D: Device> Walk<'_, D> {
             self.report.segments.push(SegmentReport { slot, offset, state, generation, ..SegmentReport::default() });
         }
         self.report.chain.clone_from(&self.found.chain);
-        self.report.taken_back.clone_from(&self.found.taken_back);
+        self.report.truncations.clone_from(&self.found.truncations);
         if let Some((name, checkpoint)) = &self.found.checkpoint {
             self.log.fence = checkpoint.fence;
             self.log.last = checkpoint.upto;
@@ -207,9 +209,9 @@ impl<D: Device> Walk<'_, D> {
         self.report.segments[slot].used = end.offset;
         for entry in reader.walk(slot, end, &bytes) {
             match entry {
-                Ok((stored, whole)) => {
-                    if self.entry(stored, whole, ends).is_none() {
-                        self.report.bad(stored.at, "this entry is not one that this program writes");
+                Ok((stored, is_intact)) => {
+                    if self.entry(stored, is_intact, ends).is_none() {
+                        self.report.area_fault(stored.at, "this entry is not one that this program writes");
                     }
                 }
                 Err(bad) => {
@@ -223,35 +225,37 @@ impl<D: Device> Walk<'_, D> {
     fn damage(&mut self, slot: usize, offset: u32, what: String) {
         self.log.damaged = true;
         self.last = None;
-        self.report.bad(self.reader.byte(slot, offset), what);
+        self.report.area_fault(self.reader.byte(slot, offset), what);
     }
 
-    /// `whole`: its records are. `None`: its body cannot be decoded.
-    fn entry(&mut self, stored: Stored<'_>, whole: bool, ends: &BTreeMap<u32, LogAddress>) -> Option<()> {
+    /// Checks one entry. `is_intact` refers to its records. Returns `None` if its body cannot be decoded.
+    fn entry(&mut self, stored: Stored<'_>, is_intact: bool, ends: &BTreeMap<u32, LogAddress>) -> Option<()> {
         let Stored { slot, address, at, kind, body } = stored;
         self.report.log.entries += 1;
         self.report.segments[slot].entries[kind as usize - 1] += 1;
-        if !whole {
-            self.log.spoiled.insert(at, codec::damaged_records(body));
+        if !is_intact {
+            self.log.damaged_entries.insert(at, codec::damaged_records(body));
         }
-        // Reading records checks more than their entry: the digest, the tags.
-        let is_unreadable = || whole && codec::decode_append(bytes::Bytes::copy_from_slice(body)).is_none();
+        // Decoding the append also checks its digest and tags.
+        let is_unreadable = || is_intact && codec::decode_append(bytes::Bytes::copy_from_slice(body)).is_none();
         match kind {
             Kind::Staged => {
                 let meta = StagedMeta::decode(body)?;
                 let Staged { token, records, .. } = meta.staged;
-                let before =
-                    self.log.waiting.insert(token, Waiting { address, at, records, slot, is_marked: meta.is_marked() });
+                let before = self
+                    .log
+                    .waiting
+                    .insert(token, StagedAppend { address, at, records, slot, is_marked: meta.is_marked() });
                 if before.is_some_and(|before| before.address > self.found.checkpoint_at()) {
-                    self.report.remark(at, format!("the append {token} is here twice"));
+                    self.report.area_note(at, format!("the append {token} is here twice"));
                 }
                 if is_unreadable() {
-                    self.report.bad(at, format!("the append {token} cannot be read"));
+                    self.report.area_fault(at, format!("the append {token} cannot be read"));
                 }
             }
             Kind::Entry => match codec::decode_entry(body)? {
-                entry if self.found.is_taken_back(address, entry.lsn) => {
-                    self.log.again.extend(self.found.staged_again(address, &entry))
+                entry if self.found.is_truncated(address, entry.lsn) => {
+                    self.log.restaged.extend(self.found.staged_again(address, &entry))
                 }
                 entry => self.shard_entry(slot, at, &entry, body),
             },
@@ -264,16 +268,16 @@ impl<D: Device> Walk<'_, D> {
                 if meta.is_marked() {
                     self.log.marked.add(color, run);
                 }
-                if kind == Kind::Repaired && !moved && whole {
+                if kind == Kind::Repaired && !moved && is_intact {
                     self.log.repaired.add(color, run);
                 }
                 self.log.numbered(at, color, first);
                 if is_unreadable() {
-                    self.report.bad(at, format!("the records from {color}/{first} on cannot be read"));
+                    self.report.area_fault(at, format!("the records from {color}/{first} on cannot be read"));
                 }
             }
             Kind::Truncate => {
-                // The next one follows that LSN.
+                // The next entry follows `upto`.
                 let upto = codec::Truncate::decode(body)?.upto;
                 self.last = self.last.map(|last| last.min(upto));
             }
@@ -288,7 +292,7 @@ impl<D: Device> Walk<'_, D> {
             Kind::Continue => {
                 let before = codec::Continue::decode(body)?.before;
                 if ends.get(&before.generation).is_some_and(|end| *end != before) {
-                    self.report.bad(at, "the segment before this one does not end where this one says");
+                    self.report.area_fault(at, "the segment before this one does not end where this one says");
                 }
             }
         }
@@ -299,7 +303,7 @@ impl<D: Device> Walk<'_, D> {
         let lsns = &mut self.report.segments[slot].lsns;
         *lsns = Some(lsns.map_or((entry.lsn, entry.lsn), |(low, high)| (low.min(entry.lsn), high.max(entry.lsn))));
         let upto = self.found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto);
-        // Below the checkpoint's LSN whole segments are missing.
+        // Below the checkpoint's lsn, whole segments may have been freed.
         let above = upto.is_none_or(|upto| entry.lsn > upto);
         let before = match self.last {
             Some(last) => Some(if above { last.max(upto.unwrap_or(last)) } else { last }),
@@ -309,7 +313,7 @@ impl<D: Device> Walk<'_, D> {
         if let Some(before) = before
             && (entry.lsn <= before || above && before.next() != entry.lsn)
         {
-            self.report.bad(at, format!("entry {} follows entry {before} of the shard log", entry.lsn));
+            self.report.area_fault(at, format!("entry {} follows entry {before} of the shard log", entry.lsn));
         }
         self.last = Some(entry.lsn);
         self.log.last = self.log.last.max(entry.lsn);
@@ -338,10 +342,10 @@ impl<D: Device> Walk<'_, D> {
                 Some(waiting) => {
                     if waiting.records != assign.records {
                         let what = format!("{token} has {} records, and {} numbers", waiting.records, assign.records);
-                        self.report.bad(at, what);
+                        self.report.area_fault(at, what);
                     }
                     let moved = self.tier.moved.get(&waiting.address.generation).is_some_and(|upto| lsn <= *upto);
-                    (if moved { &mut self.log.moved } else { &mut self.log.here }, waiting.at)
+                    (if moved { &mut self.log.moved } else { &mut self.log.assigned }, waiting.at)
                 }
             };
             set.add(assign.color, Run::new(first, assign.records, at));
@@ -352,12 +356,12 @@ impl<D: Device> Walk<'_, D> {
     fn finish(self) -> Log {
         let Self { report, mut log, found, reader, .. } = self;
         let may_wait = found.may_wait();
-        log.waiting.retain(|token, waiting| may_wait(waiting.address) || log.again.contains(token));
+        log.waiting.retain(|token, waiting| may_wait(waiting.address) || log.restaged.contains(token));
         for (token, waiting) in &log.waiting {
             report.segments[waiting.slot].staged += 1;
-            if log.spoiled.contains_key(&waiting.at) {
+            if log.damaged_entries.contains_key(&waiting.at) {
                 let what = format!("a record of the append {token}, which waits for its numbers, is damaged");
-                report.bad(waiting.at, what);
+                report.area_fault(waiting.at, what);
             }
         }
         let (slot, end) = found.end();
@@ -376,34 +380,37 @@ impl<D: Device> Walk<'_, D> {
 }
 
 impl Log {
-    /// The records of the entry at this byte have the numbers from `first` on.
+    /// Notes that the records of the entry at `at` have the numbers from `first` on.
     fn numbered(&mut self, at: u64, color: Color, first: SeqNum) {
-        let damaged = self.spoiled.remove(&at).unwrap_or_default();
+        let damaged = self.damaged_entries.remove(&at).unwrap_or_default();
         self.bad.extend(damaged.into_iter().filter_map(|index| Some((color, first.plus(index)?, at))));
     }
 
-    /// Says of every damaged record whether it is whole elsewhere. `known`: what the SSD files have is known.
-    pub(super) fn damaged_records(&self, tier: &Tier, known: bool, report: &mut Report) {
+    /// Reports each damaged record, as a fault unless it is trimmed or intact elsewhere. `is_ssd_known`: the SSD files
+    /// were read.
+    pub(super) fn damaged_records(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
         for &(color, number, at) in &self.bad {
             if self.trim(color).is_some_and(|point| point >= number) {
-                report.remark(at, format!("the record {color}/{number}, which is trimmed, is damaged"));
+                report.area_note(at, format!("the record {color}/{number}, which is trimmed, is damaged"));
             } else if self.repaired.has(color, number) || tier.numbers.has(color, number) {
-                report.remark(at, format!("the record {color}/{number} is damaged here, and whole where it is read"));
-            } else if !known && self.moved.has(color, number) {
-                report.remark(at, format!("the record {color}/{number}, which moved to an SSD file, is damaged here"));
+                report
+                    .area_note(at, format!("the record {color}/{number} is damaged here, and whole where it is read"));
+            } else if !is_ssd_known && self.moved.has(color, number) {
+                report
+                    .area_note(at, format!("the record {color}/{number}, which moved to an SSD file, is damaged here"));
             } else {
-                report.bad(at, format!("the record {color}/{number} is damaged"));
+                report.area_fault(at, format!("the record {color}/{number} is damaged"));
             }
         }
     }
 
-    /// Whether the area has a whole record of this number that did not move.
+    /// Whether the area has an intact record of this number that did not move.
     pub(super) fn is_whole(&self, color: Color, number: SeqNum) -> bool {
         let bad = |(c, n, _): &(Color, SeqNum, u64)| (*c, *n) == (color, number);
         self.repaired.has(color, number) || self.has(color, number) && !self.bad.iter().any(bad)
     }
 
-    /// What of `set` is not trimmed.
+    /// The untrimmed parts of `set`.
     fn untrimmed<'a>(&'a self, set: &'a RunSet) -> impl Iterator<Item = (Color, Run)> {
         set.each().filter_map(|(color, run)| Some((color, above(run, self.trim(color))?)))
     }
@@ -414,37 +421,37 @@ impl Log {
 
     /// Whether the area has a record of this number that did not move.
     pub(super) fn has(&self, color: Color, number: SeqNum) -> bool {
-        self.here.has(color, number) || self.copied.has(color, number)
+        self.assigned.has(color, number) || self.copied.has(color, number)
     }
 
-    /// What the log says of numbers must fit what the SSD files have. Returns the numbers that are here twice, or here and
-    /// there: all of these must be the same record.
+    /// Checks the log's numbers against the SSD files. Returns the numbers with several copies in either tier, all of
+    /// which must be the same record.
     pub(super) fn check_against(&self, tier: &Tier, report: &mut Report) -> RunSet {
-        let mut there = tier.numbers.clone();
-        there.add_all(self.copied.each().chain(self.marked.each()));
-        there.sort();
-        let lost = |report: &mut Report, set: &RunSet, there: &RunSet, what: &str| {
+        let mut present = tier.numbers.clone();
+        present.add_all(self.copied.each().chain(self.marked.each()));
+        present.sort();
+        let report_lost = |report: &mut Report, set: &RunSet, present: &RunSet, what: &str| {
             for (color, run) in self.untrimmed(set) {
-                if let Some(number) = there.lacks(color, run) {
-                    report.bad(run.at, format!("the record {color}/{number} {what}, and is in no SSD file"));
+                if let Some(number) = present.lacks(color, run) {
+                    report.area_fault(run.at, format!("the record {color}/{number} {what}, and is in no SSD file"));
                 }
             }
         };
-        lost(report, &self.absent, &there, "got its number here, is not in the area");
-        // What was copied here again did not move from where it was copied to first.
-        there.add_all(self.here.each());
-        there.sort();
-        lost(report, &self.moved, &there, "moved from here");
+        report_lost(report, &self.absent, &present, "got its number here, is not in the area");
+        // A number that was copied into the area again need not be in an SSD file.
+        present.add_all(self.assigned.each());
+        present.sort();
+        report_lost(report, &self.moved, &present, "moved from here");
         let mut twice = self.twice.clone();
-        twice.add_all(self.here.shared(&tier.numbers).chain(self.copied.shared(&tier.numbers)));
+        twice.add_all(self.assigned.shared(&tier.numbers).chain(self.copied.shared(&tier.numbers)));
         twice.sort();
         twice
     }
 
-    /// `known`: what the SSD files have is known.
-    pub(super) fn colors(&self, tier: &Tier, known: bool, report: &mut Report) {
+    /// Adds a summary of each color to the report. `is_ssd_known`: the SSD files were read.
+    pub(super) fn colors(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
         let mut left = RunSet::default();
-        left.add_all(self.untrimmed(&self.here).chain(self.untrimmed(&self.copied)));
+        left.add_all(self.untrimmed(&self.assigned).chain(self.untrimmed(&self.copied)));
         left.sort();
         let mut all = left.clone();
         all.add_all(self.untrimmed(&tier.numbers));
@@ -456,7 +463,7 @@ impl Log {
             area: left.summary(color),
             ssd: tier.colors.get(&color).copied(),
             trim: self.trim(color),
-            all: all.summary(color).filter(|_| known),
+            all: all.summary(color).filter(|_| is_ssd_known),
         };
         report.colors = colors.into_iter().map(row).collect();
     }

@@ -1,4 +1,4 @@
-//! The entries of a log in words, a line each.
+//! One-line descriptions of the log's entries.
 
 use std::io;
 
@@ -24,12 +24,12 @@ pub fn list_entries<D: Device>(
     let reader = Reader::new(device, superblock);
     for (slot, end) in &report.chain {
         let bytes = reader.segment(*slot)?;
-        for (Stored { address, at, kind, body, .. }, whole) in reader.walk(*slot, *end, &bytes).flatten() {
-            let (lsn, mut says) = says(kind, body).unwrap_or_else(|| (None, "?".to_owned()));
-            if !whole {
+        for (Stored { address, at, kind, body, .. }, is_intact) in reader.walk(*slot, *end, &bytes).flatten() {
+            let (lsn, mut says) = describe(kind, body).unwrap_or_else(|| (None, "?".to_owned()));
+            if !is_intact {
                 says.push_str(" (damaged)");
             }
-            if lsn.is_some_and(|lsn| report.is_taken_back(address, lsn)) {
+            if lsn.is_some_and(|lsn| report.is_truncated(address, lsn)) {
                 says.push_str(" (taken back)");
             }
             let (kind, bytes) = (KINDS[kind as usize - 1], (ENTRY_HEADER + body.len()) as u64);
@@ -49,15 +49,16 @@ pub fn list_entries<D: Device>(
     Ok(())
 }
 
-/// An entry's LSN, if it has one, and what it says. `None`: its body cannot be decoded.
-fn says(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
+/// An entry's lsn, if it has one, and its description. `None` if its body cannot be decoded.
+fn describe(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
     let text = match kind {
         Kind::Staged => {
             let meta = StagedMeta::decode(body)?;
-            let (staged, marks) = (meta.staged, meta.marks(body).map_or_else(String::new, |marks| marks_say(&marks)));
+            let (staged, marks) =
+                (meta.staged, meta.marks(body).map_or_else(String::new, |marks| describe_marks(&marks)));
             format!("append {} of {} records to color {}{marks}", staged.token, staged.records, staged.color)
         }
-        Kind::Entry => return codec::decode_entry(body).map(|entry| (Some(entry.lsn), body_says(&entry))),
+        Kind::Entry => return codec::decode_entry(body).map(|entry| (Some(entry.lsn), describe_body(&entry))),
         Kind::Copied => {
             let (meta, first) = codec::decode_copied(body)?;
             let last = Span::new(first, meta.staged.records).high;
@@ -82,9 +83,9 @@ fn says(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
     Some((None, text))
 }
 
-fn marks_say(marks: &Marks) -> String {
+fn describe_marks(marks: &Marks) -> String {
     let text = |tag: &Tag| String::from_utf8_lossy(tag.as_bytes()).into_owned();
-    let say = |condition: &Condition| match condition {
+    let describe_condition = |condition: &Condition| match condition {
         Condition::Tag { tag, last: Some(last) } => format!(", if the last of tag {:?} is {last}", text(tag)),
         Condition::Tag { tag, last: None } => format!(", if tag {:?} has none", text(tag)),
         Condition::Tail(tail) => format!(", if it gets {tail}"),
@@ -94,17 +95,17 @@ fn marks_say(marks: &Marks) -> String {
         Some(Guard::Extended(Extended::Chained(tag))) => {
             format!(", if the append before it is the last of tag {:?}", text(tag))
         }
-        guard => guard.iter().flat_map(Guard::conditions).map(say).collect(),
+        guard => guard.iter().flat_map(Guard::conditions).map(describe_condition).collect(),
     };
     let mut tags: Vec<&Tag> = marks.tags.iter().map(|(_, tag)| tag).collect();
     tags.sort_unstable();
     tags.dedup();
-    let (some, more) = tags.split_at(tags.len().min(8));
-    let some: Vec<String> = some.iter().map(|tag| format!("{:?}", text(tag))).collect();
-    match (some.is_empty(), more.len()) {
+    let (shown, more) = tags.split_at(tags.len().min(8));
+    let shown: Vec<String> = shown.iter().map(|tag| format!("{:?}", text(tag))).collect();
+    match (shown.is_empty(), more.len()) {
         (true, _) => condition,
-        (false, 0) => format!("{condition}, tags {}", some.join(" ")),
-        (false, more) => format!("{condition}, tags {} and {more} more", some.join(" ")),
+        (false, 0) => format!("{condition}, tags {}", shown.join(" ")),
+        (false, more) => format!("{condition}, tags {} and {more} more", shown.join(" ")),
     }
 }
 
@@ -112,7 +113,7 @@ fn verdict(commit: bool) -> &'static str {
     if commit { "counts" } else { "void" }
 }
 
-fn body_says(entry: &Entry) -> String {
+fn describe_body(entry: &Entry) -> String {
     let epoch = entry.epoch;
     let what = match &entry.body {
         Body::Assign(assigns) => {

@@ -1,4 +1,4 @@
-//! Sets of numbers as runs, so that they take memory by the run and not by the number.
+//! Sets of numbers stored as runs, so that memory grows with the runs and not the numbers.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use flexlog_protocol::{Color, SeqNum};
 
 use super::report::Numbers;
 
-/// Numbers of one color: both ends of each run, and a byte of the area or of a file that says where it comes from.
+/// An inclusive range of one color's numbers, with the offset in the area or file where it was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
     pub(super) first: SeqNum,
@@ -15,7 +15,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// `count` numbers from `first` on, one at least.
+    /// `count` numbers from `first` on. `count` must be at least 1.
     pub(super) fn new(first: SeqNum, count: u32, at: u64) -> Self {
         Self { first, last: first.plus(count - 1).unwrap_or(first), at }
     }
@@ -38,7 +38,7 @@ impl RunSet {
         runs.into_iter().for_each(|(color, run)| self.add(color, run));
     }
 
-    /// Sorts and joins the runs. Returns the numbers that were added twice, with the place of the later one.
+    /// Sorts and merges the runs. Returns the numbers that were added twice, with the offset of the later run.
     pub(super) fn sort(&mut self) -> Vec<(Color, Run)> {
         let mut twice = Vec::new();
         for (color, runs) in &mut self.0 {
@@ -67,12 +67,12 @@ impl RunSet {
         self.0.iter().flat_map(|(color, runs)| runs.iter().map(|run| (*color, *run)))
     }
 
-    /// The runs that end at `number` or behind it.
+    /// The runs that end at or after `number`.
     fn runs_from(&self, color: Color, number: SeqNum) -> &[Run] {
         self.0.get(&color).map_or(&[], |runs| &runs[runs.partition_point(|held| held.last < number)..])
     }
 
-    /// The first number of `run` that is not in here. Both are sorted.
+    /// The first number of `run` that the set lacks. The set must be sorted.
     pub(super) fn lacks(&self, color: Color, run: Run) -> Option<SeqNum> {
         let mut next = run.first;
         for held in self.runs_from(color, next) {
@@ -87,7 +87,7 @@ impl RunSet {
         Some(next)
     }
 
-    /// Whether a number is in here.
+    /// Whether the set contains a number.
     pub(super) fn has(&self, color: Color, number: SeqNum) -> bool {
         self.runs_from(color, number).first().is_some_and(|held| held.first <= number)
     }
@@ -118,7 +118,7 @@ fn count(run: &Run) -> u64 {
     u64::from(run.last.counter() - run.first.counter()) + 1
 }
 
-/// What of `run` is above the trim point.
+/// The part of `run` above the trim point.
 pub(super) fn above(run: Run, trim: Option<SeqNum>) -> Option<Run> {
     match trim {
         Some(trim) if run.last <= trim => None,
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_join_and_say_what_is_in_them() {
+    fn runs_merge_and_answer_lookups() {
         let mut set = RunSet::default();
         let color = Color(1);
         for (first, last) in [(4, 5), (6, 6), (0, 1), (9, 9), (2, 2)] {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_comes_twice_is_told() {
+    fn a_duplicate_number_is_reported() {
         let mut set = RunSet::default();
         set.add(Color(1), run(0, 5));
         set.add(Color(1), run(9, 9));

@@ -4,27 +4,27 @@ use std::fmt;
 
 use flexlog_protocol::{Color, Incarnation, Lsn, SeqNum};
 
-use crate::codec::TakenBack;
+use crate::codec::Truncation;
 use crate::layout::LogAddress;
 use crate::superblock::Superblock;
 
-/// More findings are counted and not kept.
+/// Further findings are only counted.
 const MAX_FINDINGS: usize = 1000;
 
 /// The kinds of entries, in the order of [`SegmentReport::entries`].
 pub const KINDS: [&str; 9] =
     ["staged", "entry", "fence", "checkpoint", "continue", "copied", "truncate", "repaired", "committed"];
 
-/// Something that the operator should know.
+/// A fault or remark for the operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The full path of the file.
     pub file: String,
-    /// Where in it; `None`: it is about all of it.
+    /// The byte offset, or `None` if the finding concerns the whole file.
     pub offset: Option<u64>,
-    /// What.
+    /// The description.
     pub what: String,
-    /// It is not as it should be; else it is worth knowing, and no harm.
+    /// True for a fault, false for a harmless remark.
     pub is_fault: bool,
 }
 
@@ -40,104 +40,104 @@ impl fmt::Display for Finding {
 /// One of the two copies of the superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SuperblockCopy {
-    /// Where it is.
+    /// Its area offset.
     pub offset: u64,
-    /// Its checksum holds.
+    /// It is valid.
     pub good: bool,
-    /// It is the one that counts.
+    /// It is the copy in use.
     pub counts: bool,
-    /// How often the superblock was written when this was, if it is good.
+    /// Its write sequence number, if it is valid.
     pub sequence: u64,
 }
 
-/// What a segment is used for.
+/// The state of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SegmentState {
     /// It is part of the log.
     Live,
-    /// It is no part of the log: never used, or used again when there is need.
+    /// It is not part of the log, and may be reused.
     #[default]
     Free,
-    /// It has something in it, and nothing says what.
+    /// Its state cannot be determined, because of damage.
     Unknown,
 }
 
 /// One segment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SegmentReport {
-    /// Which of the area's segments.
+    /// Its index in the area.
     pub slot: usize,
-    /// Its byte of the area.
+    /// Its area offset.
     pub offset: u64,
-    /// What it is used for.
+    /// Its state.
     pub state: SegmentState,
-    /// Its generation, if its first entry is good.
+    /// Its generation, if its first entry is valid.
     pub generation: Option<u32>,
     /// Bytes of entries.
     pub used: u32,
-    /// How many entries of each of [`KINDS`].
+    /// The number of entries of each of [`KINDS`].
     pub entries: [u64; KINDS.len()],
-    /// Lowest and highest LSN, of entries that were not taken back.
+    /// The lowest and highest lsn of its entries that were not truncated.
     pub lsns: Option<(Lsn, Lsn)>,
-    /// Appends in it that wait for their numbers.
+    /// The number of staged appends in it.
     pub staged: u64,
 }
 
 /// The newest checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
-    /// Its byte of the area.
+    /// Its area offset.
     pub offset: u64,
     /// The LSN that it covers.
     pub upto: Lsn,
-    /// Bytes of it that are the replica's state.
+    /// The size of the replica's state in it.
     pub state_bytes: u64,
-    /// Appends that waited for their numbers.
+    /// The number of staged appends that it lists.
     pub staged: usize,
-    /// Colors with a trim point.
+    /// The number of colors with a trim point.
     pub trims: usize,
     /// Generations of the segments before its own that stay in use.
     pub live: Vec<u32>,
 }
 
-/// Where the log ends.
+/// The end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogEnd {
-    /// The byte of the area at which the next entry would go.
+    /// The area offset of the next entry.
     pub offset: u64,
     /// The generation of its segment; 0: the log is empty.
     pub generation: u32,
     /// The highest LSN, of any entry or of the checkpoint.
     pub last: Lsn,
-    /// Entries.
+    /// The number of entries in the log.
     pub entries: u64,
-    /// Nothing stands behind the end that could be taken for an entry.
+    /// No bytes after the end could be mistaken for an entry.
     pub clean: bool,
 }
 
-/// Numbers of a color.
+/// A summary of a color's numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Numbers {
     /// The lowest.
     pub first: SeqNum,
     /// The highest.
     pub last: SeqNum,
-    /// How many have a record.
+    /// The number of records.
     pub records: u64,
 }
 
 /// One color.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ColorReport {
-    /// Which.
+    /// The color.
     pub color: Color,
     /// The records in the area, without trimmed ones and those that moved to SSD files.
     pub area: Option<Numbers>,
-    /// The records in SSD files; trimmed ones among them.
+    /// The records in SSD files, including trimmed ones.
     pub ssd: Option<Numbers>,
-    /// Everything at or below is gone.
+    /// The trim point.
     pub trim: Option<SeqNum>,
-    /// The records in both, each once, without trimmed ones; only known where everything was read.
+    /// The distinct untrimmed records in both tiers. Known only after a full verification.
     pub all: Option<Numbers>,
 }
 
@@ -146,11 +146,11 @@ pub struct ColorReport {
 pub struct SsdFileReport {
     /// Its full path.
     pub path: String,
-    /// Its bytes.
+    /// Its size in bytes.
     pub bytes: u64,
-    /// Its records.
+    /// The number of records.
     pub records: u64,
-    /// Colors in it.
+    /// The number of colors.
     pub colors: usize,
     /// The LSN that its records were moved at.
     pub upto: Lsn,
@@ -167,22 +167,22 @@ pub struct SsdReport {
     pub path: String,
     /// The next file's id.
     pub next_id: u64,
-    /// Those that the manifest names and that could be opened.
+    /// The files that the manifest lists and that could be opened.
     pub files: Vec<SsdFileReport>,
 }
 
-/// See [`crate::inspect`].
+/// The result of inspecting or verifying a store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// The area's full path.
     pub area: String,
     /// Bytes of the area.
     pub area_bytes: u64,
-    /// Another process uses it: what it wrote meanwhile is not in here.
+    /// Another process uses the store, and its concurrent writes are not included.
     pub in_use: bool,
     /// The copies of the superblock.
     pub superblocks: [SuperblockCopy; 2],
-    /// What it says; `None`: no copy of it can be read, and so nothing else.
+    /// The superblock in use. If neither copy is readable, it is `None` and nothing else was read.
     pub identity: Option<Superblock>,
     /// The segments, in the order of the area.
     pub segments: Vec<SegmentReport>,
@@ -196,16 +196,16 @@ pub struct Report {
     pub colors: Vec<ColorReport>,
     /// The SSD files, if it has any.
     pub ssd: Option<SsdReport>,
-    /// What the operator should know.
+    /// Faults and remarks for the operator.
     pub findings: Vec<Finding>,
-    /// Findings beyond those.
+    /// The number of further findings that were not kept.
     pub more_findings: u64,
-    /// Faults among those.
+    /// The number of faults among those.
     more_faults: u64,
     /// The segments of the log with their ends, in order.
     pub(super) chain: Vec<(usize, LogAddress)>,
-    /// Which entries are no more.
-    pub(super) taken_back: Vec<TakenBack>,
+    /// The truncations in the log.
+    pub(super) truncations: Vec<Truncation>,
 }
 
 impl Report {
@@ -213,49 +213,49 @@ impl Report {
         Self { area: area.to_owned(), area_bytes, ..Self::default() }
     }
 
-    /// What is not as it should be.
+    /// The findings that are faults.
     pub fn faults(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.is_fault)
     }
 
-    /// Whether all is as it should be.
+    /// Whether no fault was found.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.more_faults == 0 && self.faults().next().is_none()
     }
 
-    /// Records in the area and in SSD files; trimmed ones in SSD files are among them, and those count twice that were
-    /// copied here after they had moved there.
+    /// The number of records in the area and in SSD files. It includes trimmed records in SSD files, and counts a
+    /// record twice if both tiers have it.
     #[must_use]
     pub fn records(&self) -> u64 {
         let both = self.colors.iter().flat_map(|color| [color.area, color.ssd]);
         both.flatten().map(|numbers| numbers.records).sum()
     }
 
-    /// Whether the shard-log entry at `address` was taken back.
-    pub(super) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
-        self.taken_back.iter().any(|taken| taken.covers(address, lsn))
+    /// Whether the shard-log entry at `address` was truncated.
+    pub(super) fn is_truncated(&self, address: LogAddress, lsn: Lsn) -> bool {
+        self.truncations.iter().any(|truncation| truncation.covers(address, lsn))
     }
 
     pub(super) fn fault(&mut self, file: impl Into<String>, offset: Option<u64>, what: impl Into<String>) {
-        self.find(Finding { file: file.into(), offset, what: what.into(), is_fault: true });
+        self.add(Finding { file: file.into(), offset, what: what.into(), is_fault: true });
     }
 
     pub(super) fn note(&mut self, file: impl Into<String>, offset: Option<u64>, what: impl Into<String>) {
-        self.find(Finding { file: file.into(), offset, what: what.into(), is_fault: false });
+        self.add(Finding { file: file.into(), offset, what: what.into(), is_fault: false });
     }
 
-    /// A fault in the area.
-    pub(super) fn bad(&mut self, offset: u64, what: impl Into<String>) {
+    /// Reports a fault in the area.
+    pub(super) fn area_fault(&mut self, offset: u64, what: impl Into<String>) {
         self.fault(self.area.clone(), Some(offset), what);
     }
 
-    /// Something in the area that is worth knowing.
-    pub(super) fn remark(&mut self, offset: u64, what: impl Into<String>) {
+    /// Reports a harmless remark about the area.
+    pub(super) fn area_note(&mut self, offset: u64, what: impl Into<String>) {
         self.note(self.area.clone(), Some(offset), what);
     }
 
-    fn find(&mut self, finding: Finding) {
+    fn add(&mut self, finding: Finding) {
         if self.findings.len() < MAX_FINDINGS {
             self.findings.push(finding);
         } else {
@@ -264,8 +264,8 @@ impl Report {
         }
     }
 
-    /// What does not fit together in a folder that is written meanwhile need not be damage.
-    pub(super) fn soften(&mut self) {
+    /// Turns faults into remarks, since inconsistencies in a folder that is being written need not be damage.
+    pub(super) fn downgrade_faults(&mut self) {
         self.more_faults = 0;
         for finding in self.findings.iter_mut().filter(|finding| finding.is_fault) {
             finding.is_fault = false;
@@ -277,18 +277,18 @@ impl Report {
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EntryLine {
-    /// Its byte of the area.
+    /// Its area offset.
     pub offset: u64,
     /// The generation of its segment.
     pub generation: u32,
-    /// Where in the segment.
+    /// Its offset in the segment.
     pub at: u32,
     /// One of [`KINDS`].
     pub kind: &'static str,
-    /// Its bytes, the header included.
+    /// Its size, including the header.
     pub bytes: u64,
-    /// Its LSN, if it is an entry of that.
+    /// Its lsn, if it is a shard-log entry.
     pub lsn: Option<Lsn>,
-    /// What it says.
+    /// A description of its contents.
     pub says: String,
 }

@@ -1,4 +1,4 @@
-//! The SSD files, looked at without [`crate::ssd::Tier`], which removes what it does not need when it opens.
+//! Inspection of the SSD files. It avoids [`crate::ssd::Tier`], which removes leftover files when it opens.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::Depth;
 use super::area::Log;
+use super::duplicates::Sums;
 use super::numbers::{Run, RunSet};
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
-use super::twice::Sums;
 use crate::replay::moved_from;
 use crate::ssd::{
     Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, Remote, SsdError, SsdFile, file_id, local_name,
@@ -19,26 +19,26 @@ use crate::ssd::{
 };
 use crate::superblock::Superblock;
 
-/// Records that are looked at at once.
-const AT_ONCE: usize = 1024;
-const AT_ONCE_BYTES: usize = 4 << 20;
+/// The number of records read in one batch.
+const BATCH_RECORDS: usize = 1024;
+const BATCH_BYTES: usize = 4 << 20;
 
-/// What is known of the SSD files.
+/// The state collected from the SSD files.
 #[derive(Debug, Default)]
 pub(super) struct Tier {
     path: String,
     listed: Option<Manifest>,
-    /// Where the blocks of archived files are read from.
+    /// The archive that holds the blocks of archived files.
     pub(super) remote: Option<Arc<Remote>>,
-    /// For each generation of a segment that records moved from: those numbered up to there did.
+    /// For each source segment's generation, the lsn up to which its records have moved.
     pub(super) moved: FxHashMap<u32, Lsn>,
-    /// What the files have of each color.
+    /// A summary of each color's records in the files.
     pub(super) colors: BTreeMap<Color, Numbers>,
-    /// Every number that a file has a record of, where everything is looked at.
+    /// Every number with a readable record in a file. Filled only by a full verification.
     pub(super) numbers: RunSet,
-    /// What is wrong with each file.
+    /// The faults of each file.
     faults: Vec<(String, Vec<Fault>)>,
-    /// The checksums of those that the area has, too.
+    /// The checksums of the records that the area has too.
     pub(super) sums: Sums,
 }
 
@@ -61,7 +61,7 @@ impl Tier {
                 report.fault(tier.manifest(), None, "it is missing, and the store has SSD files")
             }
             Ok(None) => {}
-            Err(refusal) => refused(report, &refusal),
+            Err(refusal) => report_refusal(report, &refusal),
         }
         tier
     }
@@ -70,7 +70,7 @@ impl Tier {
         format!("{}/{MANIFEST}", self.path)
     }
 
-    /// Whether the manifest is another one now.
+    /// Whether the manifest has changed since it was loaded.
     pub(super) fn changed(&self, folder: Option<&dyn Folder>, superblock: &Superblock) -> bool {
         let now = folder.and_then(|folder| Manifest::load(folder, superblock.store).ok().flatten());
         now != self.listed
@@ -110,10 +110,10 @@ impl Tier {
         let Some(manifest) = &self.listed else { return };
         let mut ssd = SsdReport { path: self.path.clone(), next_id: manifest.next_id, files: Vec::new() };
         for meta in files {
-            self.fits(&meta, log, report);
+            self.check_against_log(&meta, log, report);
             match self.file(folder, superblock, meta, log, depth) {
                 Ok(file) => ssd.files.push(file),
-                Err(SsdError::Refused(refusal)) => refused(report, &refusal),
+                Err(SsdError::Refused(refusal)) => report_refusal(report, &refusal),
                 Err(error) => report.fault(self.path.clone(), None, error.to_string()),
             }
         }
@@ -121,24 +121,23 @@ impl Tier {
         report.ssd = Some(ssd);
     }
 
-    /// Tells what is wrong with the files. Damage is no fault where every record that it hit is whole elsewhere,
-    /// or trimmed.
+    /// Reports the files' faults. Damage is only a remark if every affected record is trimmed or intact elsewhere.
     pub(super) fn damaged_records(&mut self, log: &Log, report: &mut Report) {
         for (file, faults) in std::mem::take(&mut self.faults) {
-            let whole = |(color, number)| {
+            let is_harmless = |(color, number)| {
                 let trimmed = log.trim(color).is_some_and(|point| point >= number);
                 trimmed || self.numbers.has(color, number) || log.is_whole(color, number)
             };
             // The blocks with damage that was not repaired.
-            let bad: Vec<u64> = faults
+            let unrepaired: Vec<u64> = faults
                 .iter()
-                .filter(|fault| !fault.record.is_some_and(whole))
+                .filter(|fault| !fault.record.is_some_and(is_harmless))
                 .filter_map(|fault| fault.within)
                 .collect();
-            let hit: Vec<u64> = faults.iter().filter_map(|fault| fault.within).collect();
+            let affected: Vec<u64> = faults.iter().filter_map(|fault| fault.within).collect();
             for Fault { offset, what, record, .. } in &faults {
-                let of_block = record.is_none() && hit.contains(offset) && !bad.contains(offset);
-                if record.is_some_and(whole) || of_block {
+                let of_block = record.is_none() && affected.contains(offset) && !unrepaired.contains(offset);
+                if record.is_some_and(is_harmless) || of_block {
                     let what = format!("{what}, and what it hit is trimmed, or whole where it is read");
                     report.note(file.clone(), Some(*offset), what);
                 } else {
@@ -148,8 +147,8 @@ impl Tier {
         }
     }
 
-    /// What the manifest says of a file was in the log before.
-    fn fits(&self, meta: &FileMeta, log: &Log, report: &mut Report) {
+    /// Checks that the log reaches as far as the file's manifest entry implies.
+    fn check_against_log(&self, meta: &FileMeta, log: &Log, report: &mut Report) {
         let id = meta.id;
         if meta.upto > log.last {
             let what = format!(
@@ -179,13 +178,13 @@ impl Tier {
         let index = file.index()?;
         for row in index.colors() {
             let numbers = Numbers { first: row.first, last: row.last, records: row.records };
-            let held = self.colors.entry(row.color).or_insert(Numbers { records: 0, ..numbers });
-            held.first = held.first.min(row.first);
-            held.last = held.last.max(row.last);
-            held.records += row.records;
+            let summary = self.colors.entry(row.color).or_insert(Numbers { records: 0, ..numbers });
+            summary.first = summary.first.min(row.first);
+            summary.last = summary.last.max(row.last);
+            summary.records += row.records;
         }
         if depth == Depth::Everything {
-            self.faults.push((file.place_of_blocks().to_owned(), file.verify(&|color| log.trim(color))));
+            self.faults.push((file.blocks_location().to_owned(), file.verify(&|color| log.trim(color))));
             for row in index.colors() {
                 let from = match log.trim(row.color) {
                     Some(trim) if trim >= row.last => continue,
@@ -207,12 +206,12 @@ impl Tier {
         })
     }
 
-    /// Notes the numbers of a color that can be read. What cannot was told by the file's own check.
+    /// Collects the readable numbers of a color. The file's own verification has reported the others.
     fn read_numbers(&mut self, file: &Arc<SsdFile>, index: &Arc<FileIndex>, color: Color, from: SeqNum, log: &Log) {
         let mut next = Some(from);
         while let Some(from) = next {
             let mut records: Vec<(SeqNum, Record)> = Vec::new();
-            let query = Query::new(color, from..SeqNum::MAX).limit(AT_ONCE, AT_ONCE_BYTES);
+            let query = Query::new(color, from..SeqNum::MAX).limit(BATCH_RECORDS, BATCH_BYTES);
             let result = file.read(index, query, &mut records);
             for (number, record) in &records {
                 self.numbers.add(color, Run { first: *number, last: *number, at: 0 });
@@ -235,7 +234,7 @@ fn after(number: SeqNum) -> Option<SeqNum> {
     number.plus(1).or_else(|| number.epoch().next().map(SeqNum::first_of))
 }
 
-fn refused(report: &mut Report, refusal: &Refusal) {
+fn report_refusal(report: &mut Report, refusal: &Refusal) {
     let (file, offset, what) = match refusal {
         Refusal::Damaged { file, offset, what } => (file, Some(*offset), (*what).to_owned()),
         Refusal::Missing { file } => (file, None, "it is missing, and the manifest names it".to_owned()),

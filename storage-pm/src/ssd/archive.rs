@@ -1,15 +1,15 @@
-//! The archive as the tier uses it: objects of one store, far away, that may not answer for any time.
+//! The tier's interface to the archive: remote objects of one store, which may be unreachable for any length of time.
 //!
-//! An archived file is an object with all of the file's bytes, and a *stub* in the folder: the file without its blocks.
+//! An archived file consists of an object with all of its bytes, and a local *stub*: the file without its blocks.
 //!
 //! ```text
 //! header        0..64    as in the file
-//! the rest     64..      the file from where its last block ends: regions and footer
+//! the rest     64..      the file after its last block: regions and footer
 //! ```
 //!
-//! So opening, trimming and searching ask the archive nothing, and only blocks are read from it. Whatever keeps a block from
-//! being read is [`Unavailable`], never damage: even a missing object may be a wrong address. Bytes that do arrive are checked
-//! like those of any file.
+//! Opening, trimming and index lookups therefore never contact the archive; only blocks are read from it. Any failure
+//! to read a block is [`Unavailable`], never damage, since even a missing object may mean a wrong address. Bytes that
+//! do arrive are checked like those of any file.
 
 use std::fmt::Debug;
 use std::io::{self, Read};
@@ -24,43 +24,44 @@ use super::folder::Reading;
 use super::format::{FOOTER, HEADER, file_name};
 use super::manifest::FileMeta;
 
-/// Bytes that are fetched at once. A request takes about as long for them as for one block, and most readers go on to the next.
+/// The size of one read from the archive. It takes about as long as reading one block, and most readers continue with
+/// the next.
 pub(super) const CHUNK: u64 = 1 << 20;
-/// Chunks that are kept in memory.
-const CHUNKS: usize = 16;
+/// The number of chunks cached in memory.
+const CACHED_CHUNKS: usize = 16;
 
-/// Objects that belong to one store alone. Names are plain: no separators in them. Every call MUST end within a bounded time,
-/// and its error MUST name the object and the next step.
+/// The objects of one store. Names contain no separators. Every call MUST end within a bounded time, and its error MUST
+/// name the object and the next step.
 pub trait Archive: Send + Sync + Debug {
-    /// Writes all that `from` gives, in place of an object of this name. It MUST be durable when this returns.
+    /// Uploads the contents of `from`, replacing any object of this name. The object MUST be durable on return.
     ///
     /// # Errors
-    /// The old object is there then, or the whole new one.
+    /// After an error, the archive has either the old object or the complete new one.
     fn put(&self, name: &str, from: &mut dyn Read) -> io::Result<()>;
 
-    /// Exactly the bytes in `range`.
+    /// Reads exactly the bytes in `range`.
     ///
     /// # Errors
-    /// They cannot be had now.
+    /// The bytes are currently unavailable.
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>>;
 
-    /// The names of all objects, and their bytes. It MUST have every one whose put has returned.
+    /// The names and sizes of all objects. The list MUST include every object whose `put` has returned.
     ///
     /// # Errors
-    /// It cannot be had now.
+    /// The list is currently unavailable.
     fn list(&self) -> io::Result<Vec<(String, u64)>>;
 
-    /// Removes an object, if it is there.
+    /// Removes an object, if it exists.
     ///
     /// # Errors
-    /// It may still be there.
+    /// The object may still exist.
     fn delete(&self, name: &str) -> io::Result<()>;
 
     /// The full address of an object, for messages.
     fn describe(&self, name: &str) -> String;
 }
 
-/// Within an I/O error: the archive did not give the bytes, which says nothing about them.
+/// Wrapped in an I/O error if the archive did not return the bytes. It does not imply damage.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Unavailable(String);
@@ -71,37 +72,44 @@ impl Unavailable {
     }
 }
 
-/// An archive, with what was read from it lately.
+/// An archive with a cache of recently read chunks.
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(super) archive: Arc<dyn Archive>,
-    /// By the file's id and the chunk's first byte.
+    /// Keyed by file id and chunk offset.
     chunks: Cache<(u64, u64), Bytes>,
-    /// Why the last read failed, until the archive answers again.
-    away: Mutex<Option<String>>,
-    /// Held by the one reader that tries meanwhile. The others fail at once: their threads also read the local files.
-    trying: Mutex<()>,
-    /// Whether none tries: the first failure is the last.
+    /// The error of the last read, until the archive answers again.
+    last_error: Mutex<Option<String>>,
+    /// Held by the one reader that retries during an outage. The others fail at once, because their threads also serve
+    /// local files.
+    retry_lock: Mutex<()>,
+    /// Never retry after the first failure.
     strict: bool,
 }
 
 impl Remote {
     pub(super) fn new(archive: Arc<dyn Archive>) -> Self {
-        Self { archive, chunks: Cache::new(CHUNKS), away: Mutex::default(), trying: Mutex::default(), strict: false }
+        Self {
+            archive,
+            chunks: Cache::new(CACHED_CHUNKS),
+            last_error: Mutex::default(),
+            retry_lock: Mutex::default(),
+            strict: false,
+        }
     }
 
-    /// For a check of everything, which one failure spoils: no read is tried after that.
+    /// A remote that gives up after the first failure, for a full verification, which one failure invalidates.
     pub(crate) fn strict(archive: Arc<dyn Archive>) -> Arc<Self> {
         Arc::new(Self { strict: true, ..Self::new(archive) })
     }
 
-    /// Why the last read failed, unless the archive has answered since.
-    pub(crate) fn away(&self) -> Option<String> {
-        self.away.lock().clone()
+    /// The error of the last read, unless the archive has answered since.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
     }
 
-    pub(super) fn has_answered(&self) {
-        *self.away.lock() = None;
+    pub(super) fn clear_error(&self) {
+        *self.last_error.lock() = None;
     }
 
     fn chunk(&self, id: u64, range: Range<u64>) -> Result<Bytes, Unavailable> {
@@ -109,10 +117,10 @@ impl Remote {
         if let Some(chunk) = self.chunks.get(&key) {
             return Ok(chunk);
         }
-        let turn = |why| self.trying.try_lock().filter(|_| !self.strict).ok_or(Unavailable(why));
-        let _turn = self.away().map(turn).transpose()?;
+        let acquire = |why| self.retry_lock.try_lock().filter(|_| !self.strict).ok_or(Unavailable(why));
+        let _guard = self.last_error().map(acquire).transpose()?;
         let read = self.archive.read(&file_name(id), range).map_err(|error| error.to_string());
-        *self.away.lock() = read.as_ref().err().cloned();
+        *self.last_error.lock() = read.as_ref().err().cloned();
         let chunk = Bytes::from(read.map_err(Unavailable)?);
         self.chunks.insert(key, chunk.clone());
         Ok(chunk)
@@ -124,26 +132,26 @@ pub(super) fn stub_name(id: u64) -> String {
     format!("{id:010}.stub")
 }
 
-/// The id in a stub's name; `None`: it is not a name that [`stub_name`] gives.
+/// The id in a stub's name, or `None` if [`stub_name`] would not produce the name.
 pub(crate) fn stub_id(name: &str) -> Option<u64> {
     let id = name.strip_suffix(".stub")?.parse().ok()?;
     (stub_name(id) == name).then_some(id)
 }
 
-/// The bytes of an archived file: its blocks from the archive, all else from its stub.
+/// Reads an archived file: its blocks from the archive, and the rest from its stub.
 #[derive(Debug)]
 pub(super) struct Archived {
     stub: Arc<dyn Reading>,
-    /// `None` where only the stub is looked at.
+    /// `None` if only the stub is inspected.
     remote: Option<Arc<Remote>>,
     id: u64,
     bytes: u64,
-    /// Where the blocks end, going by the stub's length.
+    /// The end offset of the blocks, derived from the stub's length.
     pub(super) blocks_end: u64,
 }
 
 impl Archived {
-    /// `None`: the stub is too short or too long for this file.
+    /// Returns `None` if the stub's length is impossible for this file.
     pub(super) fn new(stub: Arc<dyn Reading>, len: u64, meta: &FileMeta, remote: Option<Arc<Remote>>) -> Option<Self> {
         let fits = ((HEADER + FOOTER) as u64..=meta.bytes).contains(&len);
         fits.then(|| Self {
@@ -164,7 +172,8 @@ impl Archived {
             let rest = rest.ok_or_else(|| Unavailable("the archive gave too few bytes".to_owned()))?;
             let len = rest.len().min(into.len());
             into[..len].copy_from_slice(&rest[..len]);
-            (at, into) = (at + len as u64, &mut into[len..]);
+            at += len as u64;
+            into = &mut into[len..];
         }
         Ok(())
     }
@@ -177,7 +186,7 @@ impl Reading for Archived {
 
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         match at.checked_sub(self.blocks_end) {
-            Some(behind) => self.stub.read_at(HEADER as u64 + behind, into),
+            Some(after_blocks) => self.stub.read_at(HEADER as u64 + after_blocks, into),
             None if at + into.len() as u64 <= HEADER as u64 => self.stub.read_at(at, into),
             None => self.read_blocks(at, into).map_err(io::Error::other),
         }

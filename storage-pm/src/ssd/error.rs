@@ -1,4 +1,4 @@
-//! What can go wrong in the SSD tier: an error says which file, what it means for the caller, and what to do next.
+//! Errors of the SSD tier. Each names the file, the consequence, and the next step.
 
 use std::io;
 
@@ -7,88 +7,88 @@ use flexlog_protocol::media::GIVE_UP;
 use flexlog_protocol::{Color, SeqNum, StoreId, UnknownVersion};
 use rustix::io::Errno;
 
-/// Why something of the tier could not be done.
+/// The reason why an operation on the tier failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SsdError {
-    /// The disk is full. Nothing changed; reads and trim go on.
+    /// The disk is full. Nothing changed; reads and trims still work.
     #[error("{what}: no space left ({source}): trim colors, or free space on this disk")]
     Full {
         /// The file or folder.
         what: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The medium failed on this read; others may go well. Fetch the record from a peer.
+    /// This read failed, although others may succeed. Fetch the record from a peer.
     #[error("{file}: cannot read the record {color}/{number} at byte {offset}: {source}")]
     Io {
         /// The file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// The log.
+        /// The record's color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// Exclusive: no number from here on is.
+        /// The exclusive end of the affected numbers.
         end: SeqNum,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The bytes are not those that were written. Fetch the record from a peer.
+    /// The record is damaged. Fetch it from a peer.
     #[error("{file}: the record {color}/{number} at byte {offset} is damaged: its checksum does not match")]
     Damaged {
         /// The file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// The log.
+        /// The record's color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// Exclusive: no number from here on is.
+        /// The exclusive end of the affected numbers.
         end: SeqNum,
     },
-    /// The archive does not give the record now. That says nothing about the record.
+    /// The archive did not return the record. This does not imply damage.
     #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
     Unavailable {
-        /// The log.
+        /// The record's color.
         color: Color,
         /// The number, or the first one that may be affected.
         number: SeqNum,
-        /// Exclusive: no number from here on is.
+        /// The exclusive end of the affected numbers.
         end: SeqNum,
-        /// Why not.
+        /// The archive's error.
         source: io::Error,
     },
-    /// The tier, or a file of it, is not what it should be.
+    /// The tier or one of its files is invalid.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// What was to be moved here could not be read, or is not fit to be written. Nothing changed.
+    /// A record to be added is unreadable or invalid. Nothing changed.
     #[error("{what}: cannot write {color}/{number}: {source}")]
     Source {
         /// The tier's folder.
         what: String,
-        /// The log of the last record that was taken, or of the one that is wrong.
+        /// The color of the invalid record, or of the last one accepted.
         color: Color,
         /// Its number.
         number: SeqNum,
-        /// What is wrong.
+        /// The cause.
         source: io::Error,
     },
-    /// Writing failed, and it cannot be told what is durable. Final: the tier takes nothing any more.
+    /// A write failed, and it is unknown what is durable. This is final: the tier accepts no more writes.
     #[error("{what} failed and takes nothing any more: {source}. Check the disk, then start the replica again")]
     Failed {
         /// The file or folder.
         what: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Why a tier, or a file of it, is refused. Nothing was changed.
+/// The reason why a tier or one of its files is refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// A file that the manifest lists is not there.
+    /// A file that the manifest lists is missing.
     #[error("{file} is missing, and the manifest lists it. Bring it back, or {GIVE_UP}")]
     Missing {
         /// The file.
@@ -118,17 +118,17 @@ pub enum Refusal {
         /// One of the files.
         file: String,
     },
-    /// A file is shorter or longer than it was.
+    /// A file has the wrong length.
     #[error("{file} has {found} bytes and should have {wanted}. Bring the right one back, or {GIVE_UP}")]
     Length {
         /// The file.
         file: String,
-        /// Its bytes.
+        /// The actual length in bytes.
         found: u64,
-        /// Bytes that it should have.
+        /// The expected length in bytes.
         wanted: u64,
     },
-    /// It was written by a newer program, most likely.
+    /// The format version is unknown, most likely because a newer program wrote it.
     #[error("{file} has {source}. It was left as it is")]
     Version {
         /// The file.
@@ -146,33 +146,33 @@ pub enum Refusal {
         /// The store that it should belong to.
         wanted: StoreId,
     },
-    /// It is something else.
+    /// The file is not part of a FlexLog store.
     #[error("{file} is not a file of a FlexLog store: it was left as it is. Choose another folder")]
     Foreign {
         /// The file.
         file: String,
     },
-    /// Bytes that were durable are not as they were written.
+    /// Durable bytes are damaged.
     #[error("{file} is damaged at byte {offset}: {what}. To go on, {GIVE_UP}")]
     Damaged {
         /// The file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {file}: {source}{}", disk::advice(source))]
     Io {
         /// The file or folder.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// A write that failed: for want of space, or of descriptors, which others may give back; or for good.
+/// Classifies a write error. A lack of space or file descriptors is temporary; any other error is final.
 pub(crate) fn write_error(what: String, source: io::Error) -> SsdError {
     let no_descriptor =
         [Errno::MFILE, Errno::NFILE].iter().any(|errno| source.raw_os_error() == Some(errno.raw_os_error()));

@@ -1,8 +1,8 @@
-//! One SSD file, for reading: opened by what the manifest says of it, read a block at a time, every byte checked.
+//! The reader of one SSD file. It is opened from its manifest entry and read block by block, with every byte checked.
 //!
-//! Opening reads the header and the footer. The indexes are read on demand, and kept by the caller, so that memory is
-//! bounded by the caller's cache and not by the number of files. Blocks whose records are all trimmed are punched out
-//! of the file: they take no space any more, and are never read.
+//! Opening reads the header and the footer. The indexes are read on demand and cached by the caller, so memory does not
+//! grow with the number of files. Blocks whose records are all trimmed are punched out of the file, and never read
+//! again.
 
 use std::io;
 use std::ops::Range;
@@ -19,11 +19,11 @@ use super::error::{Refusal, SsdError};
 use super::filter::Filter;
 use super::folder::{Folder, Reading};
 use super::format::{
-    BLOCK_HEADER, BLOCK_ROW, Bad, BlockRow, COLOR_ROW, ColorRow, FOOTER, Footer, HEADER, MAX_BLOCK, RECORD_HEADER,
-    Region, block_is_good, decode_header, file_name, file_seed,
+    BLOCK_HEADER, BLOCK_ROW, BlockRow, COLOR_ROW, ColorRow, FOOTER, Footer, HEADER, Invalid, MAX_BLOCK, RECORD_HEADER,
+    Region, block_is_intact, decode_header, file_name, file_seed,
 };
 use super::manifest::{FileMeta, path};
-use super::read::{Cursor, Spot, Wanted, merge, walk};
+use super::read::{BlockItem, Cursor, Wanted, merge, walk};
 use super::tags::{Part, TagEntries, TagParts};
 use crate::codec::decode_record;
 use crate::layout::{is_zero, u32_at};
@@ -31,10 +31,10 @@ use crate::layout::{is_zero, u32_at};
 const PAGE: u64 = 4096;
 const BAD_TAGS: &str = "its tag index's checksum does not match";
 
-/// A color's trim point; `None` where it was never trimmed.
+/// Looks up a color's trim point, which is `None` if it was never trimmed.
 pub(crate) type Trims<'a> = &'a dyn Fn(Color) -> Option<SeqNum>;
 
-/// The indexes of a file that reading needs: which colors, and which block has what.
+/// A file's color table and block index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileIndex {
     pub(crate) colors: Vec<ColorRow>,
@@ -42,19 +42,19 @@ pub struct FileIndex {
 }
 
 impl FileIndex {
-    /// What the file holds of each color, ascending.
+    /// The color table, in ascending order.
     #[must_use]
     pub fn colors(&self) -> &[ColorRow] {
         &self.colors
     }
 
-    /// What the file holds of a color.
+    /// The color table's row for `color`.
     #[must_use]
     pub fn color(&self, color: Color) -> Option<&ColorRow> {
         self.colors.binary_search_by_key(&color, |row| row.color).ok().map(|at| &self.colors[at])
     }
 
-    /// Bytes of memory.
+    /// Memory usage in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         (size_of::<Self>() + self.colors.capacity() * COLOR_ROW + self.blocks.capacity() * BLOCK_ROW) as u64
@@ -69,15 +69,15 @@ impl FileIndex {
 
     /// Whether all numbers of a block are trimmed.
     pub(super) fn block_is_trimmed(&self, row: &BlockRow, trim: Trims<'_>) -> bool {
-        let gone = |color, last| trim(color).is_some_and(|point| point >= last);
+        let is_trimmed = |color, last| trim(color).is_some_and(|point| point >= last);
         let ended = self.colors.partition_point(|color| color.color < row.first.0);
-        // The last color may go on in the next block, the ones before it end here.
-        self.colors[ended..].iter().take_while(|color| color.color < row.last.0).all(|c| gone(c.color, c.last))
-            && gone(row.last.0, row.last.1)
+        // The last color may continue in the next block. The earlier ones end in this one.
+        self.colors[ended..].iter().take_while(|color| color.color < row.last.0).all(|c| is_trimmed(c.color, c.last))
+            && is_trimmed(row.last.0, row.last.1)
     }
 
-    /// Sorted, without gaps in the file, and as many records as there should be.
-    fn is_sound(&self, footer: &Footer) -> bool {
+    /// Whether the tables are sorted, the blocks are contiguous, and the record counts match the footer.
+    fn is_consistent(&self, footer: &Footer) -> bool {
         let colors = self.colors.is_sorted_by(|a, b| a.color < b.color)
             && self.colors.iter().all(|row| row.first <= row.last && row.records > 0);
         let mut at = HEADER as u64;
@@ -95,16 +95,16 @@ impl FileIndex {
     }
 }
 
-/// Something that is not as it should be.
+/// A fault that verification found in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// Where in the file.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// What.
+    /// A description of the fault.
     pub what: String,
-    /// The record that is damaged, where it is one and known which.
+    /// The damaged record, if the fault is in one record whose number is known.
     pub record: Option<(Color, SeqNum)>,
-    /// The block that it is in, by its byte, where it is damage to records of one.
+    /// The offset of the block, if the fault is in a block's records.
     pub within: Option<u64>,
 }
 
@@ -114,15 +114,15 @@ impl Fault {
     }
 }
 
-/// What was given back to the file system.
+/// The holes punched into a file.
 #[derive(Debug, Default)]
-struct Gone {
-    /// Blocks that are not all there any more.
+struct Holes {
+    /// For each block, whether any of it was punched.
     blocks: Vec<bool>,
-    /// Pages that were punched: from, to; ascending, apart.
+    /// The punched byte ranges, sorted and disjoint.
     pages: Vec<(u64, u64)>,
     bytes: u64,
-    /// The file system has no holes.
+    /// The file system does not support holes.
     unsupported: bool,
 }
 
@@ -131,26 +131,26 @@ struct Gone {
 pub struct SsdFile {
     /// Its full path, or that of its stub.
     pub(crate) name: String,
-    /// The address of its object, if that is where its blocks are read from.
+    /// The address of its object, if its blocks are read from the archive.
     object: Option<String>,
     pub(crate) reading: Arc<dyn Reading>,
     meta: FileMeta,
     footer: Footer,
     pub(crate) seed: u32,
     filter: OnceLock<Filter>,
-    gone: Mutex<Gone>,
+    holes: Mutex<Holes>,
 }
 
 impl SsdFile {
-    /// Opens a file that the manifest of `store` lists as `meta`. Of an archived one no block can be read.
+    /// Opens a file that the manifest of `store` lists as `meta`. If it is archived, its blocks cannot be read.
     ///
     /// # Errors
-    /// `Refused`: it is missing, too short, too long, or not that file.
+    /// `Refused`: the file is missing, has the wrong length, or does not match `meta`.
     pub fn open(folder: &dyn Folder, store: StoreId, meta: FileMeta) -> Result<Self, SsdError> {
         Self::open_with(folder, store, meta, None)
     }
 
-    /// The same with the archive that the blocks of an archived file are read from. It is asked nothing yet.
+    /// Like `open`, with the archive that holds the blocks of an archived file. Does not contact the archive.
     pub(crate) fn open_with(
         folder: &dyn Folder,
         store: StoreId,
@@ -182,17 +182,17 @@ impl SsdFile {
         reading.read_at(0, &mut header).map_err(io)?;
         reading.read_at(footer_at, &mut footer).map_err(io)?;
         let refusal = |bad, offset, what| match bad {
-            Bad::Foreign => Refusal::Foreign { file: file() },
-            Bad::Version(source) => Refusal::Version { file: file(), source },
-            Bad::Damaged => Refusal::Damaged { file: file(), offset, what },
+            Invalid::Foreign => Refusal::Foreign { file: file() },
+            Invalid::Version(source) => Refusal::Version { file: file(), source },
+            Invalid::Damaged => Refusal::Damaged { file: file(), offset, what },
         };
         let (owner, id) = decode_header(&header).map_err(|bad| refusal(bad, 0, "its header is not good"))?;
         if owner != store {
             return Err(Refusal::OtherStore { file: file(), found: owner, wanted: store }.into());
         }
         let footer = Footer::decode(&footer, found).map_err(|bad| refusal(bad, footer_at, "its footer is not good"))?;
-        let same = id == meta.id && footer.id == meta.id && footer.store == store;
-        if !same || footer.records != meta.records || footer.upto != meta.upto {
+        let ids_match = id == meta.id && footer.id == meta.id && footer.store == store;
+        if !ids_match || footer.records != meta.records || footer.upto != meta.upto {
             let what = "it is not the file that the manifest lists";
             return Err(Refusal::Damaged { file: file(), offset: footer_at, what }.into());
         }
@@ -201,10 +201,10 @@ impl SsdFile {
         }
         let object = remote.filter(|_| meta.archived).map(|remote| remote.archive.describe(&file_name(id)));
         let seed = file_seed(store, id);
-        Ok(Self { name, object, reading, meta, footer, seed, filter: OnceLock::new(), gone: Mutex::default() })
+        Ok(Self { name, object, reading, meta, footer, seed, filter: OnceLock::new(), holes: Mutex::default() })
     }
 
-    /// What the manifest says of it.
+    /// The file's manifest entry.
     #[must_use]
     pub fn meta(&self) -> &FileMeta {
         &self.meta
@@ -216,8 +216,8 @@ impl SsdFile {
         &self.name
     }
 
-    /// Where its blocks are read from, for messages.
-    pub(crate) fn place_of_blocks(&self) -> &str {
+    /// The path or object address that its blocks are read from, for messages.
+    pub(crate) fn blocks_location(&self) -> &str {
         self.object.as_ref().unwrap_or(&self.name)
     }
 
@@ -225,7 +225,7 @@ impl SsdFile {
         self.footer.blocks_end
     }
 
-    /// Bytes that it takes in the folder, without those that were given back since it was opened.
+    /// Its size on the local disk, less the space reclaimed since it was opened.
     pub(super) fn local_bytes(&self) -> u64 {
         self.meta.bytes - if self.meta.archived { self.blocks_end() - HEADER as u64 } else { self.given_back() }
     }
@@ -234,13 +234,13 @@ impl SsdFile {
         Refusal::Damaged { file: self.name.clone(), offset, what }
     }
 
-    /// Whether `bytes` are those of `region`; `what` says that they are not.
+    /// Verifies `bytes` against the checksum of `region`. `what` describes a mismatch.
     fn check(&self, bytes: &[u8], region: Region, what: &'static str) -> Result<(), Refusal> {
         if crc32c_append(self.seed, bytes) == region.crc { Ok(()) } else { Err(self.damaged(region.offset, what)) }
     }
 
     pub(super) fn load(&self, offset: u64, len: u64) -> Result<Vec<u8>, Refusal> {
-        // The footer's regions are within the file, so `len` is no more than what is there.
+        // The footer's regions lie within the file, which bounds `len`.
         let mut bytes = vec![0; len as usize];
         let read = self.reading.read_at(offset, &mut bytes);
         read.map_err(|source| Refusal::Io { file: self.name.clone(), source })?;
@@ -256,7 +256,7 @@ impl SsdFile {
     /// Reads the indexes.
     ///
     /// # Errors
-    /// `Refused`: they cannot be read or are damaged, and so none of the file's records can be read.
+    /// `Refused`: the indexes are unreadable or damaged, so none of the file's records can be read.
     pub fn index(&self) -> Result<Arc<FileIndex>, SsdError> {
         let Footer { colors, blocks, filter, .. } = self.footer;
         let bytes = self.load(colors.offset, filter.end() - colors.offset)?;
@@ -270,23 +270,23 @@ impl SsdFile {
             blocks: block_bytes.chunks_exact(BLOCK_ROW).map(BlockRow::decode).collect(),
         };
         let filter = Filter::decode(filter_bytes).ok_or_else(|| self.damaged(filter.offset, "invalid filter"))?;
-        if !index.is_sound(&self.footer) {
+        if !index.is_consistent(&self.footer) {
             return Err(self.damaged(colors.offset, "its indexes contradict themselves").into());
         }
         let _ = self.filter.set(filter);
         Ok(Arc::new(index))
     }
 
-    /// Whether the file may hold records of a color. Costs nothing; true as long as the indexes were never read.
+    /// Whether the file may hold records of a color. Does no I/O, and is true until the indexes have been read.
     #[must_use]
     pub fn may_have(&self, color: Color) -> bool {
         self.filter.get().is_none_or(|filter| filter.may_have(color))
     }
 
-    /// Reads records in order. A tag is looked for in the records, not in the tag index.
+    /// Reads records in order. A tag is matched against the records, without the tag index.
     ///
     /// # Errors
-    /// Those of the first record that could not be read; what came before it is in `into`.
+    /// The error of the first unreadable record. The records before it are in `into`.
     pub fn read(
         self: &Arc<Self>,
         index: &Arc<FileIndex>,
@@ -298,19 +298,19 @@ impl SsdFile {
         merge(vec![cursor], query, into).map(|_| ())
     }
 
-    /// The bytes of a block; `None` where it is not all there any more.
+    /// The bytes of a block, or `None` if any of it was punched.
     pub(crate) fn block(&self, nth: usize, row: &BlockRow) -> io::Result<Option<Bytes>> {
-        let gone = || self.gone.lock().blocks.get(nth).copied().unwrap_or(false);
-        if gone() {
+        let is_punched = || self.holes.lock().blocks.get(nth).copied().unwrap_or(false);
+        if is_punched() {
             return Ok(None);
         }
         let mut bytes = vec![0; row.len as usize];
         self.reading.read_at(row.offset, &mut bytes)?;
-        // It is noted before the first byte goes.
-        Ok((!gone()).then(|| Bytes::from(bytes)))
+        // Check again, since a block is marked before it is punched.
+        Ok((!is_punched()).then(|| Bytes::from(bytes)))
     }
 
-    /// Where the parts of its tag index begin. Reads all of that.
+    /// Reads the whole tag index to find the offsets of its parts.
     pub(super) fn tag_parts(&self) -> Result<Arc<TagParts>, SsdError> {
         let parts = TagParts::of(&self.region(self.footer.tags, BAD_TAGS)?, self.seed);
         Ok(Arc::new(parts.ok_or_else(|| self.damaged(self.footer.tags.offset, "invalid tag index"))?))
@@ -322,8 +322,7 @@ impl SsdFile {
         Ok(self.region(Region { offset, len: part.bytes.len() as u64, crc: part.crc }, BAD_TAGS)?)
     }
 
-    /// Reads all of the file and says what is not as it should be. A block may be gone where all its numbers are at or
-    /// below their color's trim point.
+    /// Reads the whole file and returns its faults. A block may be missing if all of its numbers are trimmed.
     #[must_use]
     pub fn verify(&self, trim: Trims<'_>) -> Vec<Fault> {
         let index = match self.index() {
@@ -338,7 +337,7 @@ impl SsdFile {
             let trimmed = index.block_is_trimmed(row, trim);
             match self.block(nth, row) {
                 Ok(Some(bytes)) if !trimmed => self.verify_block(row, &bytes, &mut found, &mut tags, &mut faults),
-                // What is trimmed may be there, in part or not at all.
+                // A trimmed block may be present, partly punched or missing.
                 Ok(_) if trimmed => all = false,
                 Ok(_) => faults.push(Fault::new(row.offset, "the block was given back too early")),
                 Err(error) => faults.push(Fault::new(row.offset, error.to_string())),
@@ -370,26 +369,27 @@ impl SsdFile {
         tags: &mut Vec<(Color, Vec<u8>, SeqNum)>,
         faults: &mut Vec<Fault>,
     ) {
-        if !block_is_good(self.seed, row.offset, bytes, row.records) {
+        if !block_is_intact(self.seed, row.offset, bytes, row.records) {
             let what = if is_zero(bytes) { "the block is gone" } else { "the block's checksum does not match" };
             faults.push(Fault::new(row.offset, what));
         }
         let mut keys = Vec::new();
-        // The last record whose number is known; and a place behind it that has no such record.
-        let (mut last, mut gap): (Option<(Color, SeqNum)>, Option<usize>) = (None, None);
+        // The last record whose number is known, and the offset of any unparsable bytes after it.
+        let mut last: Option<(Color, SeqNum)> = None;
+        let mut gap: Option<usize> = None;
         let in_gap = |at: usize, record: Option<(Color, SeqNum)>| Fault {
             offset: row.offset + at as u64,
             what: "invalid record".into(),
             record,
             within: Some(row.offset),
         };
-        walk(bytes, row, self.seed, |spot| {
-            match spot {
-                Spot::Record { at, header, encoded } => {
+        walk(bytes, row, self.seed, |item| {
+            match item {
+                BlockItem::Record { at, header, encoded } => {
                     let offset = row.offset + at as u64;
                     let key = (header.color, header.number);
                     if let Some(at) = gap.take() {
-                        // The only number between two others is that of what is between them.
+                        // If exactly one number lies between its neighbors, it is that of the damaged record.
                         let only = |(color, number): (Color, SeqNum)| {
                             let next = number.above();
                             (color == key.0 && next.above() == key.1).then_some((color, next))
@@ -409,7 +409,7 @@ impl SsdFile {
                         tags.push((key.0, tag.as_bytes().to_vec(), key.1));
                     }
                 }
-                Spot::Gap { at } => gap = Some(at),
+                BlockItem::Gap { at } => gap = Some(at),
             }
             true
         });
@@ -425,8 +425,8 @@ impl SsdFile {
         }
     }
 
-    /// `whole`: all records of the file are in `tags`.
-    fn verify_tags(&self, mut tags: Vec<(Color, Vec<u8>, SeqNum)>, whole: bool) -> Result<(), String> {
+    /// Checks the tag index against `tags`. `is_complete` says that they cover all records of the file.
+    fn verify_tags(&self, mut tags: Vec<(Color, Vec<u8>, SeqNum)>, is_complete: bool) -> Result<(), String> {
         let bytes = self.region(self.footer.tags, BAD_TAGS).map_err(|error| error.to_string())?;
         let mut listed = Vec::new();
         for entry in TagEntries(&bytes) {
@@ -435,28 +435,28 @@ impl SsdFile {
         }
         tags.sort_unstable();
         tags.dedup();
-        let sound = listed.is_sorted_by(|a, b| a < b)
-            && if whole { listed == tags } else { tags.iter().all(|tag| listed.binary_search(tag).is_ok()) };
-        if sound { Ok(()) } else { Err("the tag index is wrong".to_owned()) }
+        let is_valid = listed.is_sorted_by(|a, b| a < b)
+            && if is_complete { listed == tags } else { tags.iter().all(|tag| listed.binary_search(tag).is_ok()) };
+        if is_valid { Ok(()) } else { Err("the tag index is wrong".to_owned()) }
     }
 
-    /// Whether none of the file's records is needed any more.
+    /// Whether all of the file's records are trimmed.
     #[must_use]
     pub fn all_trimmed(&self, index: &FileIndex, trim: Trims<'_>) -> bool {
         index.colors.iter().all(|row| trim(row.color).is_some_and(|point| point >= row.last))
     }
 
-    /// Gives back the space of blocks whose records are all trimmed, in whole pages. Returns how many bytes. What was
-    /// given back before is not counted again. Where the file system cannot, it is 0.
+    /// Punches out the whole pages of blocks whose records are all trimmed. Returns the number of newly freed bytes,
+    /// which is 0 if the file system does not support holes.
     ///
     /// # Errors
     /// Those of the file system.
     pub fn reclaim(&self, index: &FileIndex, trim: Trims<'_>) -> io::Result<u64> {
-        let mut gone = self.gone.lock();
-        if gone.unsupported {
+        let mut holes = self.holes.lock();
+        if holes.unsupported {
             return Ok(0);
         }
-        let mut given = 0;
+        let mut freed = 0;
         let mut nth = 0;
         while nth < index.blocks.len() {
             let start = nth;
@@ -469,51 +469,51 @@ impl SsdFile {
             }
             let from = index.blocks[start].offset.next_multiple_of(PAGE);
             let to = index.blocks[nth - 1].end() / PAGE * PAGE;
-            for (from, to) in apart(from, to, &gone.pages) {
-                // Noted first, so that no reader takes zeros for damage.
-                gone.blocks.resize(index.blocks.len(), false);
+            for (from, to) in uncovered(from, to, &holes.pages) {
+                // Mark the blocks first, so that no reader mistakes the zeros for damage.
+                holes.blocks.resize(index.blocks.len(), false);
                 for (at, row) in index.blocks.iter().enumerate().take(nth).skip(start) {
-                    gone.blocks[at] |= row.offset < to && row.end() > from;
+                    holes.blocks[at] |= row.offset < to && row.end() > from;
                 }
                 match self.reading.punch(from, to - from) {
                     Ok(()) => {}
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                        gone.unsupported = true;
-                        return Ok(given);
+                        holes.unsupported = true;
+                        return Ok(freed);
                     }
                     Err(error) => return Err(error),
                 }
-                note(&mut gone.pages, from, to);
-                gone.bytes += to - from;
-                given += to - from;
+                insert_range(&mut holes.pages, from, to);
+                holes.bytes += to - from;
+                freed += to - from;
             }
         }
-        Ok(given)
+        Ok(freed)
     }
 
-    /// Bytes that [`SsdFile::reclaim`] gave back since the file was opened.
+    /// Bytes that [`SsdFile::reclaim`] has freed since the file was opened.
     #[must_use]
     pub fn given_back(&self) -> u64 {
-        self.gone.lock().bytes
+        self.holes.lock().bytes
     }
 
-    /// Bytes of memory that the file takes without its indexes.
+    /// Memory usage in bytes, without the indexes.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
-        let gone = self.gone.lock();
+        let holes = self.holes.lock();
         let of_file =
             self.name.capacity() + self.filter.get().map_or(0, Filter::bytes) + self.meta.sources.capacity() * 4;
-        (size_of::<Self>() + of_file + gone.blocks.capacity() + gone.pages.capacity() * 16) as u64
+        (size_of::<Self>() + of_file + holes.blocks.capacity() + holes.pages.capacity() * 16) as u64
     }
 }
 
-/// The name of what the folder has of a file: itself, or its stub.
+/// The local name of a file, or of its stub if it is archived.
 pub(crate) fn local_name(meta: &FileMeta) -> String {
     if meta.archived { stub_name(meta.id) } else { file_name(meta.id) }
 }
 
-/// The parts of `from..to` that `pages` does not have.
-fn apart(from: u64, to: u64, pages: &[(u64, u64)]) -> Vec<(u64, u64)> {
+/// The parts of `from..to` that `pages` does not cover.
+fn uncovered(from: u64, to: u64, pages: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let mut parts = Vec::new();
     let mut at = from;
     for (start, end) in pages {
@@ -531,8 +531,8 @@ fn apart(from: u64, to: u64, pages: &[(u64, u64)]) -> Vec<(u64, u64)> {
     parts
 }
 
-/// Adds `from..to`, which is apart from all others, and joins what touches.
-fn note(pages: &mut Vec<(u64, u64)>, from: u64, to: u64) {
+/// Inserts `from..to`, which overlaps no other range, and merges adjacent ranges.
+fn insert_range(pages: &mut Vec<(u64, u64)>, from: u64, to: u64) {
     let at = pages.partition_point(|page| page.0 < from);
     pages.insert(at, (from, to));
     pages.dedup_by(|later, earlier| {

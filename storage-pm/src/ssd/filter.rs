@@ -7,9 +7,9 @@ use flexlog_protocol::Color;
 
 use crate::layout::u64_at;
 
-/// The most bytes of a filter.
+/// The maximum size of a filter.
 pub(crate) const MAX_BYTES: usize = 64 << 10;
-const BITS_A_COLOR: usize = 10;
+const BITS_PER_COLOR: usize = 10;
 
 /// A Bloom filter over the colors of an SSD file.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +26,9 @@ fn mix(color: Color) -> u64 {
 }
 
 impl Filter {
-    /// A filter that has these colors.
+    /// Builds a filter of these colors.
     pub(crate) fn of(colors: impl ExactSizeIterator<Item = Color>) -> Self {
-        let words = (colors.len() * BITS_A_COLOR).div_ceil(64).clamp(1, MAX_BYTES / 8);
+        let words = (colors.len() * BITS_PER_COLOR).div_ceil(64).clamp(1, MAX_BYTES / 8);
         let mut filter = Self { words: vec![0; words].into() };
         for color in colors {
             for bit in filter.bits(color) {
@@ -38,10 +38,10 @@ impl Filter {
         filter
     }
 
-    /// Reads one. `None`: no writer makes such a filter.
+    /// Decodes a filter. `None` if its length is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let sound = !bytes.is_empty() && bytes.len() <= MAX_BYTES && bytes.len().is_multiple_of(8);
-        sound.then(|| Self { words: bytes.chunks_exact(8).map(|word| u64_at(word, 0)).collect() })
+        let is_valid = !bytes.is_empty() && bytes.len() <= MAX_BYTES && bytes.len().is_multiple_of(8);
+        is_valid.then(|| Self { words: bytes.chunks_exact(8).map(|word| u64_at(word, 0)).collect() })
     }
 
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
@@ -55,12 +55,12 @@ impl Filter {
         [hash as u32, (hash >> 32) as u32].map(|half| ((u64::from(half) * bits) >> 32) as usize)
     }
 
-    /// Whether the color may be among those it was made of. Never false for one that is.
+    /// Whether the color may be in the filter. There are no false negatives.
     pub(crate) fn may_have(&self, color: Color) -> bool {
         self.bits(color).iter().all(|bit| self.words[bit / 64] >> (bit % 64) & 1 == 1)
     }
 
-    /// Bytes of memory.
+    /// Memory usage in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.words.len() * 8
     }
@@ -75,15 +75,15 @@ mod tests {
         let colors = (0..1000u32).map(|n| Color(u64::from(n) * 3));
         let filter = Filter::of(colors.clone());
         assert!(colors.clone().all(|color| filter.may_have(color)));
-        let wrong = (0..10_000).filter(|n| n % 3 != 0 && filter.may_have(Color(*n))).count();
-        assert!(wrong < 500, "{wrong} of 6,667");
+        let false_positives = (0..10_000).filter(|n| n % 3 != 0 && filter.may_have(Color(*n))).count();
+        assert!(false_positives < 500, "{false_positives} of 6,667");
         let mut bytes = Vec::new();
         filter.put(&mut bytes);
         assert_eq!(Filter::decode(&bytes), Some(filter));
     }
 
     #[test]
-    fn it_is_bounded_and_nothing_odd_is_taken_for_one() {
+    fn size_is_bounded_and_invalid_lengths_are_refused() {
         let filter = Filter::of((0..100_000u32).map(|n| Color(n.into())));
         assert_eq!(filter.bytes(), MAX_BYTES);
         assert!((0..100_000).all(|n| filter.may_have(Color(n))));

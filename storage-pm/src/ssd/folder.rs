@@ -1,8 +1,8 @@
-//! The file system as the SSD tier uses it: a folder of files that are appended to once and read from then on.
+//! The SSD tier's file system interface: a folder of files that are written once and then only read.
 //!
-//! [`Folder`] is small enough to be simulated whole ([`crate::ssd::sim`]), so that every crash a real file system allows
-//! can be tried. [`DirFolder`] is the real one. What both promise is what POSIX promises: data is durable after
-//! [`Writing::sync`], a name after [`Folder::sync`], and a rename replaces its target at once or not at all.
+//! [`Folder`] is small enough to simulate completely ([`crate::ssd::sim`]), so tests can try every crash that a real
+//! file system allows. [`DirFolder`] is the real implementation. Both give the POSIX guarantees: data is durable after
+//! [`Writing::sync`], a name after [`Folder::sync`], and a rename replaces its target atomically.
 
 use std::fmt::Debug;
 use std::fs::{File, OpenOptions};
@@ -14,18 +14,18 @@ use std::sync::Arc;
 use flexlog_protocol::disk;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// A folder of files. Names are plain: no separators in them.
+/// A folder of files. Names contain no separators.
 pub trait Folder: Send + Sync + Debug {
     /// The full path, for messages.
     fn describe(&self) -> String;
 
-    /// The names of the files that are there, in no particular order.
+    /// The names of its files, in arbitrary order.
     ///
     /// # Errors
     /// Those of the file system.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Makes an empty file of this name, in place of one that is there.
+    /// Creates an empty file, replacing any file of this name.
     ///
     /// # Errors
     /// Those of the file system, `StorageFull` and `QuotaExceeded` among them.
@@ -37,10 +37,10 @@ pub trait Folder: Send + Sync + Debug {
     /// `NotFound`, and those of the file system.
     fn open(&self, name: &str) -> io::Result<Arc<dyn Reading>>;
 
-    /// Gives a file another name, in place of a file that has it. After a crash the target is the old file or the new.
+    /// Renames a file, replacing any target. After a crash the target is either the old file or the new one.
     ///
     /// # Errors
-    /// Those of the file system; both names are then as they were.
+    /// Those of the file system. Both names are then unchanged.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file. Open handles can still read it.
@@ -49,22 +49,22 @@ pub trait Folder: Send + Sync + Debug {
     /// `NotFound`, and those of the file system.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes durable which names there are, and which file each of them is.
+    /// Makes all creations, renames and removals durable.
     ///
     /// # Errors
-    /// Those of the file system. They are final: what was lost cannot be told.
+    /// Those of the file system. They are final, because it is unknown what was lost.
     fn sync(&self) -> io::Result<()>;
 
-    /// Bytes that its file system can still give, and all that it has; `None` where that is not known.
+    /// The available and total bytes of its file system, if known.
     fn room(&self) -> Option<(u64, u64)> {
         None
     }
 
-    /// Begins with what an earlier process left here: names and bytes are those that are durable from now on. To be called
-    /// before anything is read.
+    /// Ensures that the names and bytes that an earlier process left are read only if they are durable. Call it before
+    /// any read.
     ///
     /// # Errors
-    /// Those of the file system: what can be read may not be durable.
+    /// Those of the file system. Readable data may then not be durable.
     fn drop_caches(&self) -> io::Result<()> {
         self.sync()
     }
@@ -72,22 +72,22 @@ pub trait Folder: Send + Sync + Debug {
 
 /// A file that is being written.
 pub trait Writing: Send {
-    /// Writes at the end.
+    /// Appends bytes to the file.
     ///
     /// # Errors
     /// Those of the file system; a part may have been written.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes durable all that was written.
+    /// Makes all written bytes durable.
     ///
     /// # Errors
     /// Those of the file system. They are final: nothing of this file may be relied on.
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// A file that is written no more.
+/// A finished file that is open for reading.
 pub trait Reading: Send + Sync + Debug {
-    /// Its bytes.
+    /// Its length in bytes.
     ///
     /// # Errors
     /// Those of the file system.
@@ -107,10 +107,10 @@ pub trait Reading: Send + Sync + Debug {
     /// Those of the file system, and `UnexpectedEof` beyond the end.
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
 
-    /// Gives back the space of whole pages (4096 bytes) of the file, which read as zeros from then on; its length stays.
+    /// Deallocates whole pages (4096 bytes) of the file, which then read as zeros. Its length is unchanged.
     ///
     /// # Errors
-    /// `Unsupported` where the file system cannot, or the file may not be written: leave it then.
+    /// `Unsupported` if the file system has no holes or the file is read-only. Callers should then keep the space.
     fn punch(&self, at: u64, len: u64) -> io::Result<()>;
 }
 
@@ -121,13 +121,13 @@ pub struct DirFolder {
 }
 
 impl DirFolder {
-    /// The folder at `path`, which is there.
+    /// The existing folder at `path`.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// Where it is.
+    /// The folder's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -143,7 +143,7 @@ impl Folder for DirFolder {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
             let entry = entry?;
-            // What has a name that is no text, or is no file, is not ours.
+            // The store creates only regular files with UTF-8 names.
             if let (true, Ok(name)) = (entry.file_type()?.is_file(), entry.file_name().into_string()) {
                 names.push(name);
             }
@@ -157,7 +157,7 @@ impl Folder for DirFolder {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn Reading>> {
         let path = self.path.join(name);
-        // Punching needs a file that may be written; reading does not.
+        // Punching needs write access, but reading does not.
         let file = OpenOptions::new().read(true).write(true).open(&path).or_else(|error| match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => File::open(&path),
             _ => Err(error),
@@ -186,7 +186,7 @@ impl Folder for DirFolder {
     }
 
     fn room(&self) -> Option<(u64, u64)> {
-        // Some file systems without a bound say that they have no block.
+        // Some file systems without a size limit report zero blocks.
         let found = statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
         Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
     }

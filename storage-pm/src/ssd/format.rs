@@ -1,8 +1,7 @@
-//! The bytes of an SSD file, version 1.
+//! The byte layout of an SSD file, version 1.
 //!
-//! All numbers are little-endian. A file is a header, blocks of records, regions, and a footer, with nothing between
-//! them. Records are sorted by (color, number). Decoding trusts nothing: what does not fit is refused, and no length is
-//! believed before it was compared with what is there.
+//! All numbers are little-endian. A file consists of a header, blocks of records, regions and a footer, without gaps.
+//! Records are sorted by (color, number). Decoding trusts nothing: every length is checked against the available bytes.
 //!
 //! ```text
 //! header                bytes
@@ -12,7 +11,7 @@
 //!   store               16..32
 //!   id                  32..40   of this file
 //!   zero                40..60
-//!   crc                 60..64   CRC32C over what stands before it
+//!   crc                 60..64   CRC32C over the preceding bytes
 //! block                          about 16 KiB; a record that is larger has one of its own
 //!   bytes                0..4    of the records
 //!   records              4..8    how many
@@ -23,7 +22,7 @@
 //!   number               8..16
 //!   len                 16..20   bytes of the encoded form
 //!   crc                 20..24   the record's full checksum, from its client to its reader
-//!   check               24..28   over the record's offset in the file (u64) and what stands before it
+//!   check               24..28   over the record's offset in the file (u64) and the preceding header bytes
 //!   encoded                      as in the area, see [`crate::codec`], and so by the store's version; padded to 4
 //! region: colors                 each 40, ascending
 //!   color                0..8
@@ -58,21 +57,21 @@
 //!   upto                48..56   the committed LSN that the records were moved at
 //!   regions             56..176  each: offset u64, len u64, crc u32, zero u32; colors, blocks, filter, tags, sources
 //!   zero               176..180
-//!   crc                180..184  CRC32C over what stands before it
+//!   crc                180..184  CRC32C over the preceding bytes
 //!   magic              184..192  "FLEXLOGE"
 //! ```
 //!
-//! The checksums of blocks, records' headers and regions go on from a seed: CRC32C of the store's id and the file's. A
-//! client does not know it, so no payload can look like a record, and what is of another file is not taken for part of
-//! this one. Blocks and records are bound to their place in the file too, so none is good anywhere else.
+//! The checksums of blocks, record headers and regions continue from a seed: the CRC32C of the store's id and the
+//! file's. Clients do not know it, so no payload can look like a record, and bytes of another file are never accepted.
+//! The checksums of blocks and records also cover their offset, so they are invalid anywhere else.
 
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
 use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
 
 use crate::layout::{u32_at, u64_at, uuid_at};
 
-/// The versions of the format that this code reads; it writes the newest. With a new one the manifest's goes up too, and the
-/// store's ([`crate::superblock`]).
+/// The format versions that this code reads; it writes the newest. A new version also raises those of the manifest and
+/// the store ([`crate::superblock`]).
 const VERSIONS: Versions = Versions::new(1, 1);
 pub(crate) const MAGIC: [u8; 8] = *b"FLEXLOGD";
 pub(crate) const END_MAGIC: [u8; 8] = *b"FLEXLOGE";
@@ -82,7 +81,7 @@ pub(crate) const HEADER: usize = 64;
 pub(crate) const BLOCK_HEADER: usize = 16;
 /// Bytes of a record's header.
 pub(crate) const RECORD_HEADER: usize = 28;
-/// Bytes that a block has at most, unless it holds one record.
+/// The maximum size of a block with more than one record.
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 /// Bytes of a row of the color table.
 pub(crate) const COLOR_ROW: usize = 40;
@@ -98,10 +97,10 @@ const REGION_ROW: usize = 24;
 const REGIONS_AT: usize = 56;
 const FOOTER_CRC_AT: usize = FOOTER - 12;
 
-/// The most bytes of a record's encoded form.
+/// The maximum size of an encoded record.
 pub(crate) const MAX_ENCODED: usize =
     Attributes::MAX_BYTES + limits::MAX_RECORD_BYTES + 1 + limits::MAX_TAGS * (1 + limits::MAX_TAG_BYTES);
-/// The most bytes of a block.
+/// The maximum size of any block.
 pub(crate) const MAX_BLOCK: usize = BLOCK_HEADER + RECORD_HEADER + padded(MAX_ENCODED);
 
 const _: () = assert!(HEADER.is_multiple_of(8) && BLOCK_HEADER == 12 + 4 && RECORD_HEADER == 24 + 4);
@@ -109,12 +108,12 @@ const _: () = assert!(COLOR_ROW == 5 * 8 && BLOCK_ROW == 5 * 8 + 4 + 4 && TAG_HE
 const _: () = assert!(REGIONS_AT + REGIONS * REGION_ROW + 4 == FOOTER_CRC_AT && FOOTER_CRC_AT + 12 == FOOTER);
 const _: () = assert!(BLOCK_BYTES < MAX_BLOCK && MAX_BLOCK < u32::MAX as usize);
 
-/// The next multiple of 4: what a record's bytes are padded to.
+/// Rounds up to a multiple of 4, the alignment of records.
 pub(crate) const fn padded(len: usize) -> usize {
     (len + 3) & !3
 }
 
-/// What the checksums of a file go on from.
+/// The seed of a file's checksums.
 pub(crate) fn file_seed(store: StoreId, id: u64) -> u32 {
     crc32c_append(crate::layout::seed(store), &id.to_le_bytes())
 }
@@ -124,21 +123,21 @@ pub(crate) fn file_name(id: u64) -> String {
     format!("{id:010}.ssd")
 }
 
-/// The id in a file's name; `None`: it is not a name that [`file_name`] gives.
+/// The id in a file's name, or `None` if [`file_name`] would not produce the name.
 pub(crate) fn file_id(name: &str) -> Option<u64> {
     let id = name.strip_suffix(".ssd")?.parse().ok()?;
     (file_name(id) == name).then_some(id)
 }
 
-/// Why bytes are not a file's header or footer.
+/// The reason why a header or footer is invalid.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Bad {
+pub(crate) enum Invalid {
     Foreign,
     Version(UnknownVersion),
     Damaged,
 }
 
-/// The header: which file of which store it is.
+/// Encodes the header, which identifies the file and its store.
 pub(crate) fn header(store: StoreId, id: u64) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     bytes[..8].copy_from_slice(&MAGIC);
@@ -151,15 +150,15 @@ pub(crate) fn header(store: StoreId, id: u64) -> [u8; HEADER] {
 }
 
 /// Reads a header.
-pub(crate) fn decode_header(bytes: &[u8; HEADER]) -> Result<(StoreId, u64), Bad> {
+pub(crate) fn decode_header(bytes: &[u8; HEADER]) -> Result<(StoreId, u64), Invalid> {
     if bytes[..8] != MAGIC {
-        return Err(Bad::Foreign);
+        return Err(Invalid::Foreign);
     }
-    // The same bytes of every version are under this checksum.
+    // This checksum covers the same bytes in every version.
     if u32_at(bytes, 60) != crc32c(&bytes[..60]) {
-        return Err(Bad::Damaged);
+        return Err(Invalid::Damaged);
     }
-    VERSIONS.check(u32_at(bytes, 8)).map_err(Bad::Version)?;
+    VERSIONS.check(u32_at(bytes, 8)).map_err(Invalid::Version)?;
     Ok((StoreId(uuid_at(bytes, 16)), u64_at(bytes, 32)))
 }
 
@@ -177,8 +176,8 @@ fn block_crc(seed: u32, offset: u64, head: &[u8], records: &[u8]) -> u32 {
     crc32c_append(crc32c_append(crc32c_append(seed, &offset.to_le_bytes()), head), records)
 }
 
-/// Whether a block is as it was written. `block` has a header.
-pub(crate) fn block_is_good(seed: u32, offset: u64, block: &[u8], count: u32) -> bool {
+/// Whether a block is intact. `block` includes its header.
+pub(crate) fn block_is_intact(seed: u32, offset: u64, block: &[u8], count: u32) -> bool {
     let (head, records) = block.split_at(BLOCK_HEADER);
     u32_at(head, 0) as usize == records.len()
         && u32_at(head, 4) == count
@@ -189,7 +188,7 @@ fn record_check(seed: u32, offset: u64, head: &[u8]) -> u32 {
     crc32c_append(crc32c_append(seed, &offset.to_le_bytes()), head)
 }
 
-/// What stands before a record.
+/// The header of a record in a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHeader {
     pub(crate) color: Color,
@@ -199,7 +198,7 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// `offset`: where in the file it goes.
+    /// Encodes the header for the file offset `offset`.
     pub(crate) fn encode(&self, seed: u32, offset: u64) -> [u8; RECORD_HEADER] {
         let mut bytes = [0; RECORD_HEADER];
         bytes[..8].copy_from_slice(&self.color.0.to_le_bytes());
@@ -211,8 +210,8 @@ impl RecordHeader {
         bytes
     }
 
-    /// Reads the header at the start of `bytes`, which are at `offset` of the file, if it is as it was written there and
-    /// its record fits.
+    /// Decodes the header at the start of `bytes`, which are at the file offset `offset`. `None` if it is damaged or
+    /// its record does not fit.
     pub(crate) fn decode(bytes: &[u8], seed: u32, offset: u64) -> Option<Self> {
         let head = bytes.get(..RECORD_HEADER)?;
         let len = u32_at(head, 16);
@@ -231,23 +230,23 @@ impl RecordHeader {
     }
 }
 
-/// What a file holds of a color.
+/// A summary of one color's records in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ColorRow {
-    /// The log.
+    /// The color.
     pub color: Color,
-    /// Its lowest number here.
+    /// Its lowest number in the file.
     pub first: SeqNum,
-    /// Its highest number here.
+    /// Its highest number in the file.
     pub last: SeqNum,
-    /// Its records here.
+    /// The number of its records in the file.
     pub records: u64,
     /// Bytes of their encoded forms.
     pub bytes: u64,
 }
 
 impl ColorRow {
-    /// Counts a record of `len` bytes into the rows of those before it.
+    /// Adds a record of `len` bytes to the color table. Records must come in order.
     pub(crate) fn count(rows: &mut Vec<Self>, color: Color, number: SeqNum, len: u32) {
         let bytes = u64::from(len);
         match rows.last_mut().filter(|row| row.color == color) {
@@ -273,7 +272,7 @@ impl ColorRow {
     }
 }
 
-/// Where a block is, and what is in it.
+/// A row of the block index: a block's location and key range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockRow {
     pub(crate) first: (Color, SeqNum),
@@ -307,7 +306,7 @@ impl BlockRow {
     }
 }
 
-/// Where a region is.
+/// The location and checksum of a region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Region {
     pub(crate) offset: u64,
@@ -321,7 +320,7 @@ impl Region {
     }
 }
 
-/// What the footer says.
+/// The decoded footer of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Footer {
     pub(crate) id: u64,
@@ -358,14 +357,14 @@ impl Footer {
         bytes
     }
 
-    /// Reads the footer of a file of `len` bytes, the header and footer included; the header has said that its version is
-    /// known. What it gives fits the file.
-    pub(crate) fn decode(bytes: &[u8; FOOTER], len: u64) -> Result<Self, Bad> {
+    /// Decodes the footer of a file of `len` bytes in total, whose header has a known version. The returned regions lie
+    /// within the file.
+    pub(crate) fn decode(bytes: &[u8; FOOTER], len: u64) -> Result<Self, Invalid> {
         let good = bytes[FOOTER - 8..] == END_MAGIC
             && VERSIONS.has(u32_at(bytes, 0))
             && u32_at(bytes, FOOTER_CRC_AT) == crc32c(&bytes[..FOOTER_CRC_AT]);
         if !good {
-            return Err(Bad::Damaged);
+            return Err(Invalid::Damaged);
         }
         let region = |nth: usize| {
             let at = REGIONS_AT + nth * REGION_ROW;
@@ -383,10 +382,10 @@ impl Footer {
             tags: region(3),
             sources: region(4),
         };
-        footer.fits(len).then_some(footer).ok_or(Bad::Damaged)
+        footer.fits(len).then_some(footer).ok_or(Invalid::Damaged)
     }
 
-    /// The regions follow the blocks and one another, and the footer follows them.
+    /// Whether the blocks, the regions and the footer are contiguous and fill the file.
     fn fits(&self, len: u64) -> bool {
         let mut at = self.blocks_end;
         let rows = [COLOR_ROW, BLOCK_ROW, 8, 8, 4];

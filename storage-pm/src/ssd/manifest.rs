@@ -1,4 +1,4 @@
-//! The manifest: which files the tier has. It is replaced as a whole, so it is always the old one or the new one.
+//! The manifest: the list of the tier's files. It is replaced atomically as a whole.
 //!
 //! ```text
 //! magic          0..8     "FLEXLOGM"
@@ -15,7 +15,7 @@
 //!   archived    36..40    1 where it is, else 0
 //!   each source           generation u32 of a segment that they were moved from; padded to 8
 //! zero           4        then
-//! crc            4        CRC32C over what stands before it
+//! crc            4        CRC32C over the preceding bytes
 //! ```
 
 use std::io;
@@ -30,27 +30,27 @@ use crate::layout::{u32_at, u64_at, uuid_at};
 /// The manifest's name.
 pub const MANIFEST: &str = "manifest";
 const TEMPORARY: &str = "manifest.tmp";
-/// The versions of the format that this code reads; it writes the oldest that can say what is to be said. A store is not
-/// written to before the version of its manifest is known.
+/// The format versions that this code reads; it writes the oldest that can hold the contents. A store is not written to
+/// before its manifest's version is known.
 const VERSIONS: Versions = Versions::new(1, WITH_ARCHIVED);
 const WITH_ARCHIVED: u32 = 2;
 const MAGIC: [u8; 8] = *b"FLEXLOGM";
 const HEAD: usize = 40;
 const ROW: usize = 40;
 const TAIL: usize = 8;
-/// No manifest is longer: that would be millions of files.
+/// The maximum size of a manifest, enough for millions of files.
 const MAX_BYTES: u64 = 1 << 30;
 
 const _: () = assert!(HEAD == 8 + 4 + 4 + 16 + 8 && ROW == 4 * 8 + 4 + 4 && TAIL == 4 + 4);
 
-/// What the manifest says of a file.
+/// A file's entry in the manifest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileMeta {
-    /// Its id, which its name is made of. Ids are never used again.
+    /// The id, from which the name is derived. Ids are never reused.
     pub id: u64,
-    /// Its bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// Its records.
+    /// The number of records.
     pub records: u64,
     /// The committed LSN that its records were moved at.
     pub upto: Lsn,
@@ -60,10 +60,10 @@ pub struct FileMeta {
     pub archived: bool,
 }
 
-/// What the manifest says.
+/// The list of a tier's files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest {
-    /// Whose it is.
+    /// The store that it belongs to.
     pub store: StoreId,
     /// No file has this id or one above it.
     pub next_id: u64,
@@ -78,7 +78,7 @@ impl Manifest {
         self.files.iter().any(|file| file.archived)
     }
 
-    /// As bytes.
+    /// Encodes the manifest.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD + self.files.len() * (ROW + 8) + TAIL);
@@ -102,7 +102,7 @@ impl Manifest {
         bytes
     }
 
-    /// From bytes. `file` is for messages.
+    /// Decodes a manifest. `file` names it in messages.
     ///
     /// # Errors
     /// `Foreign`, `Version`, `OtherStore` and `Damaged`.
@@ -129,7 +129,7 @@ impl Manifest {
         let end = bytes.len() - TAIL;
         let mut files: Vec<FileMeta> = Vec::new();
         let mut at = HEAD;
-        let most_archived = u32::from(u32_at(bytes, 8) >= WITH_ARCHIVED);
+        let max_archived_flag = u32::from(u32_at(bytes, 8) >= WITH_ARCHIVED);
         for _ in 0..u32_at(bytes, 12) {
             let bad = || damaged(at, "invalid file entry");
             let row = bytes[..end].get(at..at + ROW).ok_or_else(bad)?;
@@ -137,7 +137,7 @@ impl Manifest {
             let len = sources.checked_mul(4).map(|len| len.next_multiple_of(8)).ok_or_else(bad)?;
             let list = bytes[..end].get(at + ROW..).and_then(|rest| rest.get(..len)).ok_or_else(bad)?;
             let id = u64_at(row, 0);
-            if u32_at(row, 36) > most_archived || id >= next_id || files.last().is_some_and(|last| last.id >= id) {
+            if u32_at(row, 36) > max_archived_flag || id >= next_id || files.last().is_some_and(|last| last.id >= id) {
                 return Err(bad());
             }
             files.push(FileMeta {
@@ -156,7 +156,7 @@ impl Manifest {
         Ok(Self { store, next_id, files })
     }
 
-    /// Reads the manifest of a folder; `None` where there is none.
+    /// Reads a folder's manifest, if it has one.
     ///
     /// # Errors
     /// As [`Manifest::decode`], and `Io`.
@@ -177,10 +177,10 @@ impl Manifest {
         Self::decode(&bytes, store, &name).map(Some)
     }
 
-    /// Makes this the manifest of the folder.
+    /// Durably replaces the folder's manifest.
     ///
     /// # Errors
-    /// `Full`: the old one is in force. `Failed`: either may be.
+    /// `Full`: the old manifest remains. `Failed`: either one may be durable.
     pub(crate) fn save(&self, folder: &dyn Folder) -> Result<(), SsdError> {
         let write = || {
             let mut file = folder.create(TEMPORARY)?;
@@ -189,7 +189,7 @@ impl Manifest {
             folder.rename(TEMPORARY, MANIFEST)
         };
         if let Err(error) = write() {
-            // Left behind it would only take space until the next open.
+            // If the removal fails, the next opening cleans up.
             let _ = folder.remove(TEMPORARY);
             return Err(write_error(path(folder, TEMPORARY), error));
         }

@@ -1,15 +1,15 @@
-//! The SSD tier: what was moved out of persistent memory, as immutable files sorted by (color, number).
+//! The SSD tier: records that moved out of the area, in immutable files sorted by (color, number).
 //!
-//! [`Tier`] is the whole of it. It lives in a folder of its own: files of records ([`SsdFile`]), and a manifest that says
-//! which of them exist; what the manifest does not list is not there. It relies on a [`Folder`] for what POSIX promises
-//! of files and names, and on its caller to hand over committed records only. It promises that what [`Tier::add`]
-//! reported is whole after any crash, that every byte it gives out was checked, and that damage is told, never skipped.
+//! [`Tier`] is the entry point. Its folder holds files of records ([`SsdFile`]) and a manifest; only the files in the
+//! manifest are valid. It relies on a [`Folder`] for the POSIX guarantees, and on its caller to add only committed
+//! records. Records that [`Tier::add`] acknowledged survive any crash, every byte that is read is checked, and damage
+//! is reported, never skipped.
 //!
 //! With an [`Archive`], an [`Archiver`] moves the oldest files on to it, and their records are read from there.
 //!
-//! What it costs, for 100 million records of 100 bytes in 10,000 colors, in 100 files:
+//! The overhead for 100 million records of 100 bytes in 10,000 colors, in 100 files:
 //!
-//! | | a record | all |
+//! | | per record | total |
 //! |---|---|---|
 //! | record headers, number of tags, padding on disk | 32 bytes | 3.2 GB |
 //! | block headers and sparse index on disk | 0.5 bytes | 52 MB |
@@ -19,9 +19,8 @@
 //! | filters in memory | | 1.3 MB |
 //! | the highest number of each color, and some 500 bytes a file | | 0.4 MB |
 //!
-//! A read whose index is in the cache is one read of some 16 KiB from the disk for each file that holds a part of the
-//! answer; one whose index is not, one more for the index. A read by tag needs one more of some 8 KiB for each file that has
-//! the color: for the numbers that have the tag.
+//! A read costs one disk read of about 16 KiB for each file that holds part of the answer, and one more if the file's
+//! index is not cached. A read by tag also reads about 8 KiB of the tag index of each file that has the color.
 
 mod archive;
 mod error;

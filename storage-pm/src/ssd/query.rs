@@ -1,4 +1,4 @@
-//! Reading over all files of the tier. With a tag, their tag indexes say which numbers, and only those are read.
+//! Reads across all files of the tier. A read by tag finds its numbers in the tag indexes, and reads only those.
 
 use std::sync::Arc;
 
@@ -14,17 +14,23 @@ use super::tier::Tier;
 
 /// A file with its indexes.
 type Indexed = (Arc<SsdFile>, Arc<FileIndex>);
-/// Which files are looked at.
-type Among = fn(&SsdFile) -> bool;
+/// Selects the files to search.
+type FileFilter = fn(&SsdFile) -> bool;
 
 impl Tier {
     /// The files that have numbers of `color` in `from..upto`.
-    fn files_with(&self, color: Color, from: SeqNum, upto: SeqNum, among: Among) -> Result<Vec<Indexed>, SsdError> {
+    fn files_with(
+        &self,
+        color: Color,
+        from: SeqNum,
+        upto: SeqNum,
+        is_selected: FileFilter,
+    ) -> Result<Vec<Indexed>, SsdError> {
         let mut files = Vec::new();
         if self.highest(color).is_none_or(|highest| highest < from) {
             return Ok(files);
         }
-        for file in self.snapshot().iter().filter(|file| among(file) && file.may_have(color)) {
+        for file in self.snapshot().iter().filter(|file| is_selected(file) && file.may_have(color)) {
             let index = self.index(file)?;
             if index.color(color).is_some_and(|row| row.first < upto && row.last >= from) {
                 files.push((file.clone(), index));
@@ -33,14 +39,15 @@ impl Tier {
         Ok(files)
     }
 
-    /// The numbers that `ask` finds in a file's tag index. Where that is damaged, all records must be looked at for the tag.
+    /// The numbers that `lookup` finds in a file's tag index. If the index is damaged, falls back to a scan for the
+    /// tag.
     fn wanted(
         &self,
         file: &SsdFile,
         tag: &Tag,
-        ask: impl Fn(&TagParts) -> Result<Vec<SeqNum>, SsdError>,
+        lookup: impl Fn(&TagParts) -> Result<Vec<SeqNum>, SsdError>,
     ) -> Result<Wanted, SsdError> {
-        match self.tag_parts(file).and_then(|parts| ask(&parts)) {
+        match self.tag_parts(file).and_then(|parts| lookup(&parts)) {
             Err(SsdError::Refused(error @ Refusal::Damaged { .. })) => {
                 warn!(%error, "reading by tag looks at all records of the color");
                 Ok(Wanted::Tag(tag.clone()))
@@ -49,20 +56,19 @@ impl Tier {
         }
     }
 
-    /// Reads records in order, passing by numbers that are not here. Returns the bound up to which all was looked at,
-    /// exclusive: the query's when there is no more.
+    /// Reads records in order, skipping numbers that the tier lacks. Returns the exclusive bound up to which it
+    /// searched, which is the query's if there are no more records.
     ///
-    /// Trimmed numbers may be given out or not; callers know what is trimmed.
+    /// The result may include trimmed records, which callers must filter out.
     ///
     /// # Errors
-    /// Those of the first record that could not be read (`Io`, `Damaged`, `Unavailable`), what came before it is in `into`;
-    /// where a tag index is damaged, that record may lack the tag. `Refused`: the indexes of a file that may have such
-    /// records cannot be read.
+    /// `Io`, `Damaged` or `Unavailable` for the first unreadable record; earlier records are in `into`. If a tag index
+    /// is damaged, that record may lack the tag. `Refused` if the indexes of a relevant file are unreadable.
     pub fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
         self.read_in(query, into, |_| true)
     }
 
-    /// As [`Tier::read`], passing by what is archived.
+    /// Like [`Tier::read`], but skips archived files.
     ///
     /// # Errors
     /// As [`Tier::read`].
@@ -70,22 +76,28 @@ impl Tier {
         self.read_in(query, into, |file| !file.meta().archived)
     }
 
-    /// Whether an archived file has numbers of `color` in `from..upto`, or on both sides of them. The archive is not asked.
+    /// Whether an archived file's range of `color` overlaps `from..upto`. Does not contact the archive.
     pub(crate) fn may_be_archived(&self, color: Color, from: SeqNum, upto: SeqNum) -> bool {
         self.files_with(color, from, upto, |file| file.meta().archived).is_ok_and(|files| !files.is_empty())
     }
 
-    fn read_in(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>, among: Among) -> Result<SeqNum, SsdError> {
+    fn read_in(
+        &self,
+        query: Query<'_>,
+        into: &mut Vec<(SeqNum, Record)>,
+        is_selected: FileFilter,
+    ) -> Result<SeqNum, SsdError> {
         let Query { color, tag, from, upto, max_records, .. } = query;
-        let (mut cursors, mut covered) = (Vec::new(), upto);
-        for (file, index) in self.files_with(color, from, upto, among)? {
+        let mut cursors = Vec::new();
+        let mut covered = upto;
+        for (file, index) in self.files_with(color, from, upto, is_selected)? {
             let mut wanted = Wanted::All;
             if let Some(tag) = tag {
                 let load = |part: &Part| file.tag_part(part);
                 wanted = self.wanted(&file, tag, |parts| parts.first((color, tag), (from, upto), max_records, load))?;
             }
             if let Some(last) = wanted.numbers().last().filter(|_| wanted.numbers().len() == max_records) {
-                // There may be more of them behind.
+                // The file may have more matches after these.
                 covered = covered.min(last.above());
             }
             cursors.push(Cursor::new(file, index, color, from..upto, wanted));
@@ -96,11 +108,10 @@ impl Tier {
         merge(cursors, Query { upto: covered, ..query }, into)
     }
 
-    /// The last record of `color` from `from` on, up to but not including `upto`, trimmed or not; with a `tag`, the last that
-    /// carries it.
+    /// The last record of `color` in `from..upto`, even if trimmed. With a `tag`, the last one that carries it.
     ///
     /// # Errors
-    /// `Io`, `Damaged`: it could not be read, or what may have been one behind it; `Refused` as in [`Tier::read`].
+    /// `Io` or `Damaged` if it, or a possible later record, is unreadable. `Refused` as in [`Tier::read`].
     pub fn last(
         &self,
         color: Color,
@@ -114,7 +125,7 @@ impl Tier {
             return read::last(files.into_iter().map(cursor).collect());
         };
         let last_of = |index: &FileIndex| index.color(color).map(|row| row.last);
-        // Those with the highest numbers first: where one has the tag, most others need not be asked.
+        // Search the files with the highest numbers first, since a match there rules out most others.
         files.sort_by_key(|(_, index)| std::cmp::Reverse(last_of(index)));
         let mut cursors = Vec::new();
         for (file, index) in files {

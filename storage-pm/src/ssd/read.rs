@@ -1,4 +1,4 @@
-//! Reading records out of blocks, in order, over one file or several.
+//! Reads records from blocks, in order, across one or more files.
 //!
 //! A block is parsed record by record. Every record's header and bytes have checksums of their own, so damage costs
 //! only the damaged record; the block's checksum is for checks of the whole block ([`SsdFile::verify`]). If the number
@@ -20,17 +20,20 @@ use super::file::{FileIndex, SsdFile};
 use super::format::{BLOCK_HEADER, BlockRow, RECORD_HEADER, RecordHeader};
 use crate::codec::decode_record;
 
-/// What stands at some place of a block.
-pub(crate) enum Spot {
-    /// A record whose header is good; where its encoded form is in the block.
+/// An item found while parsing a block.
+pub(crate) enum BlockItem {
+    /// A record with a valid header, and the range of its encoded form in the block.
     Record { at: usize, header: RecordHeader, encoded: Range<usize> },
-    /// Something else. What comes next is the next record whose header is good, or the block's end.
+    /// Unparsable bytes, up to the next valid record header or the end of the block.
     Gap { at: usize },
 }
 
-/// Calls `each` with everything in a block, in order, as long as it says to go on. A record that cannot stand there, by its number, is none.
-pub(crate) fn walk(block: &[u8], row: &BlockRow, seed: u32, mut each: impl FnMut(Spot) -> bool) {
-    let (mut at, mut low, mut in_gap) = (BLOCK_HEADER, None, false);
+/// Calls `each` with the items of a block, in order, until it returns false. A record whose number is out of order or
+/// outside the block's range counts as a gap.
+pub(crate) fn walk(block: &[u8], row: &BlockRow, seed: u32, mut each: impl FnMut(BlockItem) -> bool) {
+    let mut at = BLOCK_HEADER;
+    let mut low = None;
+    let mut in_gap = false;
     while at < block.len() {
         let header = RecordHeader::decode(&block[at..], seed, row.offset + at as u64).filter(|header| {
             let key = (header.color, header.number);
@@ -41,59 +44,59 @@ pub(crate) fn walk(block: &[u8], row: &BlockRow, seed: u32, mut each: impl FnMut
                 let from = at + RECORD_HEADER;
                 low = Some((header.color, header.number));
                 in_gap = false;
-                if !each(Spot::Record { at, header, encoded: from..from + header.len as usize }) {
+                if !each(BlockItem::Record { at, header, encoded: from..from + header.len as usize }) {
                     return;
                 }
                 at += header.stride();
             }
             None => {
-                if !in_gap && !each(Spot::Gap { at }) {
+                if !in_gap && !each(BlockItem::Gap { at }) {
                     return;
                 }
                 in_gap = true;
-                // The next one that can stand here: records are at multiples of 4.
+                // Search for the next header. Records are aligned to 4 bytes.
                 at += 4;
             }
         }
     }
 }
 
-/// Numbers that cannot be read: some from `number` on, below `end`; that one, if there is no other.
-struct Lost {
+/// A range `number..end` in which some records are unreadable.
+struct Unreadable {
     number: SeqNum,
     end: SeqNum,
     offset: u64,
-    /// Why their block cannot be read. `None`: it can, and they are damaged.
+    /// The error from reading their block, or `None` if it was read and they are damaged.
     source: Option<io::Error>,
 }
 
-impl Lost {
-    /// Whether they may well be whole, in an archive that does not answer. Then damage to another copy is no loss.
+impl Unreadable {
+    /// Whether the records may be intact in an unreachable archive. Damage to another copy is then not a loss.
     fn is_unavailable(&self) -> bool {
         self.source.as_ref().is_some_and(Unavailable::is)
     }
 }
 
-/// What reading comes upon at some number.
-type Item = Result<(SeqNum, Record), Lost>;
+/// A record, or a range of unreadable ones.
+type Item = Result<(SeqNum, Record), Unreadable>;
 
-/// Which of a color's records are asked for.
+/// Selects which of a color's records are read.
 pub(crate) enum Wanted {
-    /// All.
+    /// Every record.
     All,
-    /// Those of these numbers, ascending.
+    /// The records with these numbers, in ascending order.
     Numbers(Vec<SeqNum>),
-    /// Those that have this tag, where it cannot be told which numbers these are.
+    /// The records with this tag, if their numbers are unknown.
     Tag(Tag),
 }
 
 impl Wanted {
-    /// Those that it names.
+    /// The explicitly listed numbers.
     pub(crate) fn numbers(&self) -> &[SeqNum] {
         if let Self::Numbers(numbers) = self { numbers } else { &[] }
     }
 
-    /// Whether any number in `low..end` may be one.
+    /// Whether any number in `low..end` may be selected.
     fn any(&self, low: SeqNum, end: SeqNum) -> bool {
         match self {
             Self::Numbers(numbers) => numbers.get(numbers.partition_point(|n| *n < low)).is_some_and(|n| *n < end),
@@ -101,7 +104,7 @@ impl Wanted {
         }
     }
 
-    fn is_it(&self, record: &Record) -> bool {
+    fn matches(&self, record: &Record) -> bool {
         if let Self::Tag(tag) = self { record.has_tag(tag) } else { true }
     }
 }
@@ -126,32 +129,33 @@ impl Cursor {
         numbers: Range<SeqNum>,
         wanted: Wanted,
     ) -> Self {
-        // The block index alone does not tell that no number of this color is here.
+        // Use the color table too: the block index alone cannot rule out numbers of this color.
         let ends = match &wanted {
             Wanted::Numbers(numbers) => numbers.first().zip(numbers.last()),
             Wanted::All | Wanted::Tag(_) => Some((&SeqNum::MIN, &SeqNum::MAX)),
         };
-        let held =
+        let in_file =
             index.color(color).zip(ends).map(|(row, (first, last))| row.first.max(*first)..row.last.min(*last).above());
         let Range { start: from, end: upto } = numbers;
         let mut cursor = Self { file, index, color, from, upto, blocks: 0..0, items: VecDeque::new(), wanted };
-        cursor.narrow(held.unwrap_or(from..from));
+        cursor.narrow(in_file.unwrap_or(from..from));
         cursor
     }
 
-    /// Leaves out all other numbers. Nothing was read yet.
+    /// Restricts the cursor to `numbers`. Call it before the first read.
     pub(crate) fn narrow(&mut self, numbers: Range<SeqNum>) {
-        (self.from, self.upto) = (self.from.max(numbers.start), self.upto.min(numbers.end));
+        self.from = self.from.max(numbers.start);
+        self.upto = self.upto.min(numbers.end);
         self.blocks = if self.from < self.upto { self.index.blocks_of(self.color, self.from, self.upto) } else { 0..0 };
     }
 
-    /// The number of the next item, if that is known, or one that is not above it. `None`: there is none.
+    /// A lower bound on the next item's number, or `None` at the end.
     fn bound(&self) -> Option<SeqNum> {
         let of_block = || {
             let row = self.index.blocks.get(self.blocks.clone().next()?)?;
             Some(if row.first.0 == self.color { row.first.1.max(self.from) } else { self.from })
         };
-        let number = |item: &Item| item.as_ref().map_or_else(|lost| lost.number, |(number, _)| *number);
+        let number = |item: &Item| item.as_ref().map_or_else(|unreadable| unreadable.number, |(number, _)| *number);
         self.items.front().map(number).or_else(of_block)
     }
 
@@ -164,26 +168,27 @@ impl Cursor {
             return;
         }
         match self.file.block(nth, &row) {
-            Ok(Some(block)) => self.take(&row, &block),
-            // All of it is trimmed.
+            Ok(Some(block)) => self.parse_block(&row, &block),
+            // The whole block is trimmed.
             Ok(None) => {}
             Err(source) => {
                 let (number, end) = (low.max(self.from), end.min(self.upto));
-                self.items.push_back(Err(Lost { number, end, offset: row.offset, source: Some(source) }));
+                self.items.push_back(Err(Unreadable { number, end, offset: row.offset, source: Some(source) }));
             }
         }
     }
 
-    /// What a block has of the color and range. The block's checksum is not looked at: those of the records' headers and
-    /// of the records cover all that is given out, and what is missing shows as a gap.
-    fn take(&mut self, row: &BlockRow, block: &Bytes) {
+    /// Queues the block's items within the cursor's color and range. The block's checksum is not needed: the checksums
+    /// of headers and records cover all returned bytes, and missing records show as gaps.
+    fn parse_block(&mut self, row: &BlockRow, block: &Bytes) {
         let (color, from, upto, wanted) = (self.color, self.from, self.upto, &self.wanted);
         let items = &mut self.items;
-        // Everything up to here was seen: the last good record, or what is before the block.
+        // The key of the last valid record, or `None` at the start of the block.
         let mut seen: Option<(Color, SeqNum)> = None;
         let mut gap: Option<usize> = None;
-        let damaged = |number, end, at: usize| Err(Lost { number, end, offset: row.offset + at as u64, source: None });
-        let close = |seen: Option<(Color, SeqNum)>, gap: Option<usize>, next: Option<(Color, SeqNum)>| {
+        let damaged =
+            |number, end, at: usize| Err(Unreadable { number, end, offset: row.offset + at as u64, source: None });
+        let close_gap = |seen: Option<(Color, SeqNum)>, gap: Option<usize>, next: Option<(Color, SeqNum)>| {
             let at = gap?;
             let low = match seen {
                 Some((last, number)) if last == color => number.above(),
@@ -202,14 +207,14 @@ impl Cursor {
             let (low, high) = (low.max(from), high.min(upto));
             (low < high && wanted.any(low, high)).then(|| damaged(low, high, at))
         };
-        walk(block, row, self.file.seed, |spot| match spot {
-            Spot::Gap { at } => {
+        walk(block, row, self.file.seed, |item| match item {
+            BlockItem::Gap { at } => {
                 gap = gap.or(Some(at));
                 true
             }
-            Spot::Record { at, header, encoded } => {
+            BlockItem::Record { at, header, encoded } => {
                 let key = (header.color, header.number);
-                items.extend(close(seen, gap.take(), Some(key)));
+                items.extend(close_gap(seen, gap.take(), Some(key)));
                 seen = Some(key);
                 let number = header.number;
                 if header.color == color && (from..upto).contains(&number) && wanted.any(number, number.above()) {
@@ -217,7 +222,7 @@ impl Cursor {
                     let bytes =
                         if row.records == 1 { block.slice(encoded) } else { Bytes::copy_from_slice(&block[encoded]) };
                     match decode_record(bytes, header.crc) {
-                        Some(record) if !wanted.is_it(&record) => {}
+                        Some(record) if !wanted.matches(&record) => {}
                         Some(record) => items.push_back(Ok((number, record))),
                         None => items.push_back(damaged(number, number.above(), at)),
                     }
@@ -225,18 +230,18 @@ impl Cursor {
                 key < (color, upto)
             }
         });
-        items.extend(close(seen, gap, None));
+        items.extend(close_gap(seen, gap, None));
     }
 
-    /// No number that is left is above this. `None`: there is none.
+    /// An upper bound on the remaining numbers, or `None` at the end.
     fn highest(&self) -> Option<SeqNum> {
         let row = self.index.blocks.get(self.blocks.clone().next_back()?)?;
         let below = SeqNum::from_raw(self.upto.to_raw().saturating_sub(1));
         Some(if row.last.0 == self.color { row.last.1.min(below) } else { below })
     }
 
-    fn error(&self, Lost { number, end, offset, source }: Lost) -> SsdError {
-        let (file, color) = (self.file.place_of_blocks().to_owned(), self.color);
+    fn error(&self, Unreadable { number, end, offset, source }: Unreadable) -> SsdError {
+        let (file, color) = (self.file.blocks_location().to_owned(), self.color);
         match source {
             None => SsdError::Damaged { file, offset, color, number, end },
             Some(source) if Unavailable::is(&source) => SsdError::Unavailable { color, number, end, source },
@@ -245,9 +250,9 @@ impl Cursor {
     }
 }
 
-/// Reads what the cursors have, in order, no number twice. Returns the bound up to which all was looked at, exclusive.
+/// Merges the cursors' records in order, without duplicates. Returns the exclusive bound up to which it searched.
 ///
-/// Where records are damaged in one file and whole in another, the whole ones are taken.
+/// If a record is damaged in one file and intact in another, the intact copy is used.
 pub(crate) fn merge(
     mut cursors: Vec<Cursor>,
     query: Query<'_>,
@@ -261,10 +266,10 @@ pub(crate) fn merge(
         cursors.iter().enumerate().filter_map(|(nth, cursor)| Some(Reverse((cursor.bound()?, nth)))).collect();
     let (mut count, mut bytes) = (0, 0);
     let mut last = None;
-    // Numbers that one file lost and another may have, each of them; and which file.
-    let mut bad: Option<(usize, Lost)> = None;
+    // A file's unreadable range, which other files may still cover, with the index of its cursor.
+    let mut damage: Option<(usize, Unreadable)> = None;
     while let Some(Reverse((bound, nth))) = heap.pop() {
-        if bad.as_ref().is_some_and(|(_, lost)| lost.number < bound) {
+        if damage.as_ref().is_some_and(|(_, unreadable)| unreadable.number < bound) {
             break;
         }
         let cursor = &mut cursors[nth];
@@ -278,10 +283,10 @@ pub(crate) fn merge(
                 if count > 0 && bytes + record.payload().len() > max_bytes {
                     return Ok(number);
                 }
-                if let Some((_, lost)) = &mut bad {
-                    lost.number = number.above();
+                if let Some((_, unreadable)) = &mut damage {
+                    unreadable.number = number.above();
                 }
-                bad.take_if(|(_, lost)| lost.number >= lost.end);
+                damage.take_if(|(_, unreadable)| unreadable.number >= unreadable.end);
                 last = Some(number);
                 count += 1;
                 bytes += record.payload().len();
@@ -290,36 +295,37 @@ pub(crate) fn merge(
                     return Ok(number.above().min(upto));
                 }
             }
-            // It was given out already.
+            // A duplicate of a record already returned.
             Some(Ok(_)) => {}
-            Some(Err(lost)) => {
-                let number = last.map_or(lost.number, |last| last.above().max(lost.number));
-                if number < lost.end {
-                    let end = bad.as_ref().map_or(lost.end, |(_, other)| other.end.max(lost.end));
-                    let (nth, lost) = bad.take().filter(|(_, other)| other.is_unavailable()).unwrap_or((nth, lost));
-                    bad = Some((nth, Lost { number, end, ..lost }));
+            Some(Err(unreadable)) => {
+                let number = last.map_or(unreadable.number, |last| last.above().max(unreadable.number));
+                if number < unreadable.end {
+                    let end = damage.as_ref().map_or(unreadable.end, |(_, other)| other.end.max(unreadable.end));
+                    let (nth, unreadable) =
+                        damage.take().filter(|(_, other)| other.is_unavailable()).unwrap_or((nth, unreadable));
+                    damage = Some((nth, Unreadable { number, end, ..unreadable }));
                 }
             }
         }
         let next = cursors[nth].bound();
         heap.extend(next.map(|next| Reverse((next, nth))));
     }
-    bad.map_or(Ok(upto.max(from)), |(nth, lost)| Err(cursors[nth].error(lost)))
+    damage.map_or(Ok(upto.max(from)), |(nth, unreadable)| Err(cursors[nth].error(unreadable)))
 }
 
-/// Reads the last of the records that the cursors have.
+/// Reads the last record across the cursors.
 ///
-/// Where it is damaged in one file and whole in another, the whole one is taken; and so is any record that is known to
-/// be behind all damage.
+/// If it is damaged in one file and intact in another, the intact copy is used. Damage that is known to precede the
+/// record is ignored.
 pub(crate) fn last(mut cursors: Vec<Cursor>) -> Result<Option<(SeqNum, Record)>, SsdError> {
     let mut heap: BinaryHeap<_> =
         cursors.iter().enumerate().filter_map(|(nth, cursor)| Some((cursor.highest()?, nth))).collect();
     let mut best: Option<(SeqNum, Record)> = None;
-    // Damage that may hide a record, none above this number.
-    let mut bad: Option<(SeqNum, SsdError)> = None;
+    // Damage that may hide a record, with an upper bound on that record's number.
+    let mut damage: Option<(SeqNum, SsdError)> = None;
     while let Some((highest, nth)) = heap.pop() {
-        // What is left in all cursors is no higher.
-        let reached = best.iter().map(|(number, _)| *number).chain(bad.iter().map(|(number, _)| *number)).max();
+        // No cursor has a higher number left.
+        let reached = best.iter().map(|(number, _)| *number).chain(damage.iter().map(|(number, _)| *number)).max();
         if reached.is_some_and(|reached| reached > highest || best.as_ref().is_some_and(|(n, _)| *n == highest)) {
             break;
         }
@@ -334,16 +340,19 @@ pub(crate) fn last(mut cursors: Vec<Cursor>) -> Result<Option<(SeqNum, Record)>,
                     best = Some((number, record));
                 }
             }
-            Some(Err(lost)) => {
-                let upper = SeqNum::from_raw(lost.end.to_raw().saturating_sub(1)).min(highest).max(lost.number);
-                if bad.as_ref().is_none_or(|(number, _)| *number < upper || (*number == upper && lost.is_unavailable()))
+            Some(Err(unreadable)) => {
+                let upper =
+                    SeqNum::from_raw(unreadable.end.to_raw().saturating_sub(1)).min(highest).max(unreadable.number);
+                if damage
+                    .as_ref()
+                    .is_none_or(|(number, _)| *number < upper || (*number == upper && unreadable.is_unavailable()))
                 {
-                    bad = Some((upper, cursor.error(lost)));
+                    damage = Some((upper, cursor.error(unreadable)));
                 }
             }
         }
     }
-    match (best, bad) {
+    match (best, damage) {
         (Some((number, _)), Some((upper, error))) if number < upper => Err(error),
         (None, Some((_, error))) => Err(error),
         (best, _) => Ok(best),

@@ -1,7 +1,7 @@
 //! The tag index of a file: which numbers of a color carry a tag.
 //!
-//! It is sorted, and may be long. So only where its parts begin is kept in memory, made when the first question comes; one
-//! more read of some [`PART_BYTES`] bytes then finds the numbers.
+//! The index is sorted and may be large, so only the offsets of its parts stay in memory. They are computed at the
+//! first lookup. After that, one read of about [`PART_BYTES`] finds the numbers.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use flexlog_protocol::{Color, SeqNum, Tag, limits};
 use super::format::TAG_HEADER;
 use crate::layout::{u32_at, u64_at};
 
-/// Bytes of a part, unless one entry is longer before its numbers.
+/// The maximum size of a part.
 const PART_BYTES: usize = 8 << 10;
 
 /// A tag's entry in the tag index.
@@ -32,7 +32,7 @@ fn numbers(bytes: &[u8]) -> impl DoubleEndedIterator<Item = SeqNum> {
     bytes.chunks_exact(8).map(|word| SeqNum::from_raw(u64_at(word, 0)))
 }
 
-/// The entries of a tag index; `None` where there is something else, and nothing after that.
+/// Iterates over a tag index. Yields `None` for a malformed entry, and then ends.
 pub(super) struct TagEntries<'a>(pub(super) &'a [u8]);
 
 impl<'a> TagEntries<'a> {
@@ -66,15 +66,15 @@ impl<'a> Iterator for TagEntries<'a> {
 /// A part of a tag index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Part {
-    /// Its first tag, and that one's first number here.
+    /// The part's first key: color, tag and number.
     color: Color,
     tag: Tag,
     first: SeqNum,
-    /// In the index.
+    /// The part's byte range in the index.
     pub(super) bytes: Range<usize>,
-    /// From the file's seed.
+    /// The checksum, continued from the file's seed.
     pub(super) crc: u32,
-    /// It is numbers of that tag alone, without a header.
+    /// The part holds only numbers of that tag, without an entry header.
     is_bare: bool,
 }
 
@@ -86,8 +86,8 @@ impl Part {
     /// The numbers of a tag in the bytes of this part.
     fn numbers_of(&self, bytes: &[u8], color: Color, tag: &Tag) -> Vec<SeqNum> {
         if self.is_bare {
-            let is_it = (self.color, &self.tag) == (color, tag);
-            return if is_it { numbers(bytes).collect() } else { Vec::new() };
+            let is_same_tag = (self.color, &self.tag) == (color, tag);
+            return if is_same_tag { numbers(bytes).collect() } else { Vec::new() };
         }
         let mut entries = TagEntries(bytes).flatten();
         let entry = entries.find(|entry| (entry.color, entry.tag) == (color, &tag.as_bytes()[..]));
@@ -95,12 +95,12 @@ impl Part {
     }
 }
 
-/// Where the parts of a file's tag index begin.
+/// The directory of the parts of a file's tag index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct TagParts(Vec<Part>);
 
 impl TagParts {
-    /// Those of a whole index. `None`: it is none.
+    /// Splits a whole index into parts. `None` if it is malformed.
     pub(super) fn of(index: &[u8], seed: u32) -> Option<Self> {
         let mut parts: Vec<Part> = Vec::new();
         let mut entries = TagEntries(index);
@@ -134,26 +134,26 @@ impl TagParts {
         parts.is_sorted_by(|a, b| a.key() < b.key()).then_some(Self(parts))
     }
 
-    /// Bytes of memory.
+    /// Memory usage in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let tags: usize = self.0.iter().map(|part| part.tag.as_bytes().len()).sum();
         (size_of::<Self>() + tags + self.0.capacity() * size_of::<Part>()) as u64
     }
 
-    /// The first `most` numbers of a tag in `from..upto`. `load` gives the bytes of a part.
+    /// The first `limit` numbers of a tag in `from..upto`. `load` reads a part.
     pub(super) fn first<E>(
         &self,
         (color, tag): (Color, &Tag),
         (from, upto): (SeqNum, SeqNum),
-        most: usize,
+        limit: usize,
         load: impl Fn(&Part) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<SeqNum>, E> {
         let start = self.0.partition_point(|part| part.key() <= (color, tag.as_bytes(), from)).saturating_sub(1);
         let mut found = Vec::new();
         for part in self.0[start..].iter().take_while(|part| part.key() < (color, tag.as_bytes(), upto)) {
             let numbers = part.numbers_of(&load(part)?, color, tag).into_iter();
-            found.extend(numbers.filter(|number| (from..upto).contains(number)).take(most - found.len()));
-            if found.len() == most {
+            found.extend(numbers.filter(|number| (from..upto).contains(number)).take(limit - found.len()));
+            if found.len() == limit {
                 break;
             }
         }
@@ -173,7 +173,7 @@ impl TagParts {
             if let Some(last) = numbers.into_iter().rfind(|number| *number < upto) {
                 return Ok(Some(last).filter(|last| *last >= from));
             }
-            // What is before that has smaller tags, or smaller numbers.
+            // Earlier parts have smaller tags or smaller numbers.
             if part.key() <= (color, tag.as_bytes(), from) {
                 break;
             }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_find_what_the_whole_index_has() {
+    fn lookups_by_part_match_the_whole_index() {
         let mut index = Vec::new();
         let tags: Vec<(u64, Vec<u8>, Vec<SeqNum>)> = (0..300_u32)
             .map(|nth| {

@@ -1,11 +1,11 @@
-//! The tier as a whole: which files there are, reading over all of them, adding one, and giving space back.
+//! The SSD tier: its list of files, adding a file, and reclaiming space.
 //!
-//! Readers work on the list of files as it was when they began; one job at a time changes it. A change is durable in the
-//! manifest before readers see it, and a file is durable before the manifest lists it. After a write that failed in a way
-//! that leaves open what is durable, the tier takes nothing any more, but is still read.
+//! Readers use a snapshot of the file list, which one job at a time may change. A change is durable in the manifest
+//! before readers see it, and a file is durable before the manifest lists it. After a write failure that leaves
+//! durability unknown, the tier accepts no more writes but still serves reads.
 //!
-//! A file that takes space and says nothing ([`SPARE`]) is given up when the disk is too full even for the manifest that
-//! a trim has to write, so that trim works on a full disk, holes or none.
+//! A placeholder file ([`SPARE`]) is deleted when the disk is too full for the manifest that a trim must write. So
+//! trims work on a full disk, even without holes.
 
 mod archiver;
 mod compaction;
@@ -32,15 +32,15 @@ use super::writer::{Writer, temporary};
 pub use archiver::{Archiver, Archiving};
 use compaction::TrimPoints;
 
-/// The name of the file whose space is for the manifest on a full disk.
+/// The name of the file that reserves space for the manifest on a full disk.
 pub const SPARE: &str = "spare";
-/// Its fewest bytes: a manifest of some 1,100 files.
+/// The spare file's minimum size: a manifest of about 1,100 files.
 const SPARE_BYTES: usize = 64 << 10;
 
-/// A record on its way into the tier.
+/// A record to be added to the tier.
 #[derive(Clone, Debug)]
 pub struct Moved<'a> {
-    /// The log.
+    /// The record's color.
     pub color: Color,
     /// Its number.
     pub number: SeqNum,
@@ -50,25 +50,25 @@ pub struct Moved<'a> {
     pub encoded: Cow<'a, [u8]>,
 }
 
-/// How full the tier is.
+/// The tier's usage of disk and memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TierUsage {
-    /// Files.
+    /// The number of files.
     pub files: u64,
-    /// Bytes of the files and stubs in the folder; without those that were given back since the tier was opened.
+    /// Bytes of the local files and stubs, less the space reclaimed since the tier was opened.
     pub bytes: u64,
-    /// Records in the files, trimmed ones too as long as their file is there.
+    /// The number of records, including trimmed ones whose file still exists.
     pub records: u64,
     /// Bytes of memory.
     pub index_bytes: u64,
 }
 
-/// What a trim gave back.
+/// The space that a trim freed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Reclaimed {
-    /// Bytes.
+    /// The number of bytes freed.
     pub bytes: u64,
-    /// Files that are no more.
+    /// The number of files removed.
     pub files: u64,
 }
 
@@ -104,18 +104,18 @@ impl Weighter<u64, Arc<TagParts>> for ByBytes {
 
 type IndexCache<T> = Cache<u64, Arc<T>, ByBytes>;
 
-/// The part of the bound of the indexes' cache that where tag indexes begin may take beside it.
+/// The cache of tag directories gets this fraction of the index cache's size, in addition to it.
 const TAGS_SHARE: u64 = 4;
 
-/// What the one job that changes the tier has.
+/// The state of the one job that may change the tier.
 #[derive(Debug)]
-struct Changes {
+struct WriterState {
     next_id: u64,
     /// Whether there is a manifest on the disk.
     listed: bool,
     /// Bytes of the spare file on the disk, or 0.
     spare: usize,
-    /// What failed for good.
+    /// The final error, if a write has failed.
     failed: Option<String>,
 }
 
@@ -127,7 +127,7 @@ struct Inner {
     highest: RwLock<FxHashMap<Color, SeqNum>>,
     indexes: IndexCache<FileIndex>,
     tags: IndexCache<TagParts>,
-    changes: Mutex<Changes>,
+    state: Mutex<WriterState>,
     archiving: Option<Arc<Archiving>>,
 }
 
@@ -136,19 +136,19 @@ struct Inner {
 pub struct Tier(Arc<Inner>);
 
 impl Tier {
-    /// Opens the tier of `store` in `folder`, which is there and used by this process alone. Of the files' indexes,
-    /// `index_cache_bytes` are kept in memory.
+    /// Opens the tier of `store` in `folder`, which must exist and be used only by this process. Up to
+    /// `index_cache_bytes` of the files' indexes are cached.
     ///
-    /// Files that the manifest does not list are removed: they were never reported, or are no more.
+    /// Files that the manifest does not list are removed: they were never acknowledged, or are already deleted.
     ///
     /// # Errors
-    /// `Refused`: the manifest or a file that it lists is missing, damaged, of another store or a newer version. Nothing
-    /// was changed.
+    /// `Refused`: the manifest or a file that it lists is missing, damaged, of another store or a newer version.
+    /// Nothing was changed.
     pub fn open(folder: Arc<dyn Folder>, store: StoreId, index_cache_bytes: u64) -> Result<Self, SsdError> {
         Self::open_with(folder, store, index_cache_bytes, None)
     }
 
-    /// The same with an archive, which a tier with archived files needs. It is asked nothing yet.
+    /// Like [`Tier::open`], with an archive, which is required if any file is archived. Does not contact the archive.
     ///
     /// # Errors
     /// As [`Tier::open`].
@@ -179,20 +179,20 @@ impl Tier {
         for meta in manifest.files {
             let file = SsdFile::open_with(&*folder, store, meta, archiving.as_ref().map(|it| &it.remote))?;
             let index = file.index()?;
-            raise(&mut highest, &index);
+            raise_highest(&mut highest, &index);
             indexes.insert(file.meta().id, index);
             files.push(Arc::new(file));
         }
         let spare = if names.iter().any(|name| name == SPARE) { SPARE_BYTES } else { 0 };
-        // Only now: where anything was refused, all stays as it is.
+        // Clean up last, so that a refusal changes nothing.
         for name in names {
-            let ours = |name: &str| file_id(name).is_some() || name == MANIFEST;
+            let is_own_name = |name: &str| file_id(name).is_some() || name == MANIFEST;
             let stale = match id_in(&name) {
                 Some(id) => {
                     let at = files.binary_search_by_key(&id, |file: &Arc<SsdFile>| file.meta().id);
                     at.ok().is_none_or(|at| local_name(files[at].meta()) != name)
                 }
-                None => name.strip_suffix(".tmp").is_some_and(ours),
+                None => name.strip_suffix(".tmp").is_some_and(is_own_name),
             };
             if stale {
                 match folder.remove(&name) {
@@ -203,7 +203,7 @@ impl Tier {
                 }
             }
         }
-        let changes = Changes { next_id: manifest.next_id, listed, spare, failed: None };
+        let state = WriterState { next_id: manifest.next_id, listed, spare, failed: None };
         Ok(Self(Arc::new(Inner {
             folder,
             store,
@@ -211,7 +211,7 @@ impl Tier {
             highest: RwLock::new(highest),
             indexes,
             tags: index_cache(index_cache_bytes / TAGS_SHARE),
-            changes: Mutex::new(changes),
+            state: Mutex::new(state),
             archiving: archiving.map(Arc::new),
         })))
     }
@@ -219,29 +219,29 @@ impl Tier {
     /// Whether there is a manifest.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.0.changes.lock().listed
+        self.0.state.lock().listed
     }
 
-    /// Makes a manifest, if there is none: from then on a tier without one is refused.
+    /// Creates the manifest if there is none. From then on a tier without one is refused.
     ///
     /// # Errors
     /// `Full`, and `Failed`.
     pub fn begin(&self) -> Result<(), SsdError> {
-        self.list(&mut self.0.changes.lock())
+        self.ensure_manifest(&mut self.0.state.lock())
     }
 
-    fn list(&self, changes: &mut Changes) -> Result<(), SsdError> {
-        if !changes.listed {
-            self.manifest(changes.next_id, &[]).save(&*self.0.folder)?;
-            changes.listed = true;
+    fn ensure_manifest(&self, state: &mut WriterState) -> Result<(), SsdError> {
+        if !state.listed {
+            self.manifest(state.next_id, &[]).save(&*self.0.folder)?;
+            state.listed = true;
         }
         Ok(())
     }
 
-    /// Looks whether the folder is still there.
+    /// Checks that the folder still exists.
     ///
     /// # Errors
-    /// It is not, or has no manifest any more.
+    /// The folder or its manifest was removed.
     pub fn check_medium(&self) -> io::Result<()> {
         let folder = &self.0.folder;
         match folder.open(MANIFEST) {
@@ -249,7 +249,7 @@ impl Tier {
                 let what = format!("{} was removed while it was in use", path(&**folder, MANIFEST));
                 Err(io::Error::new(error.kind(), what))
             }
-            // It cannot be looked at now, which says nothing about it.
+            // Other errors do not show that it was removed.
             _ => Ok(()),
         }
     }
@@ -274,13 +274,13 @@ impl Tier {
         self.0.indexes.get_or_insert_with(&file.meta().id, || file.index())
     }
 
-    /// Where the parts of a file's tag index begin, from the cache or the disk.
+    /// The directory of a file's tag index, from the cache or the disk.
     pub(super) fn tag_parts(&self, file: &SsdFile) -> Result<Arc<TagParts>, SsdError> {
         self.0.tags.get_or_insert_with(&file.meta().id, || file.tag_parts())
     }
 
-    /// The same for callers that visit all files: the cache stays as it is.
-    fn index_once(&self, file: &SsdFile) -> Result<Arc<FileIndex>, SsdError> {
+    /// Like `index`, but does not fill the cache. For callers that visit every file.
+    fn index_uncached(&self, file: &SsdFile) -> Result<Arc<FileIndex>, SsdError> {
         self.0.indexes.peek(&file.meta().id).map_or_else(|| file.index(), Ok)
     }
 
@@ -288,8 +288,8 @@ impl Tier {
     fn recompute_highest(&self) {
         let mut highest = FxHashMap::default();
         for file in self.snapshot().iter() {
-            let Ok(index) = self.index_once(file) else { return };
-            raise(&mut highest, &index);
+            let Ok(index) = self.index_uncached(file) else { return };
+            raise_highest(&mut highest, &index);
         }
         *self.0.highest.write() = highest;
     }
@@ -306,37 +306,38 @@ impl Tier {
         self.snapshot().iter().map(|file| file.meta().clone()).collect()
     }
 
-    /// Makes a file of `records`, which come in ascending order of (color, number) and are committed at `upto`. When
-    /// this returns they are durable and can be read, and `sources`, the generations of the segments that they are from,
-    /// may be given up. A number that is in the tier already may be added again, with the same record.
+    /// Writes a file of `records`, which must be in ascending order of (color, number) and committed at `upto`. On
+    /// return they are durable and readable, and their source segments, whose generations are `sources`, may be freed.
+    /// A number may be added again with the same record.
     ///
     /// # Errors
-    /// `Full`: try again when there is space. `Source`: a record could not be had, is damaged or out of order. `Refused`:
-    /// what was written cannot be read back. Nothing changed then. `Failed` is final: the records stay where they are.
+    /// `Full`: retry when there is space. `Source`: a record is unreadable, damaged or out of order. `Refused`: the
+    /// file cannot be read back. Nothing changed in these cases. `Failed` is final, and the records stay at their
+    /// source.
     pub fn add<'a>(
         &self,
         records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
-        self.change(|changes| {
-            // Before the first file, so that files without a manifest are always a sign of loss.
-            self.list(changes)?;
-            self.put_spare(changes);
-            let written = self.write(changes.next_id, records, upto, sources);
-            self.publish(changes, written, self.snapshot().to_vec())
+        self.change(|state| {
+            // Write the manifest before the first file, so that files without one always indicate a loss.
+            self.ensure_manifest(state)?;
+            self.ensure_spare(state);
+            let written = self.write(state.next_id, records, upto, sources);
+            self.publish(state, written, self.snapshot().to_vec())
         })
     }
 
     /// Saves a manifest of `files` and the file that was just `written`, or cleans up if either step failed.
     fn publish(
         &self,
-        changes: &mut Changes,
+        state: &mut WriterState,
         written: Result<FileMeta, SsdError>,
         mut files: Vec<Arc<SsdFile>>,
     ) -> Result<FileMeta, SsdError> {
         let folder = &self.0.folder;
-        let id = changes.next_id;
+        let id = state.next_id;
         let file = written.and_then(|meta| {
             let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
             let index = file.index()?;
@@ -345,28 +346,28 @@ impl Tier {
             Ok((file, index, files))
         });
         let (file, index, files) = file.inspect_err(|error| {
-            // After a failure for good the manifest on the disk may list the file.
+            // After a final failure, the manifest on disk may list the file.
             if !matches!(error, SsdError::Failed { .. }) {
                 let _ = folder.remove(&temporary(id));
                 let _ = folder.remove(&file_name(id));
             }
         })?;
-        changes.next_id = id + 1;
-        raise(&mut self.0.highest.write(), &index);
+        state.next_id = id + 1;
+        raise_highest(&mut self.0.highest.write(), &index);
         self.0.indexes.insert(id, index);
         *self.0.files.write() = Arc::new(files);
         Ok(file.meta().clone())
     }
 
-    /// Runs the one job that may change the tier, unless an earlier one failed for good.
-    fn change<T>(&self, job: impl FnOnce(&mut Changes) -> Result<T, SsdError>) -> Result<T, SsdError> {
-        let mut changes = self.0.changes.lock();
-        if let Some(why) = changes.failed.clone() {
+    /// Runs a job that changes the tier, under its lock, unless an earlier job failed finally.
+    fn change<T>(&self, job: impl FnOnce(&mut WriterState) -> Result<T, SsdError>) -> Result<T, SsdError> {
+        let mut state = self.0.state.lock();
+        if let Some(why) = state.failed.clone() {
             return Err(SsdError::Failed { what: self.0.folder.describe(), source: io::Error::other(why) });
         }
-        let done = job(&mut changes);
+        let done = job(&mut state);
         if let Err(error @ SsdError::Failed { .. }) = &done {
-            changes.failed = Some(error.to_string());
+            state.failed = Some(error.to_string());
         }
         done
     }
@@ -375,10 +376,11 @@ impl Tier {
         Manifest { store: self.0.store, next_id, files: files.iter().map(|file| file.meta().clone()).collect() }
     }
 
-    /// Makes the spare file, where there is none with room for the manifest. Nothing relies on its bytes, so no error counts.
-    fn put_spare(&self, changes: &mut Changes) {
-        let wanted = SPARE_BYTES.max(2 * self.manifest(changes.next_id, &self.snapshot()).encode().len());
-        if changes.spare > 0 && changes.spare >= wanted / 2 {
+    /// Creates the spare file unless a large enough one exists. Errors are only logged, since nothing depends on its
+    /// contents.
+    fn ensure_spare(&self, state: &mut WriterState) {
+        let wanted = SPARE_BYTES.max(2 * self.manifest(state.next_id, &self.snapshot()).encode().len());
+        if state.spare > 0 && state.spare >= wanted / 2 {
             return;
         }
         let folder = &self.0.folder;
@@ -390,16 +392,16 @@ impl Tier {
             file.sync()
         };
         match write() {
-            Ok(()) => changes.spare = wanted,
+            Ok(()) => state.spare = wanted,
             Err(error) => {
                 warn!(file = path(&**folder, SPARE), %error, "no space is kept back for trims on a full disk");
-                changes.spare = 0;
+                state.spare = 0;
                 let _ = folder.remove(SPARE);
             }
         }
     }
 
-    /// Writes a file. It is not listed yet.
+    /// Writes a file without adding it to the manifest.
     fn write<'a>(
         &self,
         id: u64,
@@ -412,32 +414,33 @@ impl Tier {
         let mut writer = Writer::new(folder.clone(), id, self.0.store).map_err(failed)?;
         let (mut color, mut number) = (Color(0), SeqNum::MIN);
         for record in records {
-            let wrong = |color, number, source| SsdError::Source { what: folder.describe(), color, number, source };
-            let record = record.map_err(|source| wrong(color, number, source))?;
+            let source_error =
+                |color, number, source| SsdError::Source { what: folder.describe(), color, number, source };
+            let record = record.map_err(|source| source_error(color, number, source))?;
             (color, number) = (record.color, record.number);
             writer.add(color, number, record.crc, &record.encoded).map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => wrong(color, number, error),
+                io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => source_error(color, number, error),
                 _ => failed(error),
             })?;
         }
         writer.finish(upto, sources).map_err(failed)
     }
 
-    /// Gives back what is at or below its color's trim point: files as a whole where nothing else is in them, else the
-    /// blocks. Works on a full disk, by the space that punching gives and that of the spare file.
+    /// Reclaims the space of trimmed records: whole files if nothing else is in them, otherwise blocks. Works on a full
+    /// disk, using the space from punching and from the spare file.
     ///
     /// # Errors
-    /// `Full`: the disk is full and there was no spare file either; blocks may be given back already. `Failed` is final.
+    /// `Full`: the disk is full and there was no spare file; blocks may already be freed. `Failed` is final.
     pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
-        self.change(|changes| self.try_trim(changes, trim))
+        self.change(|state| self.try_trim(state, trim))
     }
 
-    fn try_trim(&self, changes: &mut Changes, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
+    fn try_trim(&self, state: &mut WriterState, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         let mut reclaimed = Reclaimed::default();
         let mut sparse = BTreeMap::new();
         for file in self.snapshot().iter() {
-            let index = match self.index_once(file) {
+            let index = match self.index_uncached(file) {
                 Ok(index) => index,
                 Err(error) => {
                     warn!(%error, "cannot tell what of a file is trimmed");
@@ -445,14 +448,18 @@ impl Tier {
                     continue;
                 }
             };
-            // Of a file that goes too: on a full disk the manifest needs the space.
+            // Punch even a file that will be removed, since on a full disk the manifest needs the space.
             match file.reclaim(&index, trim) {
                 Ok(bytes) => reclaimed.bytes += bytes,
                 Err(error) => warn!(file = file.name(), %error, "cannot give space back"),
             }
-            let goes = file.all_trimmed(&index, trim);
-            if goes { &mut dead } else { &mut live }.push(file.clone());
-            if !goes && self.0.archiving.is_some() {
+            let is_dead = file.all_trimmed(&index, trim);
+            if is_dead {
+                dead.push(file.clone());
+            } else {
+                live.push(file.clone());
+            }
+            if !is_dead && self.0.archiving.is_some() {
                 sparse.extend(TrimPoints::if_sparse(&index, trim).map(|points| (file.meta().id, points)));
             }
         }
@@ -463,10 +470,10 @@ impl Tier {
             return Ok(reclaimed);
         }
         let folder = &self.0.folder;
-        let manifest = self.manifest(changes.next_id, &live);
+        let manifest = self.manifest(state.next_id, &live);
         match manifest.save(&**folder) {
-            Err(SsdError::Full { .. }) if changes.spare > 0 => {
-                changes.spare = 0;
+            Err(SsdError::Full { .. }) if state.spare > 0 => {
+                state.spare = 0;
                 if let Err(error) = folder.remove(SPARE) {
                     warn!(file = path(&**folder, SPARE), %error, "cannot give up the spare file");
                 }
@@ -480,7 +487,7 @@ impl Tier {
             reclaimed.files += 1;
             self.discard(&file);
         }
-        self.put_spare(changes);
+        self.ensure_spare(state);
         self.recompute_highest();
         Ok(reclaimed)
     }
@@ -494,7 +501,7 @@ impl Tier {
         }
     }
 
-    /// Reads all of every file and says what is not as it should be, by the file's full path.
+    /// Reads every file and returns the faults, each with the file's full path.
     #[must_use]
     pub fn verify(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Vec<(String, Fault)> {
         let faults_of = |file: &Arc<SsdFile>| {
@@ -504,13 +511,13 @@ impl Tier {
         self.snapshot().iter().flat_map(faults_of).collect()
     }
 
-    /// Bytes that its file system can still give, and all that it has, if it says so.
+    /// The available and total bytes of its file system, if known.
     #[must_use]
     pub fn room(&self) -> Option<(u64, u64)> {
         self.0.folder.room()
     }
 
-    /// How full it is.
+    /// The tier's usage of disk and memory.
     #[must_use]
     pub fn usage(&self) -> TierUsage {
         let highest = self.0.highest.read().capacity() * size_of::<(Color, SeqNum)>();
@@ -526,14 +533,14 @@ impl Tier {
     }
 }
 
-fn raise(highest: &mut FxHashMap<Color, SeqNum>, index: &FileIndex) {
+fn raise_highest(highest: &mut FxHashMap<Color, SeqNum>, index: &FileIndex) {
     for row in index.colors() {
         let known = highest.entry(row.color).or_insert(row.last);
         *known = (*known).max(row.last);
     }
 }
 
-/// One shard: the indexes are few and large, and a share of the bound would often be too small for one of them.
+/// Uses one shard, because the indexes are few and large, and one would often exceed a shard's share of the capacity.
 fn index_cache<T>(bytes: u64) -> IndexCache<T>
 where
     ByBytes: Weighter<u64, Arc<T>>,

@@ -1,7 +1,7 @@
-//! Writing an SSD file: records in, sorted; a file out that is durable under its name.
+//! Writes sorted records to an SSD file, and makes it durable under its final name.
 //!
-//! It is written under another name first, so that a file with the right name is whole. What it keeps in memory is a
-//! buffer, the file's indexes, and the tags of one color.
+//! The file is written under a temporary name, so a file with its final name is always complete. The writer keeps only
+//! a buffer, the file's indexes and the tags of one color in memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,19 +19,19 @@ use super::format::{
 };
 use super::manifest::FileMeta;
 
-/// Bytes that are handed to the file system at once.
-const BUFFER: usize = 256 << 10;
+/// The size of the write buffer.
+const BUFFER_BYTES: usize = 256 << 10;
 
-/// A file that is being written. Dropped before [`Writer::finish`] it leaves only a temporary file.
+/// The writer of one SSD file. If dropped before [`Writer::finish`], it leaves only a temporary file.
 pub struct Writer {
     folder: Arc<dyn Folder>,
     file: Box<dyn Writing>,
     store: StoreId,
     id: u64,
     seed: u32,
-    /// What was not handed to the file yet.
+    /// Bytes not yet written to the file.
     buffer: Vec<u8>,
-    /// Bytes before the buffer.
+    /// The number of bytes already written.
     written: u64,
     /// The records of the block that is being filled.
     block: Vec<u8>,
@@ -52,7 +52,7 @@ impl std::fmt::Debug for Writer {
     }
 }
 
-/// The name of a file before it is whole.
+/// The temporary name of an unfinished file.
 pub(crate) fn temporary(id: u64) -> String {
     format!("{}.tmp", file_name(id))
 }
@@ -83,11 +83,11 @@ impl Writer {
         })
     }
 
-    /// Adds a record: its full checksum, and its stored form. They come in ascending order of (color, number).
+    /// Adds a record, given its full checksum and stored form. Records must be in ascending order of (color, number).
     ///
     /// # Errors
-    /// `InvalidInput`: it is out of order. `InvalidData`: the checksum does not match, or it is no record. The file is
-    /// then as it was. All others are those of the file system.
+    /// `InvalidInput`: the record is out of order. `InvalidData`: it is malformed or fails its checksum. The file is
+    /// unchanged in both cases. Other errors are those of the file system.
     pub fn add(&mut self, color: Color, number: SeqNum, crc: u32, encoded: &[u8]) -> io::Result<()> {
         if self.last.is_some_and(|last| last >= (color, number)) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{color}/{number} is out of order")));
@@ -114,7 +114,7 @@ impl Writer {
             }
         }
         let end = self.block.len() + head.stride();
-        // The block will be where the buffer ends now.
+        // The current block will start at the end of the buffer.
         let offset = self.at() + (BLOCK_HEADER + self.block.len()) as u64;
         self.block.extend_from_slice(&head.encode(self.seed, offset));
         self.block.extend_from_slice(encoded);
@@ -146,7 +146,7 @@ impl Writer {
         self.blocks.push(BlockRow { first, last, offset, len, records: self.block_records });
         self.block.clear();
         self.block_records = 0;
-        if self.buffer.len() >= BUFFER { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn end_color(&mut self) {
@@ -166,13 +166,13 @@ impl Writer {
     fn region(&mut self, bytes: &[u8]) -> io::Result<Region> {
         let region = Region { offset: self.at(), len: bytes.len() as u64, crc: crc32c_append(self.seed, bytes) };
         self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= BUFFER {
+        if self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;
         }
         Ok(region)
     }
 
-    /// Ends the file, makes it durable, and gives it its name. `upto` and `sources` are for the manifest.
+    /// Completes the file, makes it durable, and renames it. `upto` and `sources` are for the manifest.
     ///
     /// # Errors
     /// Those of the file system; there is no file then.
@@ -180,11 +180,11 @@ impl Writer {
         self.end_block()?;
         self.end_color();
         let blocks_end = self.at();
-        let (mut colors, mut blocks, mut filter, mut from) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut colors, mut blocks, mut filter, mut source_bytes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         self.colors.iter().for_each(|row| row.put(&mut colors));
         self.blocks.iter().for_each(|row| row.put(&mut blocks));
         Filter::of(self.colors.iter().map(|row| row.color)).put(&mut filter);
-        sources.iter().for_each(|source| from.extend_from_slice(&source.to_le_bytes()));
+        sources.iter().for_each(|source| source_bytes.extend_from_slice(&source.to_le_bytes()));
         let tags = std::mem::take(&mut self.tags);
         let footer = Footer {
             id: self.id,
@@ -196,7 +196,7 @@ impl Writer {
             blocks: self.region(&blocks)?,
             filter: self.region(&filter)?,
             tags: self.region(&tags)?,
-            sources: self.region(&from)?,
+            sources: self.region(&source_bytes)?,
         };
         self.buffer.extend_from_slice(&footer.encode());
         self.flush()?;
@@ -207,9 +207,9 @@ impl Writer {
     }
 }
 
-const _: () = assert!(HEADER < BUFFER);
+const _: () = assert!(HEADER < BUFFER_BYTES);
 
-/// The tags in a record's encoded form. `None`: it is no record.
+/// The tags in an encoded record, or `None` if it is malformed.
 pub(crate) fn tags_of(encoded: &[u8]) -> Option<Vec<&[u8]>> {
     let (count, mut rest) = Attributes::split(encoded).1.split_first()?;
     if usize::from(*count) > limits::MAX_TAGS {
@@ -217,13 +217,13 @@ pub(crate) fn tags_of(encoded: &[u8]) -> Option<Vec<&[u8]>> {
     }
     let mut tags = Vec::with_capacity(usize::from(*count));
     for _ in 0..*count {
-        let (len, behind) = rest.split_first()?;
-        let (tag, behind) = behind.split_at_checked(usize::from(*len))?;
+        let (len, after) = rest.split_first()?;
+        let (tag, after) = after.split_at_checked(usize::from(*len))?;
         if tag.len() > limits::MAX_TAG_BYTES {
             return None;
         }
         tags.push(tag);
-        rest = behind;
+        rest = after;
     }
     Some(tags)
 }

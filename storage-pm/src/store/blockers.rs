@@ -1,8 +1,8 @@
 //! Damaged records that keep their segments from moving to SSD files.
 //!
-//! A few of them fill a small area, so their repair cannot wait for a reader or the scrubber. The store reports each one
-//! when a move finds it, and again if its repair was refused and would fit now. The segment may move again as soon as
-//! the record is repaired or removed.
+//! A few of them fill a small area, so their repair cannot wait for a reader or the scrubber. The store reports each
+//! one when a move finds it, and again if its repair was refused and would fit now. The segment may move again as soon
+//! as the record is repaired or removed.
 
 use flexlog_protocol::media::{Device, LogStore, ReadError};
 use flexlog_protocol::{Color, SeqNum};

@@ -24,7 +24,7 @@ impl<D: Device> Store<D> {
     }
 
     /// Whether the area's usage is above the high mark, so that records should move to SSD files.
-    pub(super) fn above_mark(&self) -> bool {
+    pub(super) fn is_above_high_mark(&self) -> bool {
         let used = self.log.segments.used();
         self.offload.is_some() && used * 100 > (used + self.log.available()) * usize::from(self.high_mark)
     }
@@ -59,8 +59,8 @@ impl<D: Device> Store<D> {
         for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
             let mut in_segment = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).own);
-            if in_segment.iter().all(|moved| moved.loc.is_gone()) {
-                self.forget_gone(&in_segment);
+            if in_segment.iter().all(|moved| moved.loc.is_removed()) {
+                self.forget_removed(&in_segment);
                 // The segment has no live records.
                 self.since.trims += 1;
                 continue;
@@ -77,7 +77,7 @@ impl<D: Device> Store<D> {
         }
         if sources.is_empty() {
             if self.since.trims > 0 {
-                self.consider();
+                self.update_checkpoint_need();
             }
             return Ok(None);
         }
@@ -89,7 +89,7 @@ impl<D: Device> Store<D> {
     }
 
     /// Applies the outcome of finished background work.
-    pub(super) fn take_in(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
+    pub(super) fn apply_outcome(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
         if let Outcome::Moved { left } = outcome {
             self.apply_move(batch, &left);
             return Ok(());
@@ -129,6 +129,6 @@ impl<D: Device> Store<D> {
         }
         self.overflow = Overflow::default();
         self.since.trims += 1;
-        self.consider();
+        self.update_checkpoint_need();
     }
 }

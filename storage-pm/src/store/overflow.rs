@@ -36,7 +36,9 @@ impl<D: Device> Store<D> {
     }
 
     fn is_blocked(&self) -> bool {
-        self.left_at_last() == 0 && self.may_overflow() && (self.overflow.has_refused || !self.is_freeing_space())
+        self.left_for_new_appends() == 0
+            && self.may_overflow()
+            && (self.overflow.has_refused || !self.is_freeing_space())
     }
 
     /// When an area that is blocked from `now` on should grow.
@@ -66,7 +68,7 @@ impl<D: Device> Store<D> {
             self.overflow.has_refused = false;
             self.overflow.due = Some(self.deadline(now));
             if self.add_extra_segment()? {
-                self.consider();
+                self.update_checkpoint_need();
             }
         }
         Ok(())
@@ -76,8 +78,8 @@ impl<D: Device> Store<D> {
     /// refusal may stop the replica. Returns whether it succeeded.
     #[cold]
     pub(super) fn require_free(&mut self, count: usize) -> Result<bool, StoreError> {
-        while !self.log.want_free(count)? {
-            if !(self.told && self.may_move() && self.may_overflow() && self.add_extra_segment()?) {
+        while !self.log.try_provide_free(count)? {
+            if !(self.knows_commits && self.may_move() && self.may_overflow() && self.add_extra_segment()?) {
                 return Ok(false);
             }
         }

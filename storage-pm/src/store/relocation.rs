@@ -3,8 +3,8 @@
 //! A staged append is numbered only when every member has it. If it pinned its segment until then, members with
 //! different staged appends could each lack the space for those of the others, forever.
 //!
-//! Relocation is the first step of a checkpoint, which then frees the old segment. It writes an ordinary `Staged` entry.
-//! Recovery keeps the last such entry of a token, so a crash at any point leaves the append staged once.
+//! Relocation is the first step of a checkpoint, which then frees the old segment. It writes an ordinary `Staged`
+//! entry. Recovery keeps the last such entry of a token, so a crash at any point leaves the append staged once.
 
 use flexlog_protocol::Lsn;
 use flexlog_protocol::media::{Device, StoreError};
@@ -23,7 +23,7 @@ impl<D: Device> Store<D> {
 
     /// A segment that a checkpoint up to `upto` would free by relocation. There is none unless space is short.
     pub(super) fn relocatable(&self, upto: Lsn) -> Option<usize> {
-        if self.staged.len() == 0 || !self.is_tight() {
+        if self.staged.len() == 0 || !self.is_short_of_space() {
             return None;
         }
         let space = self.log.rest().checked_sub(self.relocation_margin())?;
@@ -53,7 +53,7 @@ impl<D: Device> Store<D> {
                 break;
             };
             let body_len = codec::staged_len(&append);
-            self.log.make_room_in_reserve(ENTRY_HEADER + body_len)?;
+            self.log.ensure_space_in_reserve(ENTRY_HEADER + body_len)?;
             codec::put_staged_head(self.log.begin(), &append);
             let entry = self.log.finish_with(Kind::Staged, ENTRY_HEADER + body_len, append.records())?;
             self.staged.remove(token);

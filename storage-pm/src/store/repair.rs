@@ -23,10 +23,10 @@ impl<D: Device> Store<D> {
     /// The area's records that were damaged when the store was opened and are not yet repaired, at most 1024. Other
     /// damage is found by reading.
     pub fn damaged(&self) -> Vec<ReadError> {
-        if self.spoiled.is_empty() {
+        if self.damaged_entries.is_empty() {
             return Vec::new();
         }
-        let suspects = self.index.all().filter(|(_, _, loc)| self.spoiled.binary_search(&loc.entry()).is_ok());
+        let suspects = self.index.all().filter(|(_, _, loc)| self.damaged_entries.binary_search(&loc.entry()).is_ok());
         suspects.filter_map(|(color, number, loc)| self.read_at(color, number, loc).err()).take(MAX_REPORTED).collect()
     }
 
@@ -52,7 +52,7 @@ impl<D: Device> Store<D> {
             // Let the segment try to move again. The move finds any other damaged record.
             old.stuck = false;
             let generation = old.generation;
-            self.log.segments.stand_in(slot, generation);
+            self.log.segments.note_repair(slot, generation);
         } else {
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
@@ -60,7 +60,7 @@ impl<D: Device> Store<D> {
         if old_head != self.log.head() {
             self.since.segments += 1;
         }
-        self.consider();
+        self.update_checkpoint_need();
         Ok(true)
     }
 

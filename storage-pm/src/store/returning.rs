@@ -12,7 +12,7 @@ use flexlog_protocol::media::{Device, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, Token};
 
 use super::{StagedAt, Store};
-use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, TakenBack, Truncate};
+use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, Truncate, Truncation};
 use crate::index::Loc;
 use crate::layout::{ENTRY_HEADER, Header, Kind, LogAddress, padded};
 use crate::segments::Span;
@@ -40,27 +40,27 @@ impl<D: Device> Store<D> {
         self.log.segment_of(entry).own.add(color, Span::new(first, append.count()));
         if old_head != self.log.head() {
             self.since.segments += 1;
-            self.consider();
+            self.update_checkpoint_need();
         }
         Ok(())
     }
 
     /// Implements [`LogStore::truncate`].
-    pub(super) fn take_back(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError> {
+    pub(super) fn truncate_entries(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError> {
         let Some(last) = entries.last().map(|entry| entry.lsn) else { return self.log.check() };
         debug_assert_eq!((entries[0].lsn, last.0), (upto.next(), upto.0 + entries.len() as u64));
         debug_assert!(upto >= self.committed, "{upto} is below {}, which is committed", self.committed);
         self.put_entry(Kind::Truncate, TRUNCATE, |body| Truncate { upto, last }.put(body))?;
         let LogAddress { generation, offset: end } = self.log.next();
         let address = LogAddress::new(generation, end - padded(ENTRY_HEADER + TRUNCATE) as u32);
-        self.taken_back.push(TakenBack { address, upto });
+        self.truncations.push(Truncation { address, upto });
         self.log.segments.truncate(upto);
         for entry in entries.iter().rev() {
             if let Body::Assign(assigns) = &entry.body {
                 assigns.iter().rev().for_each(|assign| self.unassign(assign, entry.lsn));
             }
         }
-        self.consider();
+        self.update_checkpoint_need();
         Ok(())
     }
 

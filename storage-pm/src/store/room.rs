@@ -19,21 +19,21 @@ impl<D: Device> Store<D> {
 
     /// Whether space is so short that appends should wait if some will be freed. The threshold gives a move the time in
     /// which two segments fill, or half of a small area's staging space.
-    pub(super) fn is_tight(&self) -> bool {
+    pub(super) fn is_short_of_space(&self) -> bool {
         let staging_segments = self.log.max_segments().saturating_sub(RESERVE) as u64;
         self.left() <= (self.log.segment_bytes() * staging_segments.min(4) / 2).max(self.max_append_bytes())
     }
 
     /// Bytes left for new appends if no space will be freed. Some is held back for records that other members have
     /// already accepted.
-    pub(super) fn left_at_last(&self) -> u64 {
+    pub(super) fn left_for_new_appends(&self) -> u64 {
         self.left().saturating_sub(self.max_append_bytes())
     }
 
     /// Whether a checkpoint or a move will free space, once the entries written so far are committed.
     pub(super) fn is_freeing_space(&self) -> bool {
-        self.wanted
-            || self.wanted_later
+        self.wants_checkpoint
+            || self.wants_checkpoint_later
             || self.log.segments.leaving() > 0
             || self.will_move()
             || self.is_stuck_in_head()
@@ -43,11 +43,11 @@ impl<D: Device> Store<D> {
     pub(super) fn is_stuck_in_head(&self) -> bool {
         let segments = &self.log.segments;
         // One free segment stays for the next opening.
-        if !self.is_tight() || segments.free() <= 1 || segments.leaving() > 0 {
+        if !self.is_short_of_space() || segments.free() <= 1 || segments.leaving() > 0 {
             return false;
         }
         let is_pinned = |segment: &Segment| segment.staged_bytes > 0 && !segment.moving && !self.has_records(segment);
-        let is_last_resort = self.left_at_last() == 0 && !self.wanted && !self.wanted_later;
+        let is_last_resort = self.left_for_new_appends() == 0 && !self.wants_checkpoint && !self.wants_checkpoint_later;
         if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
             return false;
         }

@@ -1,4 +1,4 @@
-//! The same test over every device, and what such tests write.
+//! Runs a test on every device, with builders for the entries that such tests write.
 #![allow(dead_code)]
 
 use flexlog_protocol::media::{LogStore, Recovered};
@@ -21,7 +21,7 @@ pub fn assign(lsn: u64, seq: u64, color: u64, first: u32, records: u32) -> Entry
     entry(lsn, Body::Assign(vec![Assign::one(token(seq), Color(color), n(first), records)]))
 }
 
-/// Runs a test on a store over each device; the function opens it, again and again the same one.
+/// Runs `test` once for each device, with the device's name and a function that (re)opens the same store.
 pub fn with_each(options: Options, test: impl Fn(&str, &dyn Fn() -> (Box<dyn LogStore>, Recovered))) {
     let media = SimMedia::new(1 << 30);
     test("sim", &|| {

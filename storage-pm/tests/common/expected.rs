@@ -1,8 +1,8 @@
-//! What a store must hold behind some of its writes.
+//! The model: the state that a store must have after a sequence of writes.
 
 use super::*;
 
-/// One write, in the order in which they were made.
+/// One write to the store.
 #[derive(Clone, Debug)]
 pub enum Write {
     Staged(Append),
@@ -12,11 +12,11 @@ pub enum Write {
     Committed(Lsn),
     Copied(Color, SeqNum, Vec<Record>),
     Truncate(Lsn),
-    /// A record that rotted was written again; it is the same as before.
+    /// A damaged record was repaired, which leaves its contents unchanged.
     Repaired(Color, SeqNum),
 }
 
-/// The entries that stand after some writes, in order, each with its place among the writes.
+/// The entries that were not truncated, in order, each with its index among the writes.
 pub fn standing(writes: &[Write]) -> Vec<(usize, &Entry)> {
     let mut entries: Vec<(usize, &Entry)> = Vec::new();
     for (at, write) in writes.iter().enumerate() {
@@ -34,17 +34,17 @@ pub fn standing(writes: &[Write]) -> Vec<(usize, &Entry)> {
 pub struct Expected {
     pub fence: Option<Incarnation>,
     pub checkpoint: Option<(Lsn, Vec<u8>)>,
-    /// How far all is known to be committed.
+    /// The highest lsn known to be committed.
     pub committed: Lsn,
     pub entries: Vec<Entry>,
-    /// As recovery tells it: what was dropped since the last checkpoint is still there.
+    /// The staged appends as recovery reports them, including those dropped since the last checkpoint.
     pub staged: Vec<Staged>,
     pub dropped: Vec<Token>,
     pub trims: BTreeMap<Color, SeqNum>,
     pub records: BTreeMap<(Color, SeqNum), Record>,
     pub marks: Vec<(Token, Marks)>,
     pub tag_trims: BTreeMap<(Color, Tag), SeqNum>,
-    /// The first numbers of appends that are void, and how many there are.
+    /// The record count of each void append, by its first number.
     pub voids: BTreeMap<(Color, SeqNum), u32>,
 }
 
@@ -52,11 +52,11 @@ impl Expected {
     pub fn after(writes: &[Write]) -> Self {
         let mut expected = Self::default();
         let mut appends: BTreeMap<Token, Append> = BTreeMap::new();
-        // What was taken back might as well never have been written.
         let mut numbers: BTreeMap<Token, (Color, SeqNum, u32)> = BTreeMap::new();
         let standing: BTreeSet<usize> = standing(writes).into_iter().map(|(at, _)| at).collect();
         for (at, write) in writes.iter().enumerate() {
             match write {
+                // Truncated entries count as never written.
                 Write::Entry(_) if !standing.contains(&at) => {}
                 Write::Truncate(_) | Write::Repaired(..) => {}
                 Write::Copied(color, first, records) => {
@@ -94,7 +94,7 @@ impl Expected {
                             let trim = expected.tag_trims.entry((*color, tag.clone())).or_insert(*upto);
                             *trim = (*trim).max(*upto);
                         }
-                        // The tests name the append itself.
+                        // In these tests the decision's token is that of the append.
                         Body::Note(Note::Resolve { decision, commit: false, .. }) => {
                             let (color, first, count) = numbers[decision];
                             expected.voids.insert((color, first), count);
@@ -119,8 +119,8 @@ impl Expected {
             _ => None,
         });
         let numbered = assigns.flatten().flat_map(Assign::each).map(|(token, _)| token);
-        let told: BTreeSet<Token> = numbered.chain(expected.staged.iter().map(|staged| staged.token)).collect();
-        let marks = told.into_iter().map(|token| (token, appends[&token].marks()));
+        let reported: BTreeSet<Token> = numbered.chain(expected.staged.iter().map(|staged| staged.token)).collect();
+        let marks = reported.into_iter().map(|token| (token, appends[&token].marks()));
         expected.marks = marks.filter(|(_, marks)| !marks.is_empty()).collect();
         expected
     }
@@ -134,23 +134,23 @@ impl Expected {
         self.tag_trims.get(&(color, tag.clone())).is_some_and(|point| number <= *point)
     }
 
-    /// Whether the store may have given up the record though the color is not trimmed.
-    pub fn is_gone(&self, color: Color, number: SeqNum, record: &Record) -> bool {
+    /// Whether the record is removed without a trim of its color, so that the store may lack it.
+    pub fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
         let tags = record.tags();
-        let no_tag = !tags.is_empty() && tags.iter().all(|tag| self.is_trimmed_under(color, number, tag));
-        no_tag || self.is_void(color, number)
+        let all_tags_trimmed = !tags.is_empty() && tags.iter().all(|tag| self.is_trimmed_under(color, number, tag));
+        all_tags_trimmed || self.is_void(color, number)
     }
 
     pub fn trimmed(&self, color: Color, number: SeqNum) -> bool {
         self.trims.get(&color).is_some_and(|trim| number <= *trim)
     }
 
-    /// What differs, if anything does.
+    /// The name of the first part of `recovered` that differs from the model.
     pub fn differs(&self, recovered: &Recovered) -> Option<&'static str> {
         let checkpoint = recovered.checkpoint.as_ref().map(|(upto, state)| (*upto, state.to_vec()));
         let committed = recovered.checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto).max(recovered.committed);
         let same = [
-            ("what is committed", self.committed == committed),
+            ("commit lsn", self.committed == committed),
             ("fence", self.fence == recovered.fence),
             ("checkpoint", self.checkpoint == checkpoint),
             ("entries", self.entries == recovered.entries),

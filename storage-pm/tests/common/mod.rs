@@ -1,7 +1,7 @@
-//! A store on the simulated medium beside a model of what it must hold, and the check that compares the two.
+//! A store on simulated media, a model of its contents, and the check that compares the two.
 //!
-//! The model is the list of writes, in order. After a crash the store must be as some prefix of them says, one that
-//! includes all that was fenced.
+//! The model is the list of writes, in order. After a crash the store must match a prefix of them that includes every
+//! fenced write.
 #![allow(dead_code)]
 
 mod expected;
@@ -48,7 +48,7 @@ pub fn open(media: &SimMedia, options: Options) -> Result<(Store<SimDevice>, Rec
     Closed::open(media.device(), "sim".to_owned(), OWNER, STORE, options)?.open_alone(Uuid::from_u128(77))
 }
 
-/// The same with a folder for SSD files.
+/// Like `open`, with a folder for SSD files.
 pub fn open_tiered(
     media: &SimMedia,
     folder: &SimFolder,
@@ -58,7 +58,7 @@ pub fn open_tiered(
     closed.with_ssd(Arc::new(folder.clone())).open_alone(Uuid::from_u128(77))
 }
 
-/// The same with a time, a trace context, both or neither, as its checksum has it.
+/// Adds a time, a trace context, both or neither, depending on the record's checksum.
 pub fn with_attributes(record: Record) -> Record {
     let crc = record.crc();
     let time = UnixNanos::from_raw(u64::from(crc) << 20).filter(|_| crc & 3 != 0);
@@ -66,7 +66,7 @@ pub fn with_attributes(record: Record) -> Record {
     record.with_attributes(Attributes { time, trace })
 }
 
-/// A record that tells which it is.
+/// A record whose contents are derived from `n`.
 fn record(n: u32) -> Record {
     let tags = (0..n % 3).map(|i| Tag::new(vec![i as u8; i as usize]).unwrap()).collect();
     with_attributes(Record::with_tags(vec![n as u8; (n % 5) as usize * 23], tags).unwrap())
@@ -94,19 +94,19 @@ pub fn prev(
 pub fn read_all_tagged(store: &dyn LogStore, color: u64, tag: &Tag) -> Result<Vec<(SeqNum, Record)>, ReadError> {
     let (mut records, mut from) = (Vec::new(), SeqNum::MIN);
     loop {
-        let mut some = Vec::new();
+        let mut batch = Vec::new();
         store.read_through(
             Query::new(Color(color), from..SeqNum::MAX).with_tag(Some(tag)).limit(3, usize::MAX),
-            &mut some,
+            &mut batch,
         )?;
-        let Some((last, _)) = some.last() else { return Ok(records) };
+        let Some((last, _)) = batch.last() else { return Ok(records) };
         from = SeqNum::from_raw(last.to_raw() + 1);
-        records.append(&mut some);
+        records.append(&mut batch);
     }
 }
 
-/// Opens what a crash left. Gives the store, what it recovered, and which prefix of `writes` that is: one that has the
-/// first `fenced` at least.
+/// Opens a crash image. Returns the store, its recovered state, and the length of the matching prefix of `writes`,
+/// which is at least `fenced`.
 pub fn recover(
     media: &SimMedia,
     folder: Option<&SimFolder>,
@@ -115,12 +115,12 @@ pub fn recover(
     fenced: usize,
 ) -> Result<(Store<SimDevice>, Recovered, usize), String> {
     let (store, recovered) = World::open(media, folder, options).map_err(|error| error.to_string())?;
-    let rotted = writes.iter().any(|write| matches!(write, Write::Repaired(..)));
-    if let Some(error) = store.damaged().first().filter(|_| !rotted) {
-        return Err(format!("a crash damages nothing: {error}"));
+    let has_repairs = writes.iter().any(|write| matches!(write, Write::Repaired(..)));
+    if let Some(error) = store.damaged().first().filter(|_| !has_repairs) {
+        return Err(format!("a crash must not damage records: {error}"));
     }
     let mut why = None;
-    // Recovery says nothing of copies: those that are not durable yet are there or not.
+    // Recovery does not report copies, so read them to see which unfenced ones survived.
     let copied = |len: usize, expected: &Expected| {
         writes[fenced..len].iter().all(|write| match write {
             Write::Copied(color, first, records) => {
@@ -134,23 +134,23 @@ pub fn recover(
     let prefix = (fenced..=writes.len()).rev().find(|len| {
         let expected = Expected::after(&writes[..*len]);
         let differs = expected.differs(&recovered);
-        let is_it = differs.is_none() && copied(*len, &expected);
-        // Written out only where no other one is it: there are very many.
+        let is_match = differs.is_none() && copied(*len, &expected);
+        // Format the mismatch only if no prefix matches, since this runs very often.
         why = differs.map(|what| (what, expected));
-        is_it
+        is_match
     });
     match prefix {
         Some(prefix) => Ok((store, recovered, prefix)),
         None => {
             let why = why.map_or_else(String::new, |(what, expected)| {
-                format!("; of the shortest {what} differ: expected {expected:?}, found {recovered:?}")
+                format!("; the shortest differs in its {what}: expected {expected:?}, found {recovered:?}")
             });
-            Err(format!("no prefix of {fenced} to {} writes is there{why}", writes.len()))
+            Err(format!("no prefix of {fenced} to {} writes matches{why}", writes.len()))
         }
     }
 }
 
-/// Whether reading by tag finds of these records, all that a color has, those with the tag.
+/// Checks reads by tag against `all`, the records of a color.
 fn check_tags(
     store: &Store<SimDevice>,
     expected: &Expected,
@@ -183,14 +183,9 @@ fn check_tags(
     Ok(())
 }
 
-/// Whether a store holds what it must and nothing else. `trimmed_may_be_there`: the replica
-/// has not told it the trim points yet.
-pub fn check(
-    store: &Store<SimDevice>,
-    expected: &Expected,
-    tiered: bool,
-    trimmed_may_be_there: bool,
-) -> Result<(), String> {
+/// Checks that a store holds exactly the expected records. `allow_trimmed` is for a store that has not been given its
+/// trim points yet.
+pub fn check(store: &Store<SimDevice>, expected: &Expected, tiered: bool, allow_trimmed: bool) -> Result<(), String> {
     let mut count = 0;
     for color in 1..=3 {
         let mut found = Vec::new();
@@ -201,7 +196,7 @@ pub fn check(
         if !found.is_sorted_by(|a, b| a.0 < b.0) {
             return Err("numbers are not in order".to_owned());
         }
-        // A few bounds are enough: there is a check after each of very many crashes.
+        // Try only a few bounds, because this check follows each of very many crashes.
         let at = |place: usize| found.get(place).map(|(number, _)| number.to_raw());
         let middle = at(found.len() / 2);
         let bounds =
@@ -209,11 +204,12 @@ pub fn check(
         for raw in bounds.into_iter().flatten() {
             let upto = SeqNum::from_raw(raw);
             let last = prev(store, Color(color), None, upto).map_err(|error| error.to_string())?;
-            // What is gone may be passed by.
+            // Removed records may be skipped.
             let mut before = found.iter().rev().skip_while(|(number, _)| *number > upto);
-            let is_it =
-                |one: &&(SeqNum, Record)| last.as_ref() == Some(*one) || !expected.is_gone(Color(color), one.0, &one.1);
-            if last.as_ref() != before.find(is_it) {
+            let is_match = |one: &&(SeqNum, Record)| {
+                last.as_ref() == Some(*one) || !expected.is_removed(Color(color), one.0, &one.1)
+            };
+            if last.as_ref() != before.find(is_match) {
                 return Err(format!("the last record of {color} up to {upto} is {last:?}"));
             }
         }
@@ -222,23 +218,23 @@ pub fn check(
             if wanted.map(|wanted| (wanted, wanted.attributes())) != Some((record, record.attributes())) {
                 return Err(format!("{color}/{number} is {record:?} and should be {wanted:?}"));
             }
-            if !trimmed_may_be_there && expected.trimmed(Color(color), *number) {
-                return Err(format!("{color}/{number} is trimmed and there"));
+            if !allow_trimmed && expected.trimmed(Color(color), *number) {
+                return Err(format!("{color}/{number} is trimmed but still readable"));
             }
         }
         for ((c, number), record) in expected.records.range((Color(color), SeqNum::MIN)..=(Color(color), SeqNum::MAX)) {
-            let may_be_gone = || expected.trimmed(*c, *number) || expected.is_gone(*c, *number, record);
-            if !numbers.contains(number) && !may_be_gone() {
+            let may_be_missing = || expected.trimmed(*c, *number) || expected.is_removed(*c, *number, record);
+            if !numbers.contains(number) && !may_be_missing() {
                 return Err(format!("{color}/{number} is lost"));
             }
         }
         check_tags(store, expected, color, &found)?;
     }
     let usage = store.usage();
-    // What was trimmed may be on SSD for a while, and what moved may be in the area too.
+    // Trimmed records may linger in SSD files, and moved ones may also be in the area.
     let counted = if tiered { usage.records + usage.ssd_records >= count } else { usage.records == count };
     if !counted {
-        return Err(format!("{} records are counted, {count} are there", usage.records));
+        return Err(format!("{} records are counted, {count} are readable", usage.records));
     }
     for staged in expected.staged.iter().filter(|staged| !expected.dropped.contains(&staged.token)) {
         match store.read_staged(staged.token).map_err(|error| error.to_string())? {
@@ -249,32 +245,33 @@ pub fn check(
     Ok(())
 }
 
+/// A store on simulated media, driven in step with its model.
 pub struct World {
     pub media: SimMedia,
-    /// Where records move to, if anywhere.
+    /// The folder for SSD files, if any.
     pub folder: Option<SimFolder>,
     now: Time,
     pub options: Options,
     pub store: Store<SimDevice>,
     pub writes: Vec<Write>,
-    /// How many of the writes were covered by a fence that is done.
+    /// The number of writes covered by a completed fence.
     pub fenced: usize,
-    under_way: Option<(FenceId, usize)>,
+    fence_in_flight: Option<(FenceId, usize)>,
     draw: SplitMix,
     seq: u64,
     lsn: Lsn,
-    /// Nothing at or below this may be taken back by a checkpoint that covers less.
+    /// The commit lsn. Entries up to it are never truncated, and no checkpoint covers less.
     committed: Lsn,
     next: BTreeMap<u64, SeqNum>,
     epoch: u32,
     pub full: u64,
     pub freed: u64,
-    /// How often records moved to SSD files.
+    /// The number of moves to SSD files.
     pub moved: u64,
-    /// The color that was copied to last, and the end of what was.
+    /// The color of the last copy, and the end of its numbers.
     copied_upto: Option<(u64, SeqNum)>,
     pub copied: u64,
-    pub taken_back: u64,
+    pub truncated: u64,
 }
 
 impl World {
@@ -282,13 +279,13 @@ impl World {
         Self::over(seed, options, None)
     }
 
-    /// One that has a place for SSD files.
+    /// A world whose store has a folder for SSD files.
     pub fn tiered(seed: u64, options: Options) -> Self {
         Self::over(seed, options, Some(SimFolder::new()))
     }
 
     fn over(seed: u64, options: Options, folder: Option<SimFolder>) -> Self {
-        // The limit is the store's to keep, not the medium's.
+        // Give the medium spare capacity, so that the store must enforce the limit itself.
         let media = SimMedia::new(options.limit_bytes + (1 << 20));
         let (store, recovered) = Self::open(&media, folder.as_ref(), options).unwrap();
         assert_eq!(Expected::default().differs(&recovered), None);
@@ -300,7 +297,7 @@ impl World {
             store,
             writes: Vec::new(),
             fenced: 0,
-            under_way: None,
+            fence_in_flight: None,
             draw: SplitMix(seed),
             seq: 0,
             lsn: Lsn(0),
@@ -312,7 +309,7 @@ impl World {
             moved: 0,
             copied_upto: None,
             copied: 0,
-            taken_back: 0,
+            truncated: 0,
         }
     }
 
@@ -345,7 +342,8 @@ impl World {
         self.draw.draw() % n
     }
 
-    fn did(&mut self, result: Result<(), StoreError>, write: Write) -> Result<bool, String> {
+    /// Adds `write` to the model if it succeeded. Returns `false` if the store was full.
+    fn record_write(&mut self, result: Result<(), StoreError>, write: Write) -> Result<bool, String> {
         match result {
             Ok(()) => {
                 self.writes.push(write);
@@ -362,7 +360,7 @@ impl World {
     fn put(&mut self, body: Body) -> Result<bool, String> {
         let entry = Entry { lsn: self.lsn.next(), epoch: Epoch(self.epoch), body };
         let result = self.store.append(&entry);
-        let done = self.did(result, Write::Entry(entry))?;
+        let done = self.record_write(result, Write::Entry(entry))?;
         if done {
             self.lsn = self.lsn.next();
         }
@@ -394,7 +392,7 @@ impl World {
         };
         let append = Append::new(token(self.seq), Color(color), condition, records).unwrap();
         let result = self.store.stage(&append);
-        self.did(result, Write::Staged(append))
+        self.record_write(result, Write::Staged(append))
     }
 
     pub fn assign(&mut self) -> Result<(), String> {
@@ -406,7 +404,7 @@ impl World {
                 break;
             }
             let place = self.below(staged.len() as u64) as usize;
-            // Mostly the oldest, so that runs of seqs come about.
+            // Mostly pick the oldest, so that runs of consecutive seqs occur.
             let place = if self.below(3) == 0 { place } else { 0 };
             let Staged { token, color, records, .. } = staged.remove(place);
             let epoch = self.epoch;
@@ -452,7 +450,7 @@ impl World {
             self.committed = self.lsn;
             let committed = self.store.commit(self.lsn);
             // A replica also trims when the commit marker does not fit.
-            self.did(committed, Write::Committed(self.lsn))?;
+            self.record_write(committed, Write::Committed(self.lsn))?;
             self.store.trim(Color(color), upto);
         }
         Ok(())
@@ -477,7 +475,7 @@ impl World {
         Ok(())
     }
 
-    /// An append whose condition did not hold is found to be void.
+    /// Makes a random conditional append void.
     pub fn void(&mut self) -> Result<(), String> {
         let is_marked = |token: &Token| {
             let of = |write: &Write| matches!(write, Write::Staged(append) if append.token() == *token && append.condition().is_some());
@@ -513,13 +511,13 @@ impl World {
         Ok(())
     }
 
-    /// Copies records: new ones, or some that are there.
+    /// Copies new records, or with `again` some that the store already has.
     pub fn copy(&mut self, color: u64, count: u64, again: bool) -> Result<bool, String> {
         let mut copy = if again { self.settled(color, count) } else { Vec::new() };
         if copy.is_empty() {
-            // Entries number nothing in epochs that are copied to.
-            let goes_on = self.copied_upto.filter(|(c, end)| *c == color && end.epoch().0 + 1 == self.epoch);
-            let first = goes_on.filter(|_| self.below(2) == 0).map(|(_, end)| end).unwrap_or_else(|| {
+            // Copies use epochs in which no entry assigns numbers.
+            let continued = self.copied_upto.filter(|(c, end)| *c == color && end.epoch().0 + 1 == self.epoch);
+            let first = continued.filter(|_| self.below(2) == 0).map(|(_, end)| end).unwrap_or_else(|| {
                 self.epoch += 2;
                 self.next.clear();
                 SeqNum::first_of(Epoch(self.epoch - 1))
@@ -529,24 +527,24 @@ impl World {
         }
         let (first, records) = (copy[0].0, copy.into_iter().map(|(_, record)| record).collect::<Vec<_>>());
         let result = self.store.copy(Color(color), first, &records);
-        let done = self.did(result, Write::Copied(Color(color), first, records))?;
+        let done = self.record_write(result, Write::Copied(Color(color), first, records))?;
         self.copied += u64::from(done);
         Ok(done)
     }
 
-    /// The first record of a color, if it is there.
+    /// The first record of a color in the model.
     pub fn first(&self, color: u64) -> Option<(SeqNum, Record)> {
         let records = Expected::after(&self.writes).records;
         records.into_iter().find(|((c, _), _)| c.0 == color).map(|((_, number), record)| (number, record))
     }
 
-    /// Writes a record again that is damaged. Returns whether there was room.
+    /// Repairs a record. Returns whether there was space.
     pub fn repair(&mut self, color: u64, number: SeqNum, record: &Record) -> Result<bool, String> {
         let result = self.store.repair(Color(color), number, record).map(|_| ());
-        self.did(result, Write::Repaired(Color(color), number))
+        self.record_write(result, Write::Repaired(Color(color), number))
     }
 
-    /// Some records that cannot be rolled back, their numbers in a row.
+    /// Up to `count` committed records with consecutive numbers.
     fn settled(&mut self, color: u64, count: u64) -> Vec<(SeqNum, Record)> {
         let committed = self.committed;
         let settled = |write: &&Write| !matches!(write, Write::Entry(entry) if entry.lsn > committed);
@@ -566,25 +564,25 @@ impl World {
         run
     }
 
-    /// Takes back a `share`, in percent, of the entries that are not committed: the last of them.
+    /// Truncates the last `share` percent of the uncommitted entries.
     pub fn truncate(&mut self, share: u64) -> Result<(), String> {
-        let go: Vec<Arc<Entry>> = {
+        let uncommitted: Vec<Arc<Entry>> = {
             let entries = standing(&self.writes).into_iter().map(|(_, entry)| entry);
             entries.filter(|entry| entry.lsn > self.committed).cloned().map(Arc::new).collect()
         };
-        let stay = go.len() - (go.len() * share as usize).div_ceil(100);
-        let upto = Lsn(self.lsn.0 - (go.len() - stay) as u64);
-        let result = self.store.truncate(upto, &go[stay..]);
-        // Without entries nothing is written.
-        if stay < go.len() && self.did(result, Write::Truncate(upto))? {
+        let kept = uncommitted.len() - (uncommitted.len() * share as usize).div_ceil(100);
+        let upto = Lsn(self.lsn.0 - (uncommitted.len() - kept) as u64);
+        let result = self.store.truncate(upto, &uncommitted[kept..]);
+        // An empty truncation writes nothing.
+        if kept < uncommitted.len() && self.record_write(result, Write::Truncate(upto))? {
             self.lsn = upto;
-            self.taken_back += (go.len() - stay) as u64;
+            self.truncated += (uncommitted.len() - kept) as u64;
             self.epoch += 1;
             if self.below(2) == 0 {
                 self.next.clear();
                 return Ok(());
             }
-            // The next leaf may give the same numbers to others, within the same epoch.
+            // The next leader may assign the same numbers to other appends, within the same epoch.
             let mut ends = BTreeMap::new();
             for (_, entry) in standing(&self.writes) {
                 match &entry.body {
@@ -604,11 +602,11 @@ impl World {
         Ok(())
     }
 
-    /// A checkpoint far above the last entry, as after copying: all that is there is settled.
+    /// Writes a checkpoint far above the last entry, as at the end of a catch-up. It settles all entries.
     pub fn jump(&mut self) -> Result<(), String> {
         let upto = Lsn(self.lsn.0 + 1 + self.below(50));
         let result = self.store.checkpoint(upto, b"jump");
-        if self.did(result, Write::Checkpoint(upto, b"jump".to_vec()))? {
+        if self.record_write(result, Write::Checkpoint(upto, b"jump".to_vec()))? {
             self.committed = upto;
             self.lsn = upto;
         }
@@ -619,16 +617,16 @@ impl World {
         let n = self.below(1000) as u32;
         let incarnation = Incarnation { position: Position(0), epoch: Epoch(n), uuid: Uuid::from_u128(n.into()) };
         let result = self.store.seal(incarnation);
-        self.did(result, Write::Seal(incarnation)).map(|_| ())
+        self.record_write(result, Write::Seal(incarnation)).map(|_| ())
     }
 
     pub fn checkpoint(&mut self) -> Result<(), String> {
-        // Where nothing above it was taken as committed, any place from there on will do.
+        // A checkpoint may cover any lsn from the commit lsn on.
         let upto = Lsn(self.committed.0 + self.below(self.lsn.0 - self.committed.0 + 1));
         let len = if self.below(4) == 0 { self.options.segment_bytes } else { 200 };
         let state: Vec<u8> = (0..self.below(len)).map(|_| self.draw.draw() as u8).collect();
         let result = self.store.checkpoint(upto, &state);
-        if self.did(result, Write::Checkpoint(upto, state))? {
+        if self.record_write(result, Write::Checkpoint(upto, state))? {
             self.committed = upto;
             let used = self.store.usage().segments;
             self.fence()?;
@@ -639,37 +637,37 @@ impl World {
     }
 
     pub fn fence(&mut self) -> Result<(), String> {
-        self.look();
-        if self.under_way.is_none() {
+        self.poll_fence();
+        if self.fence_in_flight.is_none() {
             let fence = self.store.fence().map_err(|error| error.to_string())?;
-            self.under_way = Some((fence, self.writes.len()));
-            self.look();
+            self.fence_in_flight = Some((fence, self.writes.len()));
+            self.poll_fence();
         }
         Ok(())
     }
 
     pub fn finish_fence(&mut self) {
         self.media.finish_fence();
-        self.look();
+        self.poll_fence();
     }
 
-    fn look(&mut self) {
-        if let Some((fence, count)) = self.under_way
+    fn poll_fence(&mut self) {
+        if let Some((fence, count)) = self.fence_in_flight
             && self.store.fenced().unwrap() >= fence
         {
             self.fenced = count;
-            self.under_way = None;
+            self.fence_in_flight = None;
         }
     }
 
-    /// The machine loses power and comes back.
+    /// Cuts the power and reopens the store.
     pub fn crash(&mut self, fences: Fences) -> Result<(), String> {
         let seed = self.draw.draw();
         let folder = self.folder.as_ref().map(|folder| folder.crash(seed));
         self.reopen(self.media.crash(seed), folder, fences)
     }
 
-    /// The process dies, the machine goes on.
+    /// Restarts the process without a power cut.
     pub fn restart(&mut self, fences: Fences) -> Result<(), String> {
         if self.below(2) == 0 {
             self.finish_fence();
@@ -685,18 +683,18 @@ impl World {
         let (store, recovered, prefix) = recover(&media, folder.as_ref(), self.options, &self.writes, self.fenced)?;
         self.writes.truncate(prefix);
         self.fenced = prefix;
-        self.under_way = None;
+        self.fence_in_flight = None;
         self.media = media;
         self.folder = folder;
         self.store = store;
-        // The model goes on from what is there.
+        // The model continues from the recovered prefix.
         let expected = Expected::after(&self.writes);
         self.lsn = recovered.entries.last().map_or(expected.checkpoint.as_ref().map_or(Lsn(0), |c| c.0), |e| e.lsn);
-        // What was known to be committed is so, as far as it is still there.
+        // Committed entries stay committed, as far as they survived.
         self.committed = self.committed.min(self.lsn);
         self.epoch += 1;
         self.next.clear();
-        // Before the replica has told the trim points again, old numbers may be there, but not wrong ones.
+        // Until the trim points are reapplied, trimmed records may be readable, but wrong ones may not.
         check(&self.store, &expected, self.folder.is_some(), true)?;
         for (color, upto) in &expected.trims {
             self.store.trim(*color, *upto);
@@ -711,16 +709,16 @@ impl World {
         self.check_now()
     }
 
-    /// How many records the store does not have any more though their colors are not trimmed that far.
+    /// The number of records that the store has dropped without a trim of their color.
     pub fn given_up(&self) -> usize {
         let expected = Expected::after(&self.writes);
-        let there =
+        let readable =
             (1..=3).flat_map(|color| read_all(&self.store, color).into_iter().map(move |(n, _)| (Color(color), n)));
-        let there: BTreeSet<(Color, SeqNum)> = there.collect();
+        let readable: BTreeSet<(Color, SeqNum)> = readable.collect();
         expected
             .records
             .keys()
-            .filter(|(color, n)| !expected.trimmed(*color, *n) && !there.contains(&(*color, *n)))
+            .filter(|(color, n)| !expected.trimmed(*color, *n) && !readable.contains(&(*color, *n)))
             .count()
     }
 
@@ -728,7 +726,7 @@ impl World {
         check(&self.store, &Expected::after(&self.writes), self.folder.is_some(), false)
     }
 
-    /// A world that goes on from what a crash left, which must hold the first `fenced` of `writes`.
+    /// A world that continues from a crash image, which must hold the first `fenced` of `writes`.
     pub fn resume(
         seed: u64,
         media: SimMedia,
@@ -751,11 +749,11 @@ impl World {
             store,
             writes: writes.to_vec(),
             fenced,
-            under_way: None,
+            fence_in_flight: None,
             draw: SplitMix(seed),
             seq: writes.iter().fold(0, next_seq),
             lsn: Lsn(0),
-            // Some of what is there may have moved: all of it counts as committed.
+            // Some records may have moved, so treat all entries as committed.
             committed: Lsn(u64::MAX),
             next: BTreeMap::new(),
             epoch: 100,
@@ -764,7 +762,7 @@ impl World {
             moved: 0,
             copied_upto: None,
             copied: 0,
-            taken_back: 0,
+            truncated: 0,
         };
         world.reopen(media, Some(folder), Fences::AtOnce)?;
         Ok(world)
@@ -777,7 +775,7 @@ impl World {
         let payloads: Vec<Vec<u8>> = lens.iter().map(|len| vec![seq as u8 | 1; *len]).collect();
         let append = append(seq, color, &payloads);
         let result = self.store.stage(&append);
-        self.did(result, Write::Staged(append))
+        self.record_write(result, Write::Staged(append))
     }
 
     /// Stages records of these lengths with tags, and with a condition.
@@ -790,10 +788,10 @@ impl World {
         let condition = Some(Condition::Tail(SeqNum::new(Epoch(1), 3)));
         let append = Append::new(token(self.seq), Color(color), condition, records).unwrap();
         let result = self.store.stage(&append);
-        self.did(result, Write::Staged(append))
+        self.record_write(result, Write::Staged(append))
     }
 
-    /// Gives numbers to all that is staged.
+    /// Numbers all staged appends.
     pub fn assign_all(&mut self) -> Result<(), String> {
         let (mut assigns, mut next) = (Vec::new(), self.next.clone());
         for Staged { token, color, records, .. } in self.staged() {

@@ -1,6 +1,5 @@
-//! A small store with something of everything: segments of 4096 bytes, a checkpoint, trimmed numbers, tags, a batch, an
-//! append that waits, a fence, copied records, one that was repaired, entries that were taken back, and an SSD file. The same calls give the same
-//! bytes.
+//! A small, deterministic store that uses every feature: segments of 4096 bytes, a checkpoint, trimmed numbers, tags, a
+//! batch, a staged append, a fence, copied records, a repair, truncated entries, and an SSD file.
 #![allow(dead_code)]
 
 use std::collections::BTreeMap;
@@ -23,7 +22,7 @@ pub const FILE: &str = "0000000001.ssd";
 pub const LIMIT: u64 = 1 << 20;
 pub const COLORS: [u64; 3] = [1, 2, 3];
 
-/// What was ever written: every record by its number, and the entries of the shard log from 1 on.
+/// Everything written: the records by number, and the shard log from lsn 1 on.
 #[derive(Default)]
 pub struct Written {
     pub records: BTreeMap<(Color, SeqNum), Record>,
@@ -44,7 +43,7 @@ pub fn n(counter: u32) -> SeqNum {
     SeqNum::new(Epoch(1), counter)
 }
 
-/// A medium that holds these bytes and no more.
+/// A medium that holds exactly these bytes.
 pub fn media_of(bytes: &[u8]) -> SimMedia {
     let media = SimMedia::new(LIMIT);
     media.device().grow(bytes.len() as u64).unwrap();
@@ -52,7 +51,7 @@ pub fn media_of(bytes: &[u8]) -> SimMedia {
     media
 }
 
-/// Opens it as a replica does: where there is no store, it becomes one of another id.
+/// Opens the store as a replica does. An empty medium is formatted with a different store id.
 pub fn open(media: &SimMedia, folder: &SimFolder) -> Result<(Store<SimDevice>, Recovered), OpenError> {
     let fresh = StoreId(Uuid::from_u128(99));
     let closed = Closed::open(media.device(), "sim".to_owned(), OWNER, fresh, small_options())?;
@@ -116,7 +115,7 @@ impl Builder {
         }
     }
 
-    /// A record is damaged and written again; then its old bytes are as they were, and are never read again.
+    /// Damages and repairs a record. The old bytes are then restored, although they are never read again.
     fn repair(&mut self, media: &SimMedia, color: u64, number: SeqNum) {
         let record = self.written.records[&(Color(color), number)].clone();
         let (bytes, payload) = (media.bytes(), record.payload());
@@ -127,8 +126,8 @@ impl Builder {
         self.fence();
     }
 
-    /// A record gets a number, loses it again, and gets another.
-    fn number_and_take_back(&mut self, color: u64, record: Record) {
+    /// Numbers a record, truncates that entry, and gives the record another number.
+    fn number_and_truncate(&mut self, color: u64, record: Record) {
         let append = self.stage(color, vec![record.clone()], None);
         let assign = |number| Body::Assign(vec![Assign::one(append.token(), Color(color), number, 1)]);
         self.put(assign(n(100)));
@@ -140,7 +139,7 @@ impl Builder {
         self.put(assign(number));
     }
 
-    /// One file, which the store does not hear of any more: what is in it stays in the area too.
+    /// Writes one SSD file. The store never learns the outcome, so the records stay in the area too.
     fn move_some(&mut self) {
         let mut now = Time(0);
         while self.store.usage().ssd_files == 0 {
@@ -187,7 +186,7 @@ pub fn small() -> Small {
     build.append(3, vec![record(b"behind the checkpoint".to_vec(), &[])]);
     build.copy(3, 7, vec![record(b"copied".to_vec(), &[b"tag", b""]), record(Vec::new(), &[])]);
     build.repair(&media, 3, n(0));
-    build.number_and_take_back(3, record(b"numbered twice".to_vec(), &[]));
+    build.number_and_truncate(3, record(b"numbered twice".to_vec(), &[]));
     let (decision, tag) = (token(77), Tag::new("tag").unwrap());
     build.append_if(2, vec![record(b"if".to_vec(), &[])], Some(Condition::Tail(n(9))));
     build.append_if(2, vec![record(Vec::new(), &[b"t"])], Some(Condition::Decided(decision)));

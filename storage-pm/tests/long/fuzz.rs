@@ -1,5 +1,4 @@
-//! Fuzz targets for what comes from the SSD tier's disk: runs a while inside `cargo test`, and as long as one likes under
-//! `cargo bolero test`.
+//! Fuzz targets for the SSD tier's files. They run briefly in `cargo test`, and indefinitely under `cargo bolero test`.
 
 use std::sync::Arc;
 
@@ -18,8 +17,8 @@ fn sample() -> Model {
     model
 }
 
-/// Reads all that a file gives out. `model`: what its records may be.
-fn use_up(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
+/// Exercises every read of a file. With a `model`, checks the records against it.
+fn exercise(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
     let Ok(file) = SsdFile::open(folder, STORE, meta) else { return };
     let file = Arc::new(file);
     let _ = file.verify(&never);
@@ -33,7 +32,7 @@ fn use_up(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
         if let Some(model) = model {
             let wanted = of_color(model, Color(color), SeqNum::MIN, SeqNum::MAX);
             assert!(wanted.starts_with(&found));
-            assert!(read.is_err() || found.len() == wanted.len(), "a record is missing and nobody says so");
+            assert!(read.is_err() || found.len() == wanted.len(), "a record is missing without an error");
         }
     }
     let _ = file.reclaim(&index, &|_| Some(SeqNum::MAX));
@@ -53,12 +52,12 @@ fn an_ssd_file_of_any_bytes() {
             sources: vec![],
             archived: false,
         };
-        use_up(&folder, meta, None);
+        exercise(&folder, meta, None);
     });
 }
 
-/// Checksums stop most of what arbitrary bytes could do, so here they are made right again.
-fn mend(bytes: &mut [u8]) {
+/// Recomputes the checksums, which would otherwise reject almost every mutation.
+fn fix_checksums(bytes: &mut [u8]) {
     use flexlog_protocol::checksum::{crc32c, crc32c_append};
     let len = bytes.len();
     let seed = crc32c_append(crc32c(STORE.0.as_bytes()), &1u64.to_le_bytes());
@@ -85,7 +84,7 @@ fn an_ssd_file_that_was_changed() {
     let tier = open(&folder).unwrap();
     let meta = add(&tier, &model, 1).unwrap();
     let bytes = folder.contents(FILE).unwrap();
-    bolero::check!().with_type::<(Vec<(u32, u8)>, bool)>().for_each(|(changes, mended)| {
+    bolero::check!().with_type::<(Vec<(u32, u8)>, bool)>().for_each(|(changes, fixes_checksums)| {
         let mut bad = bytes.clone();
         for (at, to) in changes {
             // Every other change goes to the indexes and the footer, which are a small part of the file.
@@ -93,20 +92,20 @@ fn an_ssd_file_that_was_changed() {
             let at = if at % 2 == 0 { at / 2 % bad.len() } else { bad.len() - 1 - at / 2 % tail };
             bad[at] = *to;
         }
-        if *mended {
-            mend(&mut bad);
+        if *fixes_checksums {
+            fix_checksums(&mut bad);
         }
         let folder = SimFolder::new();
         folder.put(FILE, &bad);
-        use_up(&folder, meta.clone(), (!mended).then_some(&model));
+        exercise(&folder, meta.clone(), (!fixes_checksums).then_some(&model));
     });
 }
 
 #[test]
 fn a_manifest_of_any_bytes() {
-    bolero::check!().with_type::<(Vec<u8>, bool)>().for_each(|(bytes, mended)| {
+    bolero::check!().with_type::<(Vec<u8>, bool)>().for_each(|(bytes, fixes_checksums)| {
         let mut bytes = bytes.clone();
-        if *mended {
+        if *fixes_checksums {
             bytes.splice(0..0, *b"FLEXLOGM\x01\0\0\0\x01\0\0\0");
             bytes.splice(16..16, *STORE.0.as_bytes());
             let crc = flexlog_protocol::checksum::crc32c(&bytes);

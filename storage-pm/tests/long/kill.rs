@@ -1,12 +1,11 @@
-//! `kill -9` of a process that has a store open and works on it: while it appends, while records move to SSD files, in a
-//! checkpoint, and while it opens the store again.
+//! `kill -9` of a process that works on a store: during an append, a move to SSD files, a checkpoint, and recovery.
 //!
-//! What a process said was durable is in a pipe when it dies. The next one opens the same folder, is told all that was
-//! ever said, and compares: everything is there with the right bytes, nothing is torn, nothing invented, what was trimmed
-//! stays trimmed. Each append, its numbers and its bytes follow from its seq alone, so that the pipe need not carry them.
+//! Each process reports its durable progress through a pipe. The next one opens the same folder, is given that
+//! progress, and checks that every record is present and intact, that nothing is invented, and that trims persist. An
+//! append's color, numbers and bytes are derived from its seq, so the pipe need not carry them.
 //!
-//! A kill leaves the page cache, so this shows the order of writes within a process and not that of the medium; the
-//! simulated devices do that (`store.rs`, `ssd_crash.rs`).
+//! A kill preserves the page cache, so this tests the order of writes within a process, not their order on the medium.
+//! The simulated devices test that (`store.rs`, `ssd_crash.rs`).
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
@@ -27,24 +26,25 @@ use flexlog_storage_pm::ssd::{DirFolder, Folder, Reading, Writing};
 use flexlog_storage_pm::{Closed, Options, Owner, Store};
 use uuid::Uuid;
 
-/// Kills on each medium, at least, and of each class.
+/// The minimum number of kills on each medium.
 const KILLS: usize = 100;
-const OF_EACH: usize = 20;
-/// Kills after which it is given up to meet each class often enough.
-const MOST: usize = 1000;
+/// The minimum number of kills of each class.
+const KILLS_PER_CLASS: usize = 20;
+/// The number of kills after which the test gives up on reaching those minimums.
+const MAX_KILLS: usize = 1000;
 const COLORS: u64 = 3;
 const SEGMENT: u64 = 64 << 10;
 const SEGMENTS: u64 = 16;
 
-/// Set in the processes that are killed: the folder.
+/// The store's folder. Set only in the child processes.
 const FOLDER: &str = "FLEXLOG_KILL_FOLDER";
-/// What was said to be durable before.
-const TOLD: &str = "FLEXLOG_KILL_TOLD";
-/// What the process is to do more of than of other things.
+/// The durable progress that earlier processes reported.
+const PROGRESS: &str = "FLEXLOG_KILL_TOLD";
+/// The class of work that the process should favor.
 const CLASS: &str = "FLEXLOG_KILL_CLASS";
 const SEED: &str = "FLEXLOG_KILL_SEED";
 
-/// Where a kill may find the process.
+/// The activity during which a process is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Class {
     Append,
@@ -61,7 +61,7 @@ impl Class {
     }
 }
 
-// What follows from a seq.
+// The contents of an append are derived from its seq.
 
 fn color_of(seq: u64) -> u64 {
     1 + seq % COLORS
@@ -95,17 +95,17 @@ fn number(counter: u32) -> SeqNum {
     SeqNum::first_of(Epoch(1)).plus(counter).unwrap()
 }
 
-/// What is said to be durable: appends up to one seq, those with numbers up to another, the log up to an lsn, and for
-/// each color how many of its first numbers were trimmed.
+/// A process's progress: the last staged seq, the last numbered seq, the last lsn, and each color's count of trimmed
+/// numbers.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Told {
+struct Progress {
     staged: u64,
     assigned: u64,
     lsn: u64,
     trimmed: [u32; COLORS as usize],
 }
 
-impl Told {
+impl Progress {
     fn line(&self) -> String {
         let [a, b, c] = self.trimmed;
         format!("{} {} {} {a} {b} {c}", self.staged, self.assigned, self.lsn)
@@ -119,20 +119,20 @@ impl Told {
     }
 }
 
-/// Says a line to the parent, all of it or none.
-fn say(line: &str) {
-    // Not `print!`, which the test harness keeps to itself.
+/// Sends a line to the parent atomically.
+fn report(line: &str) {
+    // The test harness would capture `print!`.
     io::stdout().lock().write_all(format!("@{line}\n").as_bytes()).unwrap();
 }
 
-/// The folder of SSD files, which says when a file is begun.
+/// A folder of SSD files that reports the start of each move.
 #[derive(Debug)]
-struct Telling {
+struct ReportingFolder {
     folder: DirFolder,
     moving: Arc<AtomicBool>,
 }
 
-impl Folder for Telling {
+impl Folder for ReportingFolder {
     fn describe(&self) -> String {
         self.folder.describe()
     }
@@ -144,7 +144,7 @@ impl Folder for Telling {
     fn create(&self, name: &str) -> io::Result<Box<dyn Writing>> {
         if name.ends_with(".ssd.tmp") {
             self.moving.store(true, Ordering::Release);
-            say("begin move");
+            report("begin move");
         }
         self.folder.create(name)
     }
@@ -170,21 +170,21 @@ impl Folder for Telling {
 struct Worker {
     store: Store<AnyDevice>,
     draw: SplitMix,
-    /// What it did; what of that is durable was said.
-    done: Told,
+    /// The progress so far, which is reported once it is durable.
+    done: Progress,
     /// The next number of each color.
     next: [u32; COLORS as usize],
     now: Time,
     work: SyncSender<Background>,
     ended: Receiver<()>,
     working: bool,
-    /// How often there was no room since there was some.
+    /// The number of consecutive appends refused for lack of space.
     refused: u32,
 }
 
 impl Worker {
-    /// Opens the store, and compares what it holds with all that was ever said.
-    fn open(folder: &Path, told: Told, seed: u64) -> Self {
+    /// Opens the store, and checks it against the reported progress.
+    fn open(folder: &Path, reported: Progress, seed: u64) -> Self {
         let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
         let options = Options {
             segment_bytes: SEGMENT,
@@ -195,40 +195,40 @@ impl Worker {
             ..Options::default()
         };
         let moving = Arc::new(AtomicBool::new(false));
-        let ssd = Telling { folder: DirFolder::new(folder.join("ssd")), moving: Arc::clone(&moving) };
-        say("begin recovery");
+        let ssd = ReportingFolder { folder: DirFolder::new(folder.join("ssd")), moving: Arc::clone(&moving) };
+        report("begin recovery");
         let store = StoreId(Uuid::from_u128(3));
         let closed = Closed::open_folder(&folder.join("replica"), None, owner, store, options).unwrap();
         let nonce = Uuid::from_u128(u128::from(seed) + 1);
         let (store, recovered) = closed.with_ssd(Arc::new(ssd)).open_alone(nonce).unwrap();
-        say("end recovery");
+        report("end recovery");
 
         let (work, jobs) = sync_channel::<Background>(1);
-        let (tell, ended) = sync_channel(1);
+        let (sender, ended) = sync_channel(1);
         std::thread::spawn(move || {
             for job in jobs {
                 job();
                 if moving.swap(false, Ordering::AcqRel) {
-                    say("end move");
+                    report("end move");
                 }
-                tell.send(()).unwrap();
+                sender.send(()).unwrap();
             }
         });
-        let (draw, done) = (SplitMix(seed), Told::default());
+        let (draw, done) = (SplitMix(seed), Progress::default());
         let mut worker =
             Self { store, draw, done, next: [0; 3], now: Time(0), work, ended, working: false, refused: 0 };
         worker.replay(&recovered);
-        worker.compare(&recovered, told);
+        worker.compare(&recovered, reported);
         worker
     }
 
-    /// Takes over what the store recovered.
+    /// Rebuilds the worker's state from the recovered log.
     fn replay(&mut self, recovered: &Recovered) {
         if let Some((upto, state)) = &recovered.checkpoint {
             let text = std::str::from_utf8(state).unwrap();
-            let (told, filling) = text.split_once('\n').unwrap();
+            let (reported, filling) = text.split_once('\n').unwrap();
             assert!(filling.bytes().all(|byte| byte == b'.'), "the filling of a checkpoint");
-            self.done = Told::parse(told);
+            self.done = Progress::parse(reported);
             assert_eq!(self.done.lsn, upto.0);
         }
         for entry in &recovered.entries {
@@ -258,12 +258,12 @@ impl Worker {
         }
     }
 
-    fn compare(&mut self, recovered: &Recovered, told: Told) {
+    fn compare(&mut self, recovered: &Recovered, reported: Progress) {
         let done = self.done;
-        let kept = done.staged >= told.staged && done.assigned >= told.assigned && done.lsn >= told.lsn;
-        assert!(kept, "said: {told:?}, found: {done:?}");
-        let trimmed = done.trimmed.iter().zip(told.trimmed).all(|(done, told)| *done >= told);
-        assert!(trimmed, "a trim was taken back: said: {told:?}, found: {done:?}");
+        let kept = done.staged >= reported.staged && done.assigned >= reported.assigned && done.lsn >= reported.lsn;
+        assert!(kept, "reported: {reported:?}, found: {done:?}");
+        let trimmed = done.trimmed.iter().zip(reported.trimmed).all(|(done, reported)| *done >= reported);
+        assert!(trimmed, "a trim was lost: reported: {reported:?}, found: {done:?}");
 
         let mut waiting: Vec<u64> = recovered.staged.iter().map(|staged| staged.token.seq).collect();
         waiting.sort_unstable();
@@ -298,11 +298,11 @@ impl Worker {
         self.draw.draw() % n
     }
 
-    /// Makes durable what was done, and says so.
+    /// Makes the progress durable, and reports it.
     fn fence(&mut self) {
         let fence = self.store.fence().unwrap();
         self.store.wait(fence).unwrap();
-        say(&format!("durable {}", self.done.line()));
+        report(&format!("durable {}", self.done.line()));
     }
 
     fn entry(&mut self, body: Body) {
@@ -320,14 +320,14 @@ impl Worker {
             Err(StoreError::Full { .. }) => {
                 self.refused += 1;
                 assert!(self.refused < 10_000, "there is no room, and never will be: {:?}", self.store.usage());
-                self.make_room();
+                self.free_space();
             }
             Err(error) => panic!("{error}"),
         }
     }
 
-    /// There is no room until what is on the move is gone.
-    fn make_room(&mut self) {
+    /// Frees space by numbering appends, checkpointing, and waiting for the running move.
+    fn free_space(&mut self) {
         self.assign();
         self.fence();
         if self.store.checkpoint_wanted() {
@@ -356,7 +356,7 @@ impl Worker {
         }
     }
 
-    /// So that what there is to compare stays small.
+    /// Trims a color, to keep the comparison small.
     fn trim(&mut self) {
         let color = self.below(COLORS);
         let upto = self.next[color as usize].saturating_sub(500 + self.below(1000) as u32);
@@ -364,18 +364,18 @@ impl Worker {
             let (color_id, last) = (Color(color + 1), number(upto - 1));
             self.entry(Body::Trim { color: color_id, upto: last });
             self.fence();
-            // Said only after that: the entry is durable, and so the trim is.
+            // Count the trim only now that its entry is durable.
             self.done.trimmed[color as usize] = upto;
             self.store.trim(color_id, last);
-            say(&format!("durable {}", self.done.line()));
+            report(&format!("durable {}", self.done.line()));
         }
     }
 
     fn checkpoint(&mut self, filling: u64) {
-        // What it says is to be committed.
+        // The checkpoint's state must be committed.
         self.fence();
         let state = format!("{}\n{:.<2$}", self.done.line(), "", filling as usize);
-        say("begin checkpoint");
+        report("begin checkpoint");
         match self.store.checkpoint(Lsn(self.done.lsn), state.as_bytes()) {
             Ok(()) => {
                 let fence = self.store.fence().unwrap();
@@ -384,7 +384,7 @@ impl Worker {
             Err(StoreError::Full { .. }) => {}
             Err(error) => panic!("{error}"),
         }
-        say("end checkpoint");
+        report("end checkpoint");
     }
 
     fn background(&mut self) {
@@ -411,17 +411,17 @@ impl Worker {
             if self.below(10) == 0 {
                 self.trim();
             }
-            let often = if class == Class::Checkpoint { 1 } else { 60 };
+            let interval = if class == Class::Checkpoint { 1 } else { 60 };
             // A checkpoint that the store did not ask for must not take the space kept for one that it does.
             let usage = self.store.usage();
-            let room = usage.used_bytes + 6 * SEGMENT <= SEGMENTS * SEGMENT;
-            if self.store.checkpoint_wanted() || room && self.below(often) == 0 {
-                // The space that is kept is for one about as long as the last.
-                let filling = if room { self.below(SEGMENT / 2) } else { 100 };
+            let has_space = usage.used_bytes + 6 * SEGMENT <= SEGMENTS * SEGMENT;
+            if self.store.checkpoint_wanted() || has_space && self.below(interval) == 0 {
+                // The store reserves space for a checkpoint about as large as the last.
+                let filling = if has_space { self.below(SEGMENT / 2) } else { 100 };
                 self.checkpoint(filling);
             }
             if self.below(20) == 0 {
-                // Trimmed space is given back once a second.
+                // Trimmed space is reclaimed once a second.
                 self.now = self.now.after(1_000_001);
             }
             self.background();
@@ -429,46 +429,46 @@ impl Worker {
     }
 }
 
-/// Not a test by itself: what the killed processes run.
+/// The entry point of the child processes. Does nothing when run as a test.
 #[test]
 fn child() {
     let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let told = Told::parse(&std::env::var(TOLD).unwrap());
+    let reported = Progress::parse(&std::env::var(PROGRESS).unwrap());
     let class = std::env::var(CLASS).unwrap();
     let class = CLASSES.into_iter().find(|known| known.name() == class).unwrap();
-    let worker = Worker::open(Path::new(&folder), told, std::env::var(SEED).unwrap().parse().unwrap());
-    say("compared");
+    let worker = Worker::open(Path::new(&folder), reported, std::env::var(SEED).unwrap().parse().unwrap());
+    report("compared");
     worker.run(class);
 }
 
 /// The parent's side of one process.
-struct Victim {
+struct ChildProcess {
     process: Child,
     lines: io::Lines<BufReader<ChildStdout>>,
-    told: Told,
-    /// What it was in the middle of when it said its last line.
+    reported: Progress,
+    /// The activities that were in progress at its last line.
     within: Vec<String>,
     compared: bool,
 }
 
-impl Victim {
-    fn start(folder: &Path, told: Told, class: Class, seed: u64) -> Self {
+impl ChildProcess {
+    fn start(folder: &Path, reported: Progress, class: Class, seed: u64) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "kill::child", "--nocapture", "--test-threads", "1"]).stdout(Stdio::piped());
-        command.env(FOLDER, folder).env(TOLD, told.line()).env(CLASS, class.name()).env(SEED, seed.to_string());
+        command.env(FOLDER, folder).env(PROGRESS, reported.line()).env(CLASS, class.name()).env(SEED, seed.to_string());
         let mut process = command.spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        Self { process, lines, told, within: Vec::new(), compared: false }
+        Self { process, lines, reported, within: Vec::new(), compared: false }
     }
 
-    /// Takes in one line; `None` at the end.
+    /// Processes one line. Returns `None` at the end of the output.
     fn next(&mut self) -> Option<String> {
         loop {
             let line = self.lines.next()?.unwrap();
-            // What the test harness says has no mark.
+            // Lines of the test harness have no marker.
             let Some((_, line)) = line.split_once('@') else { continue };
             match line.split_once(' ') {
-                Some(("durable", told)) => self.told = Told::parse(told),
+                Some(("durable", reported)) => self.reported = Progress::parse(reported),
                 Some(("begin", what)) => self.within.push(what.to_owned()),
                 Some(("end", what)) => self.within.retain(|within| within != what),
                 _ => self.compared |= line == "compared",
@@ -486,33 +486,36 @@ impl Victim {
         panic!("the process ended before it said `{wanted}`: {}", self.process.wait().unwrap());
     }
 
-    /// `kill -9`; gives what it was in the middle of.
-    fn kill(mut self) -> (Told, Option<Class>) {
+    /// Kills the process. Returns its reported progress and the activity that was interrupted.
+    fn kill(mut self) -> (Progress, Option<Class>) {
         self.process.kill().unwrap();
         let status = self.process.wait().unwrap();
         while self.next().is_some() {}
         assert_eq!(status.code(), None, "the process ended by itself, with {status}");
         let within = |class: Class| self.within.iter().any(|within| within == class.name());
         let found = [Class::Recovery, Class::Move, Class::Checkpoint].into_iter().find(|class| within(*class));
-        (self.told, found.or(self.compared.then_some(Class::Append)))
+        (self.reported, found.or(self.compared.then_some(Class::Append)))
     }
 }
 
-/// Kills processes that work on the store in `folder`, until each class was met often enough and something was trimmed.
+/// Kills processes that work on the store in `folder`, until each class was hit often enough and something was trimmed.
 fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
     std::fs::create_dir(folder.join("ssd")).unwrap();
     std::fs::create_dir(folder.join("replica")).unwrap();
     assert_eq!(flexlog_storage_pm::device::device_for(&folder.join("replica")).unwrap(), kind);
     let mut draw = SplitMix(seed);
-    let (mut told, mut met, mut elsewhere) = (Told::default(), [0; CLASSES.len()], 0);
+    let (mut reported, mut hits, mut elsewhere) = (Progress::default(), [0; CLASSES.len()], 0);
     for kill in 0.. {
         // On a busy disk the processes append little before they die, and a color is trimmed only once it is long.
-        if kill >= KILLS && met.iter().all(|met| *met >= OF_EACH) && told.trimmed.iter().any(|trimmed| *trimmed > 0) {
+        if kill >= KILLS
+            && hits.iter().all(|hits| *hits >= KILLS_PER_CLASS)
+            && reported.trimmed.iter().any(|trimmed| *trimmed > 0)
+        {
             break;
         }
-        assert!(kill < MOST, "{medium}: {kill} kills, and only {met:?} of {CLASSES:?}, or no trim: {told:?}");
-        let class = CLASSES.into_iter().min_by_key(|class| met[*class as usize]).unwrap();
-        let mut victim = Victim::start(folder, told, class, draw.draw());
+        assert!(kill < MAX_KILLS, "{medium}: {kill} kills, and only {hits:?} of {CLASSES:?}, or no trim: {reported:?}");
+        let class = CLASSES.into_iter().min_by_key(|class| hits[*class as usize]).unwrap();
+        let mut child_process = ChildProcess::start(folder, reported, class, draw.draw());
         // The longest delay, as a power of 2 of a microsecond.
         let longest = match class {
             Class::Recovery => 14,
@@ -520,31 +523,31 @@ fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
             Class::Append => 15,
         };
         match class {
-            Class::Append => victim.wait_for("compared"),
-            Class::Recovery => victim.wait_for("begin recovery"),
+            Class::Append => child_process.wait_for("compared"),
+            Class::Recovery => child_process.wait_for("begin recovery"),
             Class::Move | Class::Checkpoint => {
-                victim.wait_for("compared");
+                child_process.wait_for("compared");
                 for _ in 0..1 + draw.draw() % 3 {
-                    victim.wait_for(&format!("begin {}", class.name()));
+                    child_process.wait_for(&format!("begin {}", class.name()));
                 }
             }
         }
         let bits = draw.draw() % (longest + 1);
         std::thread::sleep(Duration::from_micros(draw.draw() % (1 << bits)));
         let found;
-        (told, found) = victim.kill();
+        (reported, found) = child_process.kill();
         match found {
-            Some(class) => met[class as usize] += 1,
+            Some(class) => hits[class as usize] += 1,
             None => elsewhere += 1,
         }
     }
-    // Once more, to its end: what the last one left is whole too.
-    let mut last = Victim::start(folder, told, Class::Append, draw.draw());
+    // Run one more process, to check what the last kill left.
+    let mut last = ChildProcess::start(folder, reported, Class::Append, draw.draw());
     last.wait_for("compared");
     last.kill();
-    let each: Vec<String> = CLASSES.iter().map(|class| format!("{} {}", met[*class as usize], class.name())).collect();
-    let said = format!("kills on {medium}: {}, {elsewhere} elsewhere; at the end {told:?}\n", each.join(", "));
-    io::stderr().write_all(said.as_bytes()).unwrap();
+    let each: Vec<String> = CLASSES.iter().map(|class| format!("{} {}", hits[*class as usize], class.name())).collect();
+    let summary = format!("kills on {medium}: {}, {elsewhere} elsewhere; at the end {reported:?}\n", each.join(", "));
+    io::stderr().write_all(summary.as_bytes()).unwrap();
 }
 
 #[test]

@@ -18,32 +18,32 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const LIMIT: u64 = 8 << 20;
 
-/// Set in processes that run one of these tests for another, whose environment must not be changed.
+/// Set in child processes, which run tests that need their own environment or limits.
 const CHILD: &str = "FLEXLOG_DEVICES_CHILD";
-/// What libpmem2 is told to believe of the memory; in children that run the suite on the pmem2 device.
+/// Overrides the granularity that libpmem2 detects. Set in children that run the suite on the pmem2 device.
 const FORCE_GRANULARITY: &str = "PMEM2_FORCE_GRANULARITY";
 
 fn is_child() -> bool {
     std::env::var_os(CHILD).is_some()
 }
 
-/// Runs these tests, and no others, in a process of their own, in which they are to pass.
+/// Runs exactly these tests in a child process, and asserts that they pass.
 fn passes_in_child(tests: &[&str], variables: &[(&str, &str)]) {
-    // A write beyond a limit then returns an error, and does not end the process.
+    // Ignore SIGXFSZ, so that a write beyond the file size limit returns an error.
     let mut child = Command::new("sh");
     child.args(["-c", "trap '' XFSZ; exec \"$0\" --exact \"$@\""]).arg(std::env::current_exe().unwrap());
     child.args(tests.iter().map(|test| format!("devices::{test}")));
     child.env_remove(FORCE_GRANULARITY).env_remove("FLEXLOG_FLUSH").env(CHILD, "1").envs(variables.iter().copied());
     let Output { status, stdout, stderr } = child.output().unwrap();
-    let said = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);
-    assert!(status.success(), "{variables:?}: {said}");
-    assert!(said.contains(&format!("{} passed", tests.len())), "{variables:?}: {said}");
+    let output = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);
+    assert!(status.success(), "{variables:?}: {output}");
+    assert!(output.contains(&format!("{} passed", tests.len())), "{variables:?}: {output}");
 }
 
-/// Opens the device, the same one each time.
+/// Opens the same device at each call.
 type Open = Box<dyn FnMut() -> Box<dyn Device>>;
 
-/// A folder in memory, or `None` where this machine has none.
+/// A folder on tmpfs, or `None` if this machine has none.
 fn memory_folder() -> Option<tempfile::TempDir> {
     let folder = tempfile::tempdir_in("/dev/shm").ok()?;
     (device_for(folder.path()).unwrap() == DeviceKind::Mmap).then_some(folder)
@@ -53,9 +53,9 @@ fn memory_folder() -> Option<tempfile::TempDir> {
 #[cfg(feature = "pmem2")]
 const SUITE: [&str; 4] = [
     "it_starts_empty_and_grows_with_zeros",
-    "what_is_beyond_the_end_is_refused_and_changes_nothing",
+    "access_beyond_the_end_is_refused_and_changes_nothing",
     "fences_count_up_and_are_done_when_waited_for",
-    "what_was_written_is_read_at_once_during_a_fence_and_after_reopening",
+    "writes_are_readable_at_once_during_a_fence_and_after_reopening",
 ];
 
 fn with_each(test: impl Fn(&str, Open)) {
@@ -109,7 +109,7 @@ fn it_starts_empty_and_grows_with_zeros() {
 }
 
 #[test]
-fn what_is_beyond_the_end_is_refused_and_changes_nothing() {
+fn access_beyond_the_end_is_refused_and_changes_nothing() {
     with_each(|name, mut open| {
         let mut device = open();
         device.grow(4096).unwrap();
@@ -141,12 +141,12 @@ fn fences_count_up_and_are_done_when_waited_for() {
         }
         drop(device);
         let expected = if name == "file" { 20 } else { 0 };
-        assert_eq!(woken.load(Ordering::SeqCst), expected, "{name}: called for those that were done later");
+        assert_eq!(woken.load(Ordering::SeqCst), expected, "{name}: only asynchronous fences call the listener");
     });
 }
 
 #[test]
-fn what_was_written_is_read_at_once_during_a_fence_and_after_reopening() {
+fn writes_are_readable_at_once_during_a_fence_and_after_reopening() {
     with_each(|name, mut open| {
         let mut device = open();
         device.grow(LIMIT).unwrap();
@@ -155,7 +155,7 @@ fn what_was_written_is_read_at_once_during_a_fence_and_after_reopening() {
         let mut at = 0;
         let mut last = FenceId(0);
         for step in 0..3000_u64 {
-            // Mostly forward as a log does, over the padding of the last write; now and then somewhere else.
+            // Mostly write forward like a log, overlapping the last write's padding; sometimes jump elsewhere.
             at = match draw.draw() % 8 {
                 0 => draw.draw() % (LIMIT - 70_000),
                 1..=2 => at / 64 * 64 + draw.draw() % 64,
@@ -169,7 +169,7 @@ fn what_was_written_is_read_at_once_during_a_fence_and_after_reopening() {
                 })
                 .collect();
             if draw.draw().is_multiple_of(2) {
-                // To the end of a line, as a log writes.
+                // Pad to the end of a line, as the log does.
                 let end = at + parts.concat().len() as u64;
                 parts.push(vec![step as u8; (end.next_multiple_of(64) - end) as usize]);
             }
@@ -234,7 +234,7 @@ fn a_failed_fence_is_final() {
     assert!(device.write(0, &[b"x"]).is_err());
 }
 
-/// Lets this process's files be so long and no longer.
+/// Limits the size of the files that this process writes.
 fn limit_files(bytes: u64) {
     let Rlimit { maximum, .. } = getrlimit(Resource::Fsize);
     setrlimit(Resource::Fsize, Rlimit { current: Some(bytes), maximum }).unwrap();
@@ -258,7 +258,7 @@ fn the_file_device_reports_the_disks_error_for_good() {
     let error = device.wait(fence).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FileTooLarge, "{error}");
     assert!(error.to_string().contains(&path.display().to_string()), "{error}");
-    // It stays so when the medium is well again.
+    // The error persists after the medium recovers.
     limit_files(LIMIT);
     device.write(0, &[b"more"]).unwrap();
     for refused in [device.fenced().map(drop), device.fence().map(drop), device.wait(FenceId(1))] {
@@ -304,15 +304,15 @@ fn the_environment_says_how_mmap_writes_back() {
         let run = |asked| {
             passes_in_child(&["the_environment_says_how_mmap_writes_back"], &[("FLEXLOG_FLUSH", asked)]);
         };
-        for way in [Flush::Clwb, Flush::ClflushOpt, Flush::Clflush, Flush::Msync] {
-            run(way.name());
+        for method in [Flush::Clwb, Flush::ClflushOpt, Flush::Clflush, Flush::Msync] {
+            run(method.name());
         }
         return run("sfence");
     }
     let asked = std::env::var("FLEXLOG_FLUSH").unwrap();
     let folder = memory_folder().unwrap();
     let opened = MmapDevice::open(&folder.path().join("area"), Mapping { limit: LIMIT, prefault: false });
-    if Flush::here().iter().any(|way| way.name() == asked) {
+    if Flush::here().iter().any(|method| method.name() == asked) {
         assert!(opened.unwrap().describe().contains(&format!(", {asked} ")));
     } else {
         let error = opened.unwrap_err().to_string();
@@ -352,7 +352,7 @@ fn pmem2_refuses_what_would_need_msync_by_name() {
     if !is_child() {
         let name = "pmem2_refuses_what_would_need_msync_by_name";
         passes_in_child(&[name], &[(FORCE_GRANULARITY, "PAGE")]);
-        // No disk and no tmpfs is persistent memory, so this is what libpmem2 finds by itself too.
+        // Neither a disk nor tmpfs is persistent memory, so libpmem2 also detects this by itself.
         return passes_in_child(&[name], &[]);
     }
     let (disk, memory) = (tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap(), memory_folder().unwrap());
@@ -367,14 +367,14 @@ fn pmem2_refuses_what_would_need_msync_by_name() {
             let text = error.to_string();
             assert!(text.starts_with(&path.display().to_string()), "{text}");
             assert!(text.contains("PAGE") && text.contains("file device"), "{text}");
-            assert_eq!(path.metadata().ok().map(|file| file.len() as usize), left, "it is as it was");
+            assert_eq!(path.metadata().ok().map(|file| file.len() as usize), left, "the file is unchanged");
         }
     }
 }
 
 #[cfg(feature = "pmem2")]
 #[test]
-fn pmem2_refuses_what_is_no_memory() {
+fn pmem2_refuses_other_special_files() {
     let error = Pmem2Device::open(Path::new("/dev/null")).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
     assert!(error.to_string().starts_with("/dev/null: "), "{error}");
@@ -382,7 +382,7 @@ fn pmem2_refuses_what_is_no_memory() {
 }
 
 #[test]
-fn the_folder_says_which_device() {
+fn the_device_is_chosen_by_file_system() {
     let folder = memory_folder().unwrap();
     assert_eq!(device_for(folder.path()).unwrap(), DeviceKind::Mmap);
     let device =

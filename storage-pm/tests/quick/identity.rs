@@ -1,4 +1,4 @@
-//! Whose store it is, and the two-step opening.
+//! A store's identity, and the steps of an opening.
 
 use crate::common::{OWNER, STORE, append, open, options, token};
 use flexlog_protocol::media::LogStore;
@@ -23,7 +23,7 @@ fn closed(media: &SimMedia) -> Closed<SimDevice> {
 }
 
 #[test]
-fn each_step_is_durable_and_an_opening_goes_on_where_it_stopped() {
+fn each_step_is_durable_and_an_opening_resumes_where_it_stopped() {
     let media = SimMedia::new(1 << 20);
     let fresh = closed(&media);
     assert_eq!((fresh.mark(), fresh.identity().id), (Mark::Opened { n: 0, nonce: None }, STORE));
@@ -31,7 +31,7 @@ fn each_step_is_durable_and_an_opening_goes_on_where_it_stopped() {
     assert_eq!((intended.nonce(), intended.identity().opened), (A, 0));
     drop(intended);
 
-    // Stopped after the first step: the same nonce, whatever is offered.
+    // After a crash following the first step, the opening keeps its nonce and ignores the new one.
     let media = media.crash(1);
     assert_eq!(closed(&media).mark(), Mark::Intent { n: 0, nonce: A });
     let intended = closed(&media).intend(B).unwrap();
@@ -40,7 +40,7 @@ fn each_step_is_durable_and_an_opening_goes_on_where_it_stopped() {
     assert_eq!((advanced.nonce(), advanced.identity().opened), (A, 1));
     drop(advanced);
 
-    // Stopped after the second: counted, and the nonce is still told; then a new opening.
+    // After a crash following the second step, the opening is counted and its nonce is reported. A new one follows.
     let media = media.crash(2);
     assert_eq!(closed(&media).mark(), Mark::Opened { n: 1, nonce: Some(A) });
     let advanced = closed(&media).intend(B).unwrap().advance().unwrap();
@@ -57,15 +57,14 @@ fn each_step_is_durable_and_an_opening_goes_on_where_it_stopped() {
     assert_eq!(closed(&media).identity().opened, 3);
 }
 
-/// A power cut within a step leaves the state before it or after it.
 #[test]
-fn an_opening_that_is_taken_back_is_not_counted_and_nothing_is_lost() {
+fn a_retracted_opening_is_not_counted_and_loses_nothing() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = closed(&media).open_alone(A).unwrap();
     store.stage(&append(1, 1, &[vec![1]])).unwrap();
     store.fence().unwrap();
     drop(store);
-    // Twice, as when the reason for it is still there.
+    // Retract twice, as when the cause persists.
     for seed in [1, 2] {
         let (store, recovered) = closed(&media).open_alone(B).unwrap();
         assert_eq!(recovered.staged[0].token, token(1));
@@ -76,6 +75,7 @@ fn an_opening_that_is_taken_back_is_not_counted_and_nothing_is_lost() {
     assert_eq!((recovered.staged.len(), closed(&media).mark()), (1, Mark::Opened { n: 2, nonce: Some(B) }));
 }
 
+/// A power cut within a step leaves the state before it or after it.
 #[test]
 fn a_torn_step_did_not_happen() {
     use flexlog_storage_pm::device::Fences;
@@ -96,7 +96,7 @@ fn a_torn_step_did_not_happen() {
             if step == 1 {
                 drop(closed(&media).intend(B).unwrap());
             }
-            // The fence of the step lies, so its write may be lost or torn.
+            // The step's fence does nothing, so its write may be lost or torn.
             let opened = closed(&media);
             media.set_fences(Fences::Lying);
             run(opened);
@@ -138,7 +138,7 @@ fn another_owner_is_refused_by_name() {
 }
 
 #[test]
-fn what_is_no_store_or_damaged_is_left_as_it_is() {
+fn a_foreign_or_damaged_area_is_left_unchanged() {
     let refused = |damage: &[(u64, &[u8])]| {
         let media = SimMedia::new(1 << 20);
         drop(closed(&media).intend(A).unwrap());
@@ -150,14 +150,14 @@ fn what_is_no_store_or_damaged_is_left_as_it_is() {
         assert!(media.bytes() == before, "{error}");
         error
     };
-    // Bytes that went bad where the version is are damage, and no newer version.
+    // A corrupted version field is damage, not a newer version.
     assert!(matches!(refused(&[(8, &[6]), (4096 + 8, &[6])]), OpenError::Corrupt { .. }));
     assert!(matches!(refused(&[(0, b"PNG"), (4096, b"PNG")]), OpenError::NotAStore { .. }));
     assert!(matches!(refused(&[(40, b"x"), (4096 + 40, b"x")]), OpenError::Corrupt { .. }));
 }
 
 #[test]
-fn one_damaged_copy_is_no_harm() {
+fn one_damaged_superblock_copy_is_harmless() {
     for copy in [0, 4096] {
         let media = SimMedia::new(1 << 20);
         let (mut store, _) = open(&media, options(4096, 8)).unwrap();
@@ -171,7 +171,7 @@ fn one_damaged_copy_is_no_harm() {
     }
 }
 
-/// A superblock that went back would give out generations a second time.
+/// A superblock that was rolled back would reuse generations.
 #[test]
 fn a_superblock_older_than_the_log_is_corrupt() {
     let media = SimMedia::new(1 << 20);
@@ -187,7 +187,7 @@ fn a_superblock_older_than_the_log_is_corrupt() {
 }
 
 #[test]
-fn options_that_make_no_store_are_refused() {
+fn invalid_options_are_refused() {
     for (segment_bytes, limit_bytes) in
         [(0, 1 << 20), (4000, 1 << 20), (5000, 1 << 20), (1 << 31, 1 << 40), (8192, 8192)]
     {

@@ -1,4 +1,4 @@
-//! What an inspection of a store reports, and the bytes of the formats.
+//! Inspection reports, golden files and format versions.
 
 use crate::small::{COLORS, FILE, Small, look, media_of, n, open, small};
 use flexlog_protocol::checksum::crc32c;
@@ -9,7 +9,7 @@ use flexlog_storage_pm::inspect::{Depth, KINDS, SegmentState, examine, list_entr
 use flexlog_storage_pm::ssd::{Refusal, SimFolder, SsdError};
 
 #[test]
-fn a_sound_store_has_no_faults_and_all_of_it_is_told() {
+fn a_sound_store_is_reported_completely_and_without_faults() {
     let Small { media, folder, written } = small();
     let report = look(&media, &folder);
     assert_eq!(report.findings, vec![], "{report:#?}");
@@ -28,18 +28,18 @@ fn a_sound_store_has_no_faults_and_all_of_it_is_told() {
     live.iter().for_each(|segment| kinds.iter_mut().zip(segment.entries).for_each(|(sum, count)| *sum += count));
     assert_eq!(kinds.iter().sum::<u64>(), report.log.entries);
     assert!(kinds.iter().all(|count| *count > 0), "{kinds:?}");
-    // What was trimmed is in the SSD file still, and not in the area.
+    // Trimmed records are still in the SSD file, but not in the area.
     let count = |color: u64| written.records.keys().filter(|(c, _)| c.0 == color).count() as u64;
     for (color, trim) in [(1, None), (2, Some(n(2))), (3, None)] {
         let row = report.colors.iter().find(|row| row.color == Color(color)).unwrap();
-        let there = [row.area, row.ssd].into_iter().flatten().map(|numbers| numbers.records).sum::<u64>();
-        assert_eq!((there, row.trim), (count(color), trim), "{row:?}");
+        let total = [row.area, row.ssd].into_iter().flatten().map(|numbers| numbers.records).sum::<u64>();
+        assert_eq!((total, row.trim), (count(color), trim), "{row:?}");
     }
     assert_eq!(report.records(), written.records.len() as u64);
     let ssd = report.ssd.as_ref().unwrap();
     assert_eq!((ssd.files.len(), ssd.next_id), (1, 2));
     assert!(ssd.files[0].upto <= report.log.last && !ssd.files[0].sources.is_empty());
-    // Looking at the contents alone says the same, but for what takes reading the files.
+    // A shallow inspection gives the same report, except for what needs the files' records.
     let mut contents = report.clone();
     contents.colors.iter_mut().for_each(|row| row.all = None);
     assert_eq!(examine(&media.device(), "sim", Some(&folder), Depth::Contents), contents);
@@ -59,31 +59,31 @@ fn a_sound_store_has_no_faults_and_all_of_it_is_told() {
 }
 
 #[test]
-fn damage_in_two_places_is_told_with_both() {
+fn damage_in_two_places_is_reported_twice() {
     let Small { media, folder, .. } = small();
     let bytes = media.bytes();
     let report = look(&media, &folder);
-    let mut places = Vec::new();
+    let mut offsets_of_entries = Vec::new();
     list_entries(&media.device(), &report, &mut |entry| {
-        places.push(entry.offset);
+        offsets_of_entries.push(entry.offset);
         true
     })
     .unwrap();
-    let (a, b) = (places[1], places[places.len() - 4]);
+    let (a, b) = (offsets_of_entries[1], offsets_of_entries[offsets_of_entries.len() - 4]);
     for at in [a, b] {
         media.damage(at + 30, &[bytes[at as usize + 30] ^ 1]);
     }
     let report = look(&media, &folder);
     let offsets: Vec<u64> = report.faults().filter_map(|finding| finding.offset).collect();
     assert!(offsets.contains(&a) && offsets.contains(&b), "{a} {b} {:#?}", report.findings);
-    // It goes on behind damage; of the last entry nothing says that it was durable.
-    assert_eq!(report.log.entries as usize, places.len() - 3);
+    // Inspection continues past damage. Nothing proves that the last entry was durable.
+    assert_eq!(report.log.entries as usize, offsets_of_entries.len() - 3);
 }
 
 #[test]
-fn what_the_files_lack_and_have_too_much_is_told() {
+fn missing_and_leftover_files_are_reported() {
     let Small { media, folder, .. } = small();
-    // Not in the manifest: no fault.
+    // Files that the manifest does not list are not faults.
     let more = folder.copy();
     more.put("0000000009.ssd", b"left over");
     more.put("manifest.tmp", b"");
@@ -97,7 +97,7 @@ fn what_the_files_lack_and_have_too_much_is_told() {
         "{:?}",
         report.findings
     );
-    // And each record that was in it is missed where it got its number.
+    // A missing manifest is a fault too.
     let report = look(&media, &SimFolder::new());
     assert!(report.faults().any(|fault| fault.file.ends_with("/manifest") && fault.what.contains("missing")));
     let report = examine(&media.device(), "sim", None, Depth::Everything);
@@ -119,8 +119,8 @@ fn golden(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Reading what version 5 wrote, and writing the same again. To make them: run with `WRITE_GOLDEN=1`, and know that a file
-/// that changes without a new version breaks every store there is.
+/// Reads the files that version 5 wrote, and checks that the same bytes are written today. `WRITE_GOLDEN=1` regenerates
+/// them, but a change without a new version breaks every existing store.
 #[test]
 fn golden_files_of_version_5_are_read_and_written() {
     let Small { media, folder, written } = small();
@@ -159,8 +159,8 @@ fn golden_files_of_version_5_are_read_and_written() {
     );
 }
 
-/// Makes `bytes` those of another version: in every version of every file it stands behind the magic, and the last four bytes
-/// are a checksum over the others.
+/// Rewrites the version in `bytes`. In every format it follows the magic, and the last four bytes are a checksum over
+/// the rest.
 fn make_version(bytes: &mut [u8], version: u32) {
     let (rest, crc) = bytes.split_at_mut(bytes.len() - 4);
     rest[8..12].copy_from_slice(&version.to_le_bytes());
@@ -176,19 +176,19 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
         folder.put("manifest", &golden("v5.area.manifest"));
         folder
     };
-    // Of the area, one copy is enough.
+    // One superblock copy with an unknown version is enough.
     for (copy, version, advice) in
         [(0, 99, "a newer flexlog"), (4096, 99, "a newer flexlog"), (0, 4, "the flexlog that wrote it")]
     {
         let mut area = area.clone();
         make_version(&mut area[copy..copy + 128], version);
         let (media, folder) = (media_of(&area), files());
-        let told = format!("format {version}, this program reads 5 to 8; use {advice}");
+        let message = format!("format {version}, this program reads 5 to 8; use {advice}");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Version { .. }), "{error}");
-        assert_eq!(error.to_string(), format!("sim has {told}. It was left as it is"));
+        assert_eq!(error.to_string(), format!("sim has {message}. It was left as it is"));
         let report = look(&media, &folder);
-        assert!(report.faults().any(|fault| fault.file == "sim" && fault.what.contains(&told)));
+        assert!(report.faults().any(|fault| fault.file == "sim" && fault.what.contains(&message)));
         assert!(media.bytes() == area, "it was left as it is");
     }
     for (name, end, known) in [(FILE, 64, "1"), ("manifest", golden("v5.area.manifest").len(), "1 to 2")] {
@@ -196,16 +196,16 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
         let mut newer = folder.contents(name).unwrap();
         make_version(&mut newer[..end], 3);
         folder.put(name, &newer);
-        let told = &format!("format 3, this program reads {known}; use a newer flexlog");
+        let message = &format!("format 3, this program reads {known}; use a newer flexlog");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Ssd(SsdError::Refused(Refusal::Version { .. }))), "{error}");
-        assert!(error.to_string().contains(name) && error.to_string().contains(told), "{error}");
+        assert!(error.to_string().contains(name) && error.to_string().contains(message), "{error}");
         assert!(folder.contents(name).unwrap() == newer, "{name} was left as it is");
-        // The manifest is looked at before the area is written to.
+        // The manifest is checked before the area is written to.
         assert!(name == FILE || media.bytes() == area);
         let report = look(&media_of(&area), &folder);
-        let is_told =
-            |fault: &flexlog_storage_pm::inspect::Finding| fault.file.ends_with(name) && fault.what.contains(told);
-        assert!(report.faults().any(is_told), "{:?}", report.findings);
+        let is_reported =
+            |fault: &flexlog_storage_pm::inspect::Finding| fault.file.ends_with(name) && fault.what.contains(message);
+        assert!(report.faults().any(is_reported), "{:?}", report.findings);
     }
 }

@@ -1,4 +1,4 @@
-//! Random walks of the store beside its model, with crashes that lose any part of what was not fenced.
+//! Random walks that compare the store with its model, with crashes that lose any part of the unfenced writes.
 
 use crate::common::{World, options};
 use flexlog_storage_pm::device::{Fences, SplitMix};
@@ -28,7 +28,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn so_it_does_when_records_move_to_ssd_files(
+    fn a_crash_leaves_a_prefix_when_records_move_to_ssd_files(
         seed: u64, segments in 6u64..16, mark in 10u8..80, late: bool,
         steps in proptest::collection::vec(0u64..100, 1..400),
     ) {
@@ -46,7 +46,7 @@ proptest! {
     }
 }
 
-/// The walks move records, and read them back from where they went.
+/// The walks must actually move records and read them back.
 #[test]
 fn the_walks_move_records() {
     let mut moved = 0;
@@ -61,10 +61,10 @@ fn the_walks_move_records() {
     assert!(moved > 20, "{moved} times");
 }
 
-/// The walks are worth something only if they get to the places that matter.
+/// The walks are only useful if they reach the interesting states.
 #[test]
 fn the_walks_fill_the_area_and_free_segments() {
-    let (mut full, mut freed, mut copied, mut taken_back) = (0, 0, 0, 0);
+    let (mut full, mut freed, mut copied, mut truncated) = (0, 0, 0, 0);
     for seed in 0..20 {
         let mut draw = SplitMix(seed);
         let steps: Vec<u64> = (0..400).map(|_| draw.draw() % 100).collect();
@@ -72,15 +72,15 @@ fn the_walks_fill_the_area_and_free_segments() {
         full += world.full;
         freed += world.freed;
         copied += world.copied;
-        taken_back += world.taken_back;
+        truncated += world.truncated;
     }
     assert!(full > 10 && freed > 10, "{full} times full, {freed} times freed");
-    assert!(copied > 20 && taken_back > 20, "{copied} times copied, {taken_back} entries taken back");
+    assert!(copied > 20 && truncated > 20, "{copied} times copied, {truncated} entries truncated");
 }
 
 /// The checker notices a medium whose fences do nothing.
 #[test]
-fn a_lying_medium_is_found_out() {
+fn fences_that_do_nothing_are_caught() {
     let found = (0..50).filter(|seed| {
         let mut world = World::new(*seed, options(4096, 16));
         world.media.set_fences(Fences::Lying);

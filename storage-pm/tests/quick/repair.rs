@@ -1,4 +1,4 @@
-//! Records that are damaged where they are, in the area or in an SSD file, and written again.
+//! Damage to records in the area or in SSD files, and their repair.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn small() -> Options {
     Options { high_mark: 40, ..options(4096, 12) }
 }
 
-/// A store whose bytes rot, beside what it must hold. All that it writes is durable at once.
+/// A store that suffers bit rot, with a model of its records. Every write is made durable at once.
 struct World {
     media: SimMedia,
     folder: SimFolder,
@@ -29,12 +29,12 @@ struct World {
     lsn: u64,
     seq: u64,
     draw: SplitMix,
-    /// Records that were hit, written again, written again in a file's stead.
-    rotten: u64,
+    /// Counts of damaged records, repaired records, and damaged copies in SSD files.
+    corrupted: u64,
     repaired: u64,
     files_hit: u64,
-    /// It cannot be told of every damaged place of a file which record it was.
-    blurred: bool,
+    /// A record header in a file was damaged, so not every fault can be attributed to a record.
+    has_header_damage: bool,
 }
 
 impl World {
@@ -52,10 +52,10 @@ impl World {
             lsn: 0,
             seq: 0,
             draw,
-            rotten: 0,
+            corrupted: 0,
             repaired: 0,
             files_hit: 0,
-            blurred: false,
+            has_header_damage: false,
         }
     }
 
@@ -96,8 +96,8 @@ impl World {
         self.folder.list().unwrap().into_iter().filter(|name| name.ends_with(".ssd")).collect()
     }
 
-    /// Bits of a record change, wherever it is. `head`: rather those that stand before it in a file.
-    fn rot(&mut self, head: bool) {
+    /// Flips a bit in every copy of a random record. With `head`, a file's copy is hit in its header instead.
+    fn corrupt(&mut self, head: bool) {
         let keys: Vec<_> = self.records.keys().copied().collect();
         if keys.is_empty() {
             return;
@@ -118,14 +118,14 @@ impl World {
                 self.folder.damage(&name, at, &[bytes[at] ^ bit]);
                 hit = true;
                 self.files_hit += 1;
-                self.blurred |= head;
+                self.has_header_damage |= head;
             }
         }
-        self.rotten += u64::from(hit);
+        self.corrupted += u64::from(hit);
     }
 
-    /// Reads everything; what is damaged is written again, as another member would send it.
-    fn mend(&mut self) {
+    /// Reads everything, and repairs each damaged record as if from another member.
+    fn repair_all(&mut self) {
         for color in COLORS.map(Color) {
             let mut from = SeqNum::MIN;
             loop {
@@ -173,7 +173,7 @@ impl World {
             }
         }
         let report = examine(&self.media.device(), "sim", Some(&self.folder), Depth::Everything);
-        assert!(report.is_sound() || self.blurred, "{:#?}", report.findings);
+        assert!(report.is_sound() || self.has_header_damage, "{:#?}", report.findings);
     }
 
     fn work(&mut self) {
@@ -201,7 +201,7 @@ impl World {
     }
 
     fn restart(&mut self) {
-        // Only what stands before something that was fenced is known to have been durable.
+        // Only a later fenced entry proves that the earlier ones were durable.
         self.put(Body::Hole { color: Color(9), first: n(self.lsn as u32 * 2), count: 1 });
         self.put(Body::Hole { color: Color(9), first: n(self.lsn as u32 * 2), count: 1 });
         let (store, recovered) = open_tiered(&self.media, &self.folder, small()).unwrap();
@@ -216,22 +216,22 @@ impl World {
     fn step(&mut self, what: u64) {
         match what % 32 {
             0..=15 => self.append(),
-            16..=19 => self.rot(false),
-            20 => self.rot(true),
-            21..=23 => self.mend(),
+            16..=19 => self.corrupt(false),
+            20 => self.corrupt(true),
+            21..=23 => self.repair_all(),
             24..=26 => self.work(),
             27..=28 => self.trim(),
             29 => {
-                // The crash is of power: the media are as they are.
+                // A restart that leaves any damage unrepaired.
                 self.restart();
             }
             30 => {
-                self.mend();
+                self.repair_all();
                 self.restart();
                 self.check();
             }
             _ => {
-                self.mend();
+                self.repair_all();
                 self.work();
                 self.check();
             }
@@ -242,12 +242,12 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn what_was_written_again_is_read_wherever_the_damage_was(
+    fn repaired_records_are_readable_wherever_the_damage_was(
         seed: u64, steps in proptest::collection::vec(0u64..32, 1..300),
     ) {
         let mut world = World::new(seed);
         steps.into_iter().for_each(|step| world.step(step));
-        world.mend();
+        world.repair_all();
         world.restart();
         world.check();
     }
@@ -255,20 +255,20 @@ proptest! {
 
 #[test]
 fn the_walks_hit_the_area_and_files() {
-    let (mut rotten, mut repaired, mut files_hit) = (0, 0, 0);
+    let (mut corrupted, mut repaired, mut files_hit) = (0, 0, 0);
     for seed in 0..10 {
         let mut world = World::new(seed);
         let mut draw = SplitMix(seed + 100);
         for _ in 0..300 {
             world.step(draw.draw());
         }
-        rotten += world.rotten;
+        corrupted += world.corrupted;
         repaired += world.repaired;
         files_hit += world.files_hit;
     }
     assert!(
-        rotten > 200 && repaired > 100 && files_hit > 30,
-        "{rotten} rotten, {repaired} repaired, {files_hit} in files"
+        corrupted > 200 && repaired > 100 && files_hit > 30,
+        "{corrupted} damaged, {repaired} repaired, {files_hit} in files"
     );
 }
 
@@ -287,7 +287,8 @@ fn fill(world: &mut World, count: u64) {
         world.store.append(&assign(i + 1, i + 1, 1, i as u32, 1)).unwrap();
         fence_any(&mut world.store);
         world.records.insert((Color(1), n(i as u32)), append.records()[0].clone());
-        (world.lsn, world.seq) = (i + 1, i + 1);
+        world.lsn = i + 1;
+        world.seq = i + 1;
     }
 }
 
@@ -299,10 +300,10 @@ fn hit(world: &World, counter: u32) -> u64 {
 }
 
 #[test]
-fn only_what_is_damaged_and_not_trimmed_is_written() {
+fn only_damaged_untrimmed_records_are_repaired() {
     let mut world = filled();
     let record = world.records[&(Color(1), n(3))].clone();
-    assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "it is whole");
+    assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "the record is intact");
     let at = hit(&world, 3);
     let error = world.store.read_through(Query::new(Color(1), n(3)..n(4)).limit(1, 1), &mut vec![]).unwrap_err();
     assert!(
@@ -314,7 +315,7 @@ fn only_what_is_damaged_and_not_trimmed_is_written() {
     let faults: Vec<_> = report.faults().map(|fault| fault.what.clone()).collect();
     assert_eq!(faults, ["the record 1/1.3 is damaged"]);
     assert!(world.store.repair(Color(1), n(3), &record).unwrap());
-    assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "it is whole again");
+    assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "the record is already repaired");
     fence_any(&mut world.store);
     world.check();
     hit(&world, 0);
@@ -324,7 +325,7 @@ fn only_what_is_damaged_and_not_trimmed_is_written() {
 }
 
 #[test]
-fn a_segment_that_damage_kept_back_moves_once_that_is_mended() {
+fn a_segment_blocked_by_damage_moves_after_the_repair() {
     let mut world = filled();
     let is_in_use = |world: &World| {
         let report = examine(&world.media.device(), "sim", Some(&world.folder), Depth::Everything);
@@ -335,7 +336,7 @@ fn a_segment_that_damage_kept_back_moves_once_that_is_mended() {
     fill(&mut world, 10);
     world.work();
     assert!(is_in_use(&world) && world.store.usage().ssd_files > 0);
-    world.mend();
+    world.repair_all();
     for _ in 0..4 {
         fill(&mut world, 10);
         world.work();
@@ -346,9 +347,9 @@ fn a_segment_that_damage_kept_back_moves_once_that_is_mended() {
     world.check();
 }
 
-/// What is not fenced is lost with the power, and then the damage is there as before.
+/// A power cut loses an unfenced repair, which leaves the record damaged.
 #[test]
-fn a_crash_before_the_fence_leaves_it_damaged_and_one_behind_it_does_not() {
+fn a_repair_survives_a_crash_only_after_its_fence() {
     for fenced in [false, true] {
         let mut world = filled();
         hit(&world, 2);
@@ -369,7 +370,7 @@ fn a_crash_before_the_fence_leaves_it_damaged_and_one_behind_it_does_not() {
 }
 
 #[test]
-fn a_scrub_reads_on_behind_damage_and_asks_no_cache() {
+fn a_scrub_continues_after_damage_and_bypasses_the_cache() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let (mut store, _) = open_tiered(&media, &folder, Options { cache_bytes: 1 << 20, ..small() }).unwrap();
     store.stage(&append(1, 1, &[vec![1; 50], vec![2; 50], vec![3; 50]])).unwrap();
@@ -409,9 +410,9 @@ fn a_scrub_finds_damage_in_a_file_whose_record_is_cached() {
     assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(0)), "{error}");
 }
 
-/// A replica that does not know what is committed takes back settled entries too, and is given them again.
+/// A replica that does not know the commit lsn also truncates settled entries, and then receives them again.
 #[test]
-fn what_was_written_again_stays_when_its_entry_is_taken_back_and_comes_again() {
+fn a_repair_survives_the_truncation_and_rewrite_of_its_entry() {
     let mut world = filled();
     let record = world.records[&(Color(1), n(3))].clone();
     hit(&world, 3);
@@ -428,9 +429,9 @@ fn what_was_written_again_stays_when_its_entry_is_taken_back_and_comes_again() {
     }
     fence_any(&mut world.store);
     world.check();
-    // Behind a crash it may be damaged again, and then it is written again.
+    // After a restart it may be damaged again, and is then repaired again.
     world.restart();
-    world.mend();
+    world.repair_all();
     world.check();
 }
 
@@ -439,7 +440,7 @@ fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
     let mut world = filled();
     hit(&world, 3);
     let short = world.media.copy();
-    world.mend();
+    world.repair_all();
     world.work();
     let files: Vec<u8> = world.files().iter().flat_map(|name| world.folder.contents(name).unwrap()).collect();
     let is_moved = |counter: u8| files.windows(700).any(|window| window == [counter + 1; 700]);
@@ -449,7 +450,7 @@ fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
     world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
     let damaged = world.store.damaged();
     assert!(matches!(damaged[..], [ReadError::Damaged { number, .. }] if number == n(3)), "{damaged:?}");
-    world.mend();
+    world.repair_all();
     world.work();
     world.restart();
     world.check();

@@ -1,5 +1,5 @@
-//! What a member that comes back does with its store: it takes back what never settled, copies what it lacks, and goes on
-//! behind a checkpoint far above its last entry.
+//! The catch-up of a returning member: it truncates unsettled entries, copies the records that it lacks, and continues
+//! after a checkpoint far above its last entry.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn at(epoch: u32, counter: u32) -> SeqNum {
     SeqNum::new(Epoch(epoch), counter)
 }
 
-/// Records that tell which they are: with tags, and empty ones among them.
+/// Distinguishable records, some with tags and some empty.
 fn records(from: u32, count: u32) -> Vec<Record> {
     let tags = |i: u32| (0..i % 3).map(|t| Tag::new(vec![t as u8; t as usize]).unwrap()).collect();
     let payload = |i: u32| if i.is_multiple_of(4) { Vec::new() } else { vec![i as u8; (i % 50) as usize * 4] };
@@ -49,7 +49,7 @@ fn lsns(recovered: &Recovered) -> Vec<(u64, u32)> {
 fn copied_records_read_like_numbered_ones_on_every_device() {
     with_each(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
-        // What was there before, then two epochs of another color and more of this one.
+        // One existing record, then copies into its color and into two epochs of another.
         store.stage(&append(1, 1, &[b"own".to_vec()])).unwrap();
         store.append(&assign(1, 1, 1, 0, 1)).unwrap();
         store.copy(Color(1), n(1), &records(1, 300)).unwrap();
@@ -81,14 +81,14 @@ fn copied_records_read_like_numbered_ones_on_every_device() {
 }
 
 #[test]
-fn what_is_copied_twice_is_there_once() {
+fn a_record_copied_twice_is_read_once() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     store.stage(&append(1, 1, &[vec![9; 20], vec![8; 20]])).unwrap();
     store.append(&assign(1, 1, 1, 4, 2)).unwrap();
     let own: Vec<Record> = read_all(&store, 1).into_iter().map(|(_, record)| record).collect();
     let all: Vec<Record> = records(0, 4).into_iter().chain(own).chain(records(6, 30)).collect();
-    // Around what was numbered here, over and over, never twice the same pieces.
+    // Copy repeatedly around the locally numbered records, in different pieces each time.
     for step in [36, 5, 7] {
         let mut from = 0;
         for piece in all.chunks(step) {
@@ -103,15 +103,15 @@ fn what_is_copied_twice_is_there_once() {
     let (mut store, _) = open(&media.crash(1), options(4096, 12)).unwrap();
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
     assert_eq!(look(&media, None).findings, vec![]);
-    // A trim takes all of them.
+    // A trim removes all copies.
     store.trim(Color(1), n(20));
     assert_eq!(read_all(&store, 1), numbered(n(21), &all[21..]));
     store.copy(Color(1), n(18), &all[18..24]).unwrap();
-    assert_eq!(read_all(&store, 1), numbered(n(21), &all[21..]), "what is trimmed stays so");
+    assert_eq!(read_all(&store, 1), numbered(n(21), &all[21..]), "a copy does not revive trimmed records");
 }
 
 #[test]
-fn a_copy_is_full_as_staging_is_and_trim_gives_its_space_back() {
+fn copies_are_refused_when_full_until_a_trim_frees_space() {
     with_each(options(65536, 6), |name, reopen| {
         let (mut store, _) = reopen();
         let record = Record::new(vec![5; 1000]).unwrap();
@@ -169,7 +169,7 @@ fn copied_records_move_to_ssd_files_without_any_entry() {
     let moved = store.usage().ssd_records;
     assert!(moved > 100 && store.usage().records + moved == 200, "{:?}", store.usage());
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
-    // What was interrupted begins again, over what moved.
+    // An interrupted catch-up restarts, and copies records that have moved.
     copy(&mut store, 0, 100);
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
     let copies = (media.crash(3), folder.crash(3));
@@ -180,9 +180,9 @@ fn copied_records_move_to_ssd_files_without_any_entry() {
     assert_eq!(read_all(&store, 1), numbered(n(150), &all[150..]));
 }
 
-/// A segment may move before anything of the next one is durable. After a crash the log ends in it, with room to spare.
+/// A segment may move before any of the next one is durable. After a crash the log then ends in it, with space left.
 #[test]
-fn what_is_copied_behind_a_segment_that_moved_is_not_taken_for_moved() {
+fn copies_after_a_moved_segment_do_not_count_as_moved() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 1, ..options(4096, 16) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
@@ -209,21 +209,22 @@ fn what_is_copied_behind_a_segment_that_moved_is_not_taken_for_moved() {
     assert_eq!(look(&media, Some(&folder)).findings, vec![]);
 }
 
-/// Entries 1 to 2 that stay, and 3 to 5 that go: three appends got numbers, one of them two records.
+/// Writes entries 1 and 2, which stay, and returns 3 to 5 for truncation. Those number three appends, one of two
+/// records.
 fn half_settled(store: &mut dyn LogStore) -> Vec<Arc<Entry>> {
     for (seq, payloads) in [(1, 1), (2, 2), (3, 1), (4, 1), (5, 1)] {
         store.stage(&append(seq, 1, &vec![vec![seq as u8; 30]; payloads])).unwrap();
     }
     store.append(&assign(1, 1, 1, 0, 1)).unwrap();
     store.append(&entry(2, Body::OpenSession { nonce: Uuid::nil() })).unwrap();
-    let go = [
+    let unsettled = [
         assign(3, 2, 1, 1, 2),
         entry(4, Body::Hole { color: Color(1), first: n(3), count: 2 }),
         entry(5, Body::Assign(vec![Assign { token: token(3), tokens: 2, records: 1, color: Color(1), first: n(5) }])),
     ];
-    go.iter().for_each(|entry| store.append(entry).unwrap());
+    unsettled.iter().for_each(|entry| store.append(entry).unwrap());
     assert_eq!(read_all(store, 1).len(), 5);
-    entries(&go)
+    entries(&unsettled)
 }
 
 fn later(lsn: u64, epoch: u32, body: Body) -> Entry {
@@ -235,13 +236,13 @@ fn one(seq: u64, first: SeqNum, records: u32) -> Body {
 }
 
 #[test]
-fn what_is_taken_back_is_staged_again_on_every_device() {
+fn truncated_appends_are_staged_again_on_every_device() {
     with_each(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
-        let go = half_settled(&mut *store);
+        let unsettled = half_settled(&mut *store);
         store.truncate(Lsn(5), &[]).unwrap();
-        assert_eq!(read_all(&*store, 1).len(), 5, "{name}: nothing to take back");
-        store.truncate(Lsn(2), &go).unwrap();
+        assert_eq!(read_all(&*store, 1).len(), 5, "{name}: nothing to truncate");
+        store.truncate(Lsn(2), &unsettled).unwrap();
         let check = |store: &dyn LogStore| {
             assert_eq!(read_all(store, 1), [(n(0), Record::new(vec![1; 30]).unwrap())], "{name}");
             assert_eq!((store.usage().records, store.usage().staged_tokens), (1, 4), "{name}");
@@ -260,14 +261,14 @@ fn what_is_taken_back_is_staged_again_on_every_device() {
         let (mut store, recovered) = reopen();
         assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![(1, 1), (2, 1)], vec![2, 3, 4, 5]), "{name}");
         check(&*store);
-        // On in a higher epoch: other numbers, another order, and one number that another record had.
+        // Continue in a higher epoch, with other numbers, another order, and one number that another record had.
         store.append(&later(3, 2, one(4, n(1), 1))).unwrap();
         store.append(&later(4, 2, one(2, at(2, 0), 2))).unwrap();
-        // And that, once more.
-        let go = [later(5, 2, one(3, at(2, 2), 1)), later(6, 2, one(5, at(2, 3), 1))];
-        go.iter().for_each(|entry| store.append(entry).unwrap());
-        store.truncate(Lsn(5), &entries(&go[1..])).unwrap();
-        store.truncate(Lsn(4), &entries(&go[..1])).unwrap();
+        // Truncate again.
+        let unsettled = [later(5, 2, one(3, at(2, 2), 1)), later(6, 2, one(5, at(2, 3), 1))];
+        unsettled.iter().for_each(|entry| store.append(entry).unwrap());
+        store.truncate(Lsn(5), &entries(&unsettled[1..])).unwrap();
+        store.truncate(Lsn(4), &entries(&unsettled[..1])).unwrap();
         store.append(&later(5, 3, one(5, at(2, 2), 1))).unwrap();
         let expected = [(n(0), 1), (n(1), 4), (at(2, 0), 2), (at(2, 1), 2), (at(2, 2), 5)];
         let expected = expected.map(|(number, byte)| (number, Record::new(vec![byte; 30]).unwrap()));
@@ -282,27 +283,31 @@ fn what_is_taken_back_is_staged_again_on_every_device() {
 }
 
 #[test]
-fn a_checkpoint_before_or_behind_a_truncation_changes_nothing() {
-    // The checkpoint of the middle is written while the tokens are numbered, so its list lacks them.
-    for (before, behind) in [(false, false), (true, false), (false, true), (true, true)] {
+fn a_checkpoint_before_or_after_a_truncation_changes_nothing() {
+    // The earlier checkpoint is written while the tokens are numbered, so it does not list them as staged.
+    for (before, after) in [(false, false), (true, false), (false, true), (true, true)] {
         let media = SimMedia::new(1 << 20);
         let (mut store, _) = open(&media, options(4096, 12)).unwrap();
-        let go = half_settled(&mut store);
+        let unsettled = half_settled(&mut store);
         if before {
             store.checkpoint(Lsn(2), b"before").unwrap();
         }
-        store.truncate(Lsn(2), &go).unwrap();
-        if behind {
+        store.truncate(Lsn(2), &unsettled).unwrap();
+        if after {
             store.checkpoint(Lsn(2), b"behind").unwrap();
         }
         for round in 0..2 {
             fence_any(&mut store);
-            assert_eq!(look(&media, None).findings, vec![], "{before} {behind}");
+            assert_eq!(look(&media, None).findings, vec![], "{before} {after}");
             let (again, recovered) = open(&media.copy(), options(4096, 12)).unwrap();
-            let stay = if before || behind || round > 0 { vec![] } else { vec![(1, 1), (2, 1)] };
-            assert_eq!((lsns(&recovered), tokens(&recovered)), (stay, vec![2, 3, 4, 5]), "{before} {behind} {round}");
+            let remaining = if before || after || round > 0 { vec![] } else { vec![(1, 1), (2, 1)] };
+            assert_eq!(
+                (lsns(&recovered), tokens(&recovered)),
+                (remaining, vec![2, 3, 4, 5]),
+                "{before} {after} {round}"
+            );
             assert_eq!(read_all(&again, 1).len(), 1);
-            // The next checkpoint leaves nothing to tell.
+            // The next checkpoint covers all remaining entries.
             store.checkpoint(Lsn(2), b"last").unwrap();
         }
         store.append(&later(3, 2, one(3, n(1), 1))).unwrap();
@@ -310,14 +315,14 @@ fn a_checkpoint_before_or_behind_a_truncation_changes_nothing() {
         store.checkpoint(Lsn(3), b"on").unwrap();
         fence_any(&mut store);
         let (again, recovered) = open(&media.copy(), options(4096, 12)).unwrap();
-        assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![], vec![2, 5]), "{before} {behind}");
+        assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![], vec![2, 5]), "{before} {after}");
         assert_eq!(read_all(&again, 1).len(), 2);
     }
 }
 
-/// An append that was dropped after its entry was taken back does not come back when that entry's place is taken back again.
+/// An append that was dropped after its entry was truncated does not return when the same lsn is truncated again.
 #[test]
-fn what_was_dropped_stays_so_when_its_place_is_taken_back_again() {
+fn a_dropped_append_stays_dropped_when_its_lsn_is_truncated_again() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     let first = half_settled_at(&mut store, 1);
@@ -333,15 +338,16 @@ fn what_was_dropped_stays_so_when_its_place_is_taken_back_again() {
     assert_eq!((lsns(&recovered), tokens(&recovered), store.usage().staged_tokens), (vec![], vec![3], 1));
 }
 
-/// An entry that was taken back must stay so when the segment that said it is gone, as long as its own is there.
+/// A truncated entry must stay cancelled for as long as its segment exists, even after the truncation's segment is
+/// freed.
 #[test]
-fn what_is_taken_back_stays_so_when_the_segment_that_says_it_is_used_again() {
+fn a_truncation_survives_the_reuse_of_its_segment() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     store.stage(&append(1, 2, &[b"stays".to_vec()])).unwrap();
     store.append(&assign(1, 1, 2, 0, 1)).unwrap();
-    let go = half_settled_at(&mut store, 2);
-    // Into another segment.
+    let unsettled = half_settled_at(&mut store, 2);
+    // Fills segments, so that the log moves on to another.
     let mut seq = 100;
     let mut fill = |store: &mut dyn LogStore, color: u64| {
         for _ in 0..8 {
@@ -351,7 +357,7 @@ fn what_is_taken_back_stays_so_when_the_segment_that_says_it_is_used_again() {
         }
     };
     fill(&mut store, 3);
-    store.truncate(Lsn(1), &go).unwrap();
+    store.truncate(Lsn(1), &unsettled).unwrap();
     fill(&mut store, 3);
     store.append(&later(2, 2, one(3, at(2, 0), 1))).unwrap();
     let mut lsn = 2;
@@ -374,32 +380,32 @@ fn what_is_taken_back_stays_so_when_the_segment_that_says_it_is_used_again() {
             true
         })
         .unwrap();
-        assert_eq!(kinds.iter().filter(|(_, back)| *back).count(), 2, "they are there, and told for what they are");
+        assert_eq!(kinds.iter().filter(|(_, back)| *back).count(), 2, "the truncated entries are listed as such");
         if lsn > 4 {
-            assert!(kinds.iter().all(|(kind, _)| *kind != "truncate"), "and what took them back is gone");
+            assert!(kinds.iter().all(|(kind, _)| *kind != "truncate"), "the truncation's segment is freed");
         }
     }
 }
 
-/// Two appends that get numbers from entries that go.
+/// Stages and numbers two appends, and returns their entries for truncation.
 fn half_settled_at(store: &mut dyn LogStore, lsn: u64) -> Vec<Arc<Entry>> {
     for seq in [2, 3] {
         store.stage(&append(seq, 1, &[vec![seq as u8; 30]])).unwrap();
     }
-    let go = [assign(lsn, 2, 1, 0, 1), assign(lsn + 1, 3, 1, 1, 1)];
-    go.iter().for_each(|entry| store.append(entry).unwrap());
-    entries(&go)
+    let unsettled = [assign(lsn, 2, 1, 0, 1), assign(lsn + 1, 3, 1, 1, 1)];
+    unsettled.iter().for_each(|entry| store.append(entry).unwrap());
+    entries(&unsettled)
 }
 
 #[test]
-fn a_checkpoint_far_above_the_last_entry_is_where_the_log_goes_on() {
+fn the_log_continues_from_a_checkpoint_far_above_its_last_entry() {
     with_each(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
-        let go = half_settled(&mut *store);
-        store.truncate(Lsn(2), &go).unwrap();
+        let unsettled = half_settled(&mut *store);
+        store.truncate(Lsn(2), &unsettled).unwrap();
         store.copy(Color(1), n(1), &records(1, 40)).unwrap();
         store.checkpoint(Lsn(1000), b"copied").unwrap();
-        // Those that the others settled meanwhile.
+        // Drop the appends that the other members settled meanwhile.
         store.drop_staged(&[token(2), token(3), token(4)]);
         store.append(&later(1001, 9, one(5, at(9, 0), 1))).unwrap();
         fence_any(&mut *store);
@@ -422,12 +428,12 @@ fn a_checkpoint_far_above_the_last_entry_is_where_the_log_goes_on() {
 }
 
 #[test]
-fn the_whole_way_back_is_sound_to_those_who_look() {
+fn a_whole_catch_up_passes_verification() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 20, ..options(4096, 16) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
-    let go = half_settled(&mut store);
-    store.truncate(Lsn(2), &go).unwrap();
+    let unsettled = half_settled(&mut store);
+    store.truncate(Lsn(2), &unsettled).unwrap();
     for at in 0..20 {
         store.copy(Color(1), n(1 + 10 * at), &records(1 + 10 * at, 10)).unwrap();
     }
@@ -470,7 +476,7 @@ fn a_copy_is_as_large_as_an_append_may_be() {
 fn a_number_that_is_given_again_is_not_read_from_the_cache() {
     with_each(Options { cache_bytes: 1 << 20, ..options(65536, 8) }, |name, reopen| {
         let (mut store, _) = reopen();
-        let go = half_settled_at(&mut *store, 1);
+        let unsettled = half_settled_at(&mut *store, 1);
         fence_any(&mut *store);
         // Twice, so that the cache has them.
         for _ in 0..2 {
@@ -480,7 +486,7 @@ fn a_number_that_is_given_again_is_not_read_from_the_cache() {
                 "{name}"
             );
         }
-        store.truncate(Lsn(0), &go).unwrap();
+        store.truncate(Lsn(0), &unsettled).unwrap();
         store.append(&later(1, 2, one(3, n(0), 1))).unwrap();
         assert_eq!(
             crate::common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
@@ -491,7 +497,7 @@ fn a_number_that_is_given_again_is_not_read_from_the_cache() {
 }
 
 #[test]
-fn a_number_that_was_copied_as_two_records_is_told() {
+fn conflicting_copies_of_a_number_are_reported() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 1, ..options(4096, 16) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
@@ -509,8 +515,8 @@ fn a_number_that_was_copied_as_two_records_is_told() {
     assert_eq!(store.usage().ssd_records, 2);
     store.copy(Color(1), n(0), &first).unwrap();
     fence_any(&mut store);
-    assert!(look(&media, Some(&folder)).is_sound(), "here and there");
-    // One of the area, one of an SSD file.
+    assert!(look(&media, Some(&folder)).is_sound(), "the same record in both tiers");
+    // Conflicting copies in the area and in an SSD file.
     store.copy(Color(1), n(0), &other).unwrap();
     fence_any(&mut store);
     let report = look(&media, Some(&folder));
@@ -519,7 +525,7 @@ fn a_number_that_was_copied_as_two_records_is_told() {
 }
 
 #[test]
-fn an_append_whose_numbers_were_copied_before_is_staged_again_when_its_entry_is_taken_back() {
+fn an_append_shadowed_by_copies_is_staged_again_after_truncation() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     let own = append(1, 1, &[vec![9; 20], vec![8; 20]]);

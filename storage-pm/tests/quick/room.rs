@@ -1,5 +1,5 @@
-//! Room for appends, and what a store needs of its medium: with SSD files it never refuses for good, however small its area is;
-//! it uses again what is free before it grows; and an opening reads what is stored, once.
+//! Space for appends, and a store's use of its medium. With SSD files it never refuses appends permanently, however
+//! small its area. It reuses free segments before it grows, and an opening reads the stored data once.
 
 use std::io;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use uuid::Uuid;
 
 const SEGMENT: u64 = 16 << 10;
 
-/// What a member and its engine do with a store: every append gets its number at once, and is committed.
+/// Drives a store as a member and its engine do. Every append is numbered and committed at once.
 struct Member<D> {
     store: Store<D>,
     now: Time,
     lsn: u64,
     appends: u32,
     state: Vec<u8>,
-    /// It was given something since the last fence.
+    /// There were writes since the last fence.
     written: bool,
 }
 
@@ -32,10 +32,10 @@ impl<D: Device> Member<D> {
         Self { store, now: Time(0), lsn: 0, appends: 0, state: b"state".to_vec(), written: true }
     }
 
-    /// Does what the store wants done, until there is nothing.
-    fn rest(&mut self) {
+    /// Runs fences, background work and checkpoints until the store is idle.
+    fn run_until_idle(&mut self) {
         for turn in 0.. {
-            assert!(turn < 1000, "the store does not come to rest: {:?}", self.store.usage());
+            assert!(turn < 1000, "the store does not become idle: {:?}", self.store.usage());
             if std::mem::take(&mut self.written) {
                 fence_any(&mut self.store);
             }
@@ -60,13 +60,13 @@ impl<D: Device> Member<D> {
         Ok(())
     }
 
-    /// Appends until there is no room and none will come.
+    /// Appends until the store is full and cannot free space.
     fn fill(&mut self) {
         while self.store.room() != Room::None {
             if self.store.room() == Room::Enough {
                 self.append(1000).unwrap();
             }
-            self.rest();
+            self.run_until_idle();
         }
     }
 
@@ -77,12 +77,12 @@ impl<D: Device> Member<D> {
         self.store.commit(Lsn(self.lsn)).unwrap();
         self.store.trim(Color(1), upto);
         self.written = true;
-        self.rest();
+        self.run_until_idle();
     }
 }
 
 #[test]
-fn any_area_that_is_accepted_takes_what_its_ssd_can() {
+fn any_valid_area_accepts_appends_while_its_ssd_has_space() {
     for segments in 3..=9 {
         let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
         let options = options(SEGMENT, segments);
@@ -93,7 +93,7 @@ fn any_area_that_is_accepted_takes_what_its_ssd_can() {
                 Room::Enough => member.append(1000).unwrap(),
                 Room::Soon => {
                     waited += 1;
-                    member.rest();
+                    member.run_until_idle();
                     assert_eq!(member.store.room(), Room::Enough, "{segments} segments, {:?}", member.store.usage());
                 }
                 Room::None => {
@@ -102,7 +102,7 @@ fn any_area_that_is_accepted_takes_what_its_ssd_can() {
             }
         }
         assert!(waited > 0);
-        member.rest();
+        member.run_until_idle();
         assert_eq!(read_all(&member.store, 1).len(), member.appends as usize);
         let all = member.appends as usize;
         drop(member);
@@ -111,7 +111,7 @@ fn any_area_that_is_accepted_takes_what_its_ssd_can() {
     }
 }
 
-/// The first seq of appends that other members lack, so that they get no numbers.
+/// The first seq of appends that other members lack, and that are therefore never numbered.
 const UNNUMBERED: u64 = 1 << 20;
 
 #[test]
@@ -125,7 +125,7 @@ fn staged_appends_do_not_pin_segments() {
             member.store.stage(one).unwrap();
             for _ in 0..15 {
                 member.append(1000).unwrap();
-                member.rest();
+                member.run_until_idle();
                 assert_eq!(member.store.room(), Room::Enough, "{segments} segments: {:?}", member.store.usage());
             }
         }
@@ -142,7 +142,7 @@ fn extra_segments_after(seconds: u32, member: &mut Member<SimDevice>) -> u64 {
     for _ in 0..seconds {
         member.now = member.now.after(1_000_000);
         member.written = true;
-        member.rest();
+        member.run_until_idle();
     }
     (member.store.usage().area_bytes - options(SEGMENT, 3).limit_bytes) / SEGMENT
 }
@@ -182,7 +182,7 @@ fn the_smallest_area_takes_appends_beside_a_large_checkpoint() {
             member.append(1000).unwrap();
             for _ in 0..3 {
                 member.now = member.now.after(2_000_000);
-                member.rest();
+                member.run_until_idle();
             }
             assert_eq!(member.store.room(), Room::Enough, "{tenths} tenths: {:?}", member.store.usage());
         }
@@ -194,13 +194,13 @@ fn blocked_by_damage() -> (Member<SimDevice>, Record) {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
     member.append(1000).unwrap();
-    member.rest();
+    member.run_until_idle();
     let (_, record) = read_all(&member.store, 1).remove(0);
     media.damage(8192 + 600, b"?");
     while member.store.room() == Room::Enough {
         assert!(member.appends < 20, "the damaged segment has moved");
         member.append(1000).unwrap();
-        member.rest();
+        member.run_until_idle();
     }
     assert_eq!(member.store.room(), Room::Soon);
     (member, record)
@@ -211,7 +211,7 @@ fn a_segment_moves_once_its_damaged_record_is_trimmed() {
     let (mut member, _) = blocked_by_damage();
     member.store.trim(Color(1), n(0));
     member.written = true;
-    member.rest();
+    member.run_until_idle();
     assert_eq!((member.store.room(), member.store.take_damage().len()), (Room::Enough, 0));
 }
 
@@ -222,7 +222,7 @@ fn a_damaged_record_is_reported_and_does_not_block_the_smallest_area() {
     assert!(matches!(member.store.repair(Color(1), n(0), &record), Err(StoreError::Full { .. })));
     assert!(member.store.take_damage().is_empty());
     member.now = member.store.background_at().unwrap();
-    member.rest();
+    member.run_until_idle();
     assert_eq!([member.store.take_damage().len(), member.store.take_damage().len()], [1, 0], "the repair fits now");
     assert!(member.store.repair(Color(1), n(0), &record).unwrap());
     assert_eq!((member.store.room(), read_all(&member.store, 1).len()), (Room::Enough, member.appends as usize));
@@ -264,7 +264,7 @@ fn each_documented_remedy_works_where_a_small_color_pins_the_segments_of_a_trimm
         while member.store.room() == Room::Enough {
             member.store.copy(Color(2), n(member.appends), &small).unwrap();
             member.append(1000).unwrap();
-            member.rest();
+            member.run_until_idle();
         }
         member.trim_all();
         assert_eq!(member.store.room(), Room::None);
@@ -275,7 +275,7 @@ fn each_documented_remedy_works_where_a_small_color_pins_the_segments_of_a_trimm
             _ => store = open_tiered(&media, &SimFolder::new(), options(SEGMENT, 7)).unwrap().0,
         }
         let mut member = Member { lsn, appends, ..Member::new(store) };
-        member.rest();
+        member.run_until_idle();
         assert_eq!(member.store.room(), Room::Enough, "{remedy}");
         member.append(1000).unwrap();
         assert_eq!(read_all(&member.store, 2).len(), if remedy == "trim" { 1 } else { appends as usize });
@@ -283,29 +283,29 @@ fn each_documented_remedy_works_where_a_small_color_pins_the_segments_of_a_trimm
 }
 
 #[test]
-fn there_is_none_while_the_ssd_refuses() {
+fn there_is_no_room_while_the_ssd_is_full() {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 7)).unwrap().0);
     folder.set_limit(folder.used() + 100_000);
     member.fill();
     let usage = member.store.usage();
     assert!(usage.ssd_records > 0 && usage.ssd_refusal.as_ref().is_some_and(|why| why.contains("no space left")));
-    // It is tried again, and no append waits for that.
+    // The move is retried, but appends do not wait for it.
     member.now = member.store.background_at().unwrap();
     let work = member.store.background(member.now, Lsn(member.lsn)).unwrap().unwrap();
     assert_eq!(member.store.room(), Room::None);
     work();
-    member.rest();
+    member.run_until_idle();
     assert_eq!(member.store.room(), Room::None);
     folder.set_limit(u64::MAX);
     member.now = member.store.background_at().unwrap();
-    member.rest();
+    member.run_until_idle();
     assert_eq!((member.store.room(), member.store.usage().ssd_refusal), (Room::Enough, None));
     assert_eq!(read_all(&member.store, 1).len(), member.appends as usize);
 }
 
 #[test]
-fn what_is_free_is_used_before_the_area_grows() {
+fn free_segments_are_reused_before_the_area_grows() {
     let media = SimMedia::new(8 << 20);
     let options = options(SEGMENT, 400);
     for round in 0..60 {
@@ -322,7 +322,7 @@ fn what_is_free_is_used_before_the_area_grows() {
         member.store.seal(by).unwrap();
         for _ in 0..40 {
             member.append(500).unwrap();
-            member.rest();
+            member.run_until_idle();
         }
         member.trim_all();
         assert!(member.store.usage().area_bytes <= 8192 + 10 * SEGMENT, "round {round}: {:?}", member.store.usage());
@@ -365,7 +365,7 @@ impl Device for Counting {
         None
     }
     fn is_blank(&self, at: u64, len: u64) -> bool {
-        // As a file that was allocated and not written.
+        // Like a file that was allocated but never written.
         let mut bytes = vec![0; len as usize];
         self.0.read(at, &mut bytes).is_ok() && bytes.iter().all(|byte| *byte == 0)
     }
@@ -375,7 +375,7 @@ impl Device for Counting {
 }
 
 #[test]
-fn an_opening_reads_what_is_stored_once() {
+fn an_opening_reads_the_stored_data_once() {
     let media = SimMedia::new(16 << 20);
     let options = options(SEGMENT, 400);
     let read = Arc::new(AtomicU64::new(0));
@@ -390,13 +390,13 @@ fn an_opening_reads_what_is_stored_once() {
     for _ in 0..3 {
         while u64::from(member.appends) * 1000 < 100 * SEGMENT {
             member.append(1000).unwrap();
-            member.rest();
+            member.run_until_idle();
         }
         let used = member.store.usage().segments * SEGMENT;
         drop(member.store);
         let (store, read) = opened();
         member.store = store;
-        // Besides, the first entry of each segment, and the checkpoint.
+        // The slack covers the first entry of each segment, and the checkpoint.
         assert!(used > 90 * SEGMENT && read < used + 2 * SEGMENT, "{read} bytes for {used}");
     }
     member.trim_all();
@@ -407,13 +407,13 @@ fn an_opening_reads_what_is_stored_once() {
 
 /// A replica that copies another one's state learns of trims that no entry of its own log has.
 #[test]
-fn what_only_a_checkpoint_says_to_be_trimmed_is_given_back_once_that_is_durable() {
+fn a_trim_recorded_only_in_a_checkpoint_is_reclaimed_once_that_is_durable() {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let options = options(SEGMENT, 7);
     let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
     for _ in 0..200 {
         member.append(1000).unwrap();
-        member.rest();
+        member.run_until_idle();
     }
     let used = folder.used();
     member.store.trim(Color(1), n(member.appends - 1));
@@ -422,10 +422,10 @@ fn what_only_a_checkpoint_says_to_be_trimmed_is_given_back_once_that_is_durable(
     if let Some(work) = member.store.background(member.now, Lsn(member.lsn)).unwrap() {
         work();
     }
-    assert_eq!(folder.used(), used, "a crash may take the trim back");
+    assert_eq!(folder.used(), used, "a crash may still undo the trim");
     member.written = true;
     member.now = Time(1 << 41);
-    member.rest();
+    member.run_until_idle();
     assert!(folder.used() < used);
     drop(member);
     assert_eq!(read_all(&open_tiered(&media, &folder, options).unwrap().0, 1), []);

@@ -1,4 +1,4 @@
-//! The SSD tier beside a model: reading over several files, tags, limits, trim, a full disk, and what is refused.
+//! The SSD tier against a model: reads across files, tags, limits, trims, a full disk, and refusals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use flexlog_storage_pm::ssd::{DirFolder, Folder, Refusal, SimFolder, SsdError, T
 use proptest::prelude::*;
 use uuid::Uuid;
 
-/// Some records in some files, numbers of a color spread over them, some in two.
+/// Builds a tier whose colors are spread over several files, with some records in two of them.
 fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Model>) {
     let mut draw = SplitMix(seed);
     let mut model = Model::new();
@@ -46,7 +46,7 @@ fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Mod
     (folder, tier, model, parts)
 }
 
-/// What [`Tier::read`] must give, from the model.
+/// The number of `records` that [`Tier::read`] must return under these limits.
 fn limited(records: &[(SeqNum, flexlog_protocol::Record)], max_records: usize, max_bytes: usize) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for (_, record) in records.iter().take(max_records) {
@@ -86,7 +86,7 @@ proptest! {
             let mut found = Vec::new();
             let bound = tier.read(Query::new(color, from..upto).limit(max_records, max_bytes), &mut found).unwrap();
             prop_assert_eq!(&found[..], &expected[..take]);
-            // Nothing is passed by, and all is looked at where nothing stopped it.
+            // No record is skipped, and the whole range is covered unless a limit ended the read.
             prop_assert!(expected[take..].iter().all(|(number, _)| *number >= bound));
             prop_assert!(take < expected.len() || max_records == take || bound >= upto || max_bytes != usize::MAX);
             prop_assert!(found.last().is_none_or(|(last, _)| *last < bound));
@@ -115,10 +115,10 @@ proptest! {
     }
 
     #[test]
-    fn trim_gives_back_what_is_trimmed_and_nothing_else(seed: u64, files in 1usize..5, rounds in 1usize..5) {
+    fn trim_reclaims_only_trimmed_records(seed: u64, files in 1usize..5, rounds in 1usize..5) {
         let (folder, tier, model, parts) = build(seed, files, false);
         let before = tier.usage().bytes;
-        let (mut points, mut given, mut draw) = (BTreeMap::new(), 0, SplitMix(seed ^ 2));
+        let (mut points, mut freed, mut draw) = (BTreeMap::new(), 0, SplitMix(seed ^ 2));
         for round in 0..rounds {
             for color in [1, 2, 3, 500, u64::MAX].map(Color) {
                 let numbers = of_color(&model, color, SeqNum::MIN, SeqNum::MAX);
@@ -131,9 +131,9 @@ proptest! {
             }
             let trim = |color: Color| points.get(&color).copied();
             let reclaimed = tier.trim(&trim).unwrap();
-            given += reclaimed.bytes;
-            prop_assert_eq!(tier.usage().bytes + given, before, "round {}", round);
-            prop_assert_eq!(tier.trim(&trim).unwrap().bytes, 0, "it is given back once");
+            freed += reclaimed.bytes;
+            prop_assert_eq!(tier.usage().bytes + freed, before, "round {}", round);
+            prop_assert_eq!(tier.trim(&trim).unwrap().bytes, 0, "space is reclaimed only once");
             let gone = |part: &&Model| part.keys().all(|(color, number)| trim(*color).is_some_and(|at| at >= *number));
             prop_assert_eq!(tier.files().len(), files - parts.iter().filter(gone).count());
             for tier in [&tier, &open(&folder).unwrap()] {
@@ -160,22 +160,22 @@ fn trim_punches_blocks_of_a_file_that_stays() {
     assert!(reclaimed.bytes > 1_900_000 && reclaimed.files == 0, "{reclaimed:?}");
     assert_eq!(folder.used(), used - reclaimed.bytes);
     assert_eq!(read_one(&tier, 1, n(2000)).unwrap(), records.get(&(Color(1), n(2000))).cloned());
-    // A reader that comes late is told nothing wrong.
+    // A late reader of trimmed numbers gets no wrong record.
     let mut late = Vec::new();
     tier.read(Query::new(Color(1), n(0)..n(4000)), &mut late).unwrap();
     assert!(late.iter().all(|(at, found)| records.get(&(Color(1), *at)) == Some(found)));
     assert!(late.len() >= 2000);
-    // A little more: only what is new.
+    // A further trim counts only the newly freed space.
     let more = tier.trim(&|_| Some(n(2099))).unwrap();
     assert!(more.bytes > 80_000 && more.bytes < 120_000, "{more:?}");
-    // What is gone and should not be is told.
+    // Verification reports punched blocks that are not trimmed.
     assert!(!tier.verify(&never).is_empty());
     assert!(!open(&folder).unwrap().verify(&|_| Some(n(500))).is_empty());
     assert_eq!(open(&folder).unwrap().verify(&|_| Some(n(2099))), vec![]);
 }
 
 #[test]
-fn where_there_are_no_holes_files_still_go_as_a_whole() {
+fn without_holes_whole_files_are_still_removed() {
     let folder = SimFolder::new();
     folder.without_holes();
     let tier = open(&folder).unwrap();
@@ -206,7 +206,7 @@ fn a_full_disk_takes_nothing_until_trim_made_room() {
     assert_eq!((tier.files().len(), tier.highest(Color(3))), (2, None));
     let reclaimed = tier.trim(&|color| (color == Color(1)).then_some(n(29))).unwrap();
     assert_eq!(reclaimed.files, 1);
-    // What went is as long as what comes, and the manifest needs a page beside it.
+    // The removed file is as large as the new one, but the manifest needs another page.
     assert!(matches!(add(&tier, &part(3), 3), Err(SsdError::Full { .. })));
     let less: Model = part(3).into_iter().take(29).collect();
     assert_eq!(add(&tier, &less, 3).unwrap().id, 3);
@@ -230,7 +230,7 @@ fn trim_works_on_a_full_disk_without_holes() {
         assert!(matches!(add(&tier, &run(9, 0, 10_000), 9), Err(SsdError::Full { .. })));
         let reclaimed = tier.trim(&|of| (of.0 <= color).then_some(SeqNum::MAX)).unwrap();
         assert_eq!(reclaimed.files, 1);
-        // What went is not quite what the spare file takes, but its space is free.
+        // The removed file is smaller than the spare file, but its space is usable.
         assert!(add(&tier, &run(8, 100 * color as u32, 100 * color as u32 + 10), 9).is_ok());
         assert!(tier.trim(&|of| (of.0 == 8).then_some(SeqNum::MAX)).is_ok());
     }
@@ -257,8 +257,8 @@ fn a_disk_too_full_for_the_manifest_takes_no_file() {
 }
 
 #[test]
-fn a_write_error_is_final_and_reads_go_on() {
-    // A sync or an append that fails, at each of the steps of adding a file.
+fn a_write_error_is_final_and_reads_continue() {
+    // Fail a sync or an append at each step of adding a file.
     let mut failures = 0;
     for kind in 0..2 {
         for nth in 1..12 {
@@ -286,12 +286,12 @@ fn a_write_error_is_final_and_reads_go_on() {
             }
         }
     }
-    // Data, names, manifest, names; data, manifest.
+    // Four syncs (file, folder, manifest, folder) and two appends (file, manifest).
     assert_eq!(failures, 4 + 2);
 }
 
 #[test]
-fn a_read_that_fails_names_the_record_and_the_next_one_goes_well() {
+fn a_failed_read_names_the_record_and_the_next_one_succeeds() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 5, 10), 1).unwrap();
@@ -307,7 +307,7 @@ fn a_read_that_fails_names_the_record_and_the_next_one_goes_well() {
 }
 
 #[test]
-fn what_is_out_of_order_or_damaged_is_not_taken() {
+fn unordered_or_damaged_records_are_refused() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let good: Vec<_> = moved(&run(1, 0, 3)).map(Result::unwrap).collect();
@@ -326,12 +326,12 @@ fn what_is_out_of_order_or_damaged_is_not_taken() {
     let mut source = good.into_iter().map(Ok).chain([Err(std::io::Error::other("the area"))]);
     assert!(matches!(tier.add(&mut source, Lsn(1), vec![]), Err(SsdError::Source { .. })));
     assert_eq!(folder.list().unwrap(), ["manifest", "spare"]);
-    // None of it is final.
+    // None of these errors is final.
     assert_eq!(add(&tier, &run(1, 0, 3), 1).unwrap().id, 1);
 }
 
 #[test]
-fn what_is_left_over_is_removed_and_nothing_else() {
+fn only_leftover_files_are_removed() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 0, 3), 1).unwrap();
@@ -343,10 +343,10 @@ fn what_is_left_over_is_removed_and_nothing_else() {
 }
 
 #[test]
-fn what_is_not_as_the_manifest_says_is_refused_and_left_alone() {
+fn a_folder_that_contradicts_its_manifest_is_refused_unchanged() {
     let folder = SimFolder::new();
     assert!(open(&folder).unwrap().files().is_empty());
-    assert!(folder.list().unwrap().is_empty(), "looking changes nothing");
+    assert!(folder.list().unwrap().is_empty(), "opening changes nothing");
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 0, 300), 1).unwrap();
     add(&tier, &run(1, 300, 600), 2).unwrap();
@@ -375,7 +375,7 @@ fn what_is_not_as_the_manifest_says_is_refused_and_left_alone() {
     assert!(matches!(refused(&swapped), Refusal::Damaged { .. } | Refusal::Length { .. }));
     assert!(matches!(refused(&|image| assert!(image.damage(second, 0, b"\x7fELF"))), Refusal::Foreign { .. }));
     for (name, at) in [("manifest", 8), (second, 8), (second, len - 192)] {
-        // The version is under a checksum like all else; of another version with a good one, see `inspect.rs`.
+        // The version is under a checksum too. `inspect.rs` tests another version with a valid checksum.
         let bad = refused(&|image| assert!(image.damage(name, at, &2u32.to_le_bytes())));
         assert!(matches!(&bad, Refusal::Damaged { file, .. } if file.ends_with(name)), "{bad}");
     }
@@ -393,7 +393,7 @@ fn a_cache_that_holds_nothing_costs_a_read_and_no_record() {
     assert_eq!(read_all(&tier, 1).unwrap().len(), 2000);
     let ample = Tier::open(Arc::new(folder.clone()), STORE, CACHE).unwrap();
     assert!(ample.usage().index_bytes > tier.usage().index_bytes);
-    // With the index in the cache a read is one read of the file.
+    // With the index cached, a point read costs one read of the file.
     folder.fail_read(2);
     assert!(read_one(&ample, 1, n(3)).unwrap().is_some());
     assert!(read_one(&ample, 1, n(1003)).is_err());
@@ -420,7 +420,7 @@ fn the_tier_works_on_a_real_folder() {
 }
 
 #[test]
-fn readers_go_on_while_files_come_and_go() {
+fn readers_continue_while_files_are_added_and_removed() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 0, 2000), 1).unwrap();
@@ -430,7 +430,7 @@ fn readers_go_on_while_files_come_and_go() {
             scope.spawn(move || {
                 for at in (0..2000).chain(0..2000) {
                     assert!(read_one(&tier, 1, n(at)).unwrap().is_some(), "{at}");
-                    // What is being trimmed may be gone, but is never wrong.
+                    // A record being trimmed may be missing, but is never wrong.
                     if let Some(found) = read_one(&tier, 2, n(at)).unwrap() {
                         assert_eq!(found.payload(), format!("2/{at}").as_bytes());
                     }

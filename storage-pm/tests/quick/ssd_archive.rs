@@ -1,4 +1,5 @@
-//! SSD files in a simulated archive: power cuts at every step, an archive that is away, lies or loses, and a store above it.
+//! SSD files in a simulated archive: power cuts at every step, an archive that is unreachable, corrupts or loses
+//! objects, and a store on top of it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -33,9 +34,9 @@ enum Bug {
 #[derive(Clone, Default, Debug)]
 struct State {
     objects: BTreeMap<String, Vec<u8>>,
-    away: bool,
-    /// So many of the next puts succeed with a wrong byte.
-    garbles: u32,
+    is_unreachable: bool,
+    /// The number of upcoming puts that succeed but corrupt a byte.
+    corrupt_puts: u32,
     /// [`Bug::ArchivedUnread`]: objects as they were sent. Reads see these, so they do not show a wrong byte.
     sent: Option<BTreeMap<String, Vec<u8>>>,
     calls: u32,
@@ -65,7 +66,7 @@ impl SimArchive {
         self.state().objects.keys().cloned().collect()
     }
 
-    /// One that has the same objects, and no faults.
+    /// A copy with the same objects and no injected faults.
     fn copy(&self) -> Self {
         let copy = Self::default();
         copy.state().objects = self.state().objects.clone();
@@ -79,7 +80,7 @@ impl SimArchive {
     fn call(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         state.calls += 1;
-        if state.away { Err(io::Error::other("no answer")) } else { Ok(state) }
+        if state.is_unreachable { Err(io::Error::other("no answer")) } else { Ok(state) }
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
@@ -89,7 +90,7 @@ impl SimArchive {
         Ok(())
     }
 
-    fn above(&self, limit: u64) -> Archiving {
+    fn with_limit(&self, limit: u64) -> Archiving {
         Archiving::new(Arc::new(self.clone()), limit)
     }
 }
@@ -102,8 +103,8 @@ impl Archive for SimArchive {
             if let Some(sent) = &mut state.sent {
                 sent.insert(name.to_owned(), bytes.clone());
             }
-            bytes[110] ^= u8::from(state.garbles > 0);
-            state.garbles = state.garbles.saturating_sub(1);
+            bytes[110] ^= u8::from(state.corrupt_puts > 0);
+            state.corrupt_puts = state.corrupt_puts.saturating_sub(1);
             state.objects.insert(name.to_owned(), bytes);
         })
     }
@@ -129,7 +130,7 @@ impl Archive for SimArchive {
 }
 
 fn open_archived(folder: &SimFolder, archive: &SimArchive, limit: u64) -> Result<Tier, SsdError> {
-    Tier::open_with(Arc::new(folder.clone()), STORE, CACHE, Some(archive.above(limit)))
+    Tier::open_with(Arc::new(folder.clone()), STORE, CACHE, Some(archive.with_limit(limit)))
 }
 
 /// A tier whose files, one for each model, are all archived.
@@ -145,7 +146,7 @@ fn large(color: u64, numbers: Range<u32>, len: usize) -> Model {
     numbers.map(|at| ((Color(color), n(at)), record(vec![at as u8 | 1; len], &[&[at as u8 % 3]]))).collect()
 }
 
-/// What a crash leaves has every record that is `needed`, and one round later nothing else.
+/// Checks that a crash image has every `needed` record, and that archiver rounds leave nothing stale.
 fn check(image: &SimFolder, archive: &SimArchive, needed: &Model) -> Result<(), String> {
     let tier = open_archived(image, archive, 0).map_err(|error| error.to_string())?;
     for _ in 0..2 {
@@ -173,8 +174,9 @@ fn remove_files_with_stubs(folder: &SimFolder) {
     files.filter(|file| folder.contents(file).is_some()).for_each(|file| folder.remove(&file).unwrap());
 }
 
-/// Adds, archives, trims and compacts, with a crash at each step of the folder and of the archive. Returns what `check` said of each.
-fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
+/// Adds, archives, trims and compacts, with a crash at each step of the folder and of the archive. Returns the result
+/// of `check` for each image.
+fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     let (folder, archive) = (SimFolder::new(), SimArchive::default());
     let (needed, results) = (Arc::new(Mutex::new(Model::new())), Arc::new(Mutex::new(Vec::new())));
     let watched = (folder.clone(), archive.clone(), needed.clone(), results.clone());
@@ -201,11 +203,11 @@ fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
         let model = large(1, 3 * round..3 * round + 3, 7000);
         add(&tier, &model, round.into()).unwrap();
         needed.lock().unwrap().extend(model);
-        archive.state().garbles = u32::from(round == 1);
-        // The first is spoiled where the archive lies.
+        archive.state().corrupt_puts = u32::from(round == 1);
+        // The first round fails if the archive corrupts the upload.
         assert!(archiver.round() || archiver.round(), "{:?}", archiver.warning());
         if round >= 2 {
-            // Whole files and a part of one: an archived one at first, and then a local one.
+            // Trim whole files and part of one: first an archived one, then a local one.
             let point = n(if round == 2 { 4 } else { 10 });
             needed.lock().unwrap().retain(|(_, at), _| *at > point);
             tier.trim(&|_| Some(point)).unwrap();
@@ -232,7 +234,7 @@ fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
 
 #[test]
 fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
-    let results = story(None);
+    let results = run_workload(None);
     assert_eq!(results.iter().find(|result| result.is_err()), None);
     assert!(results.len() > 300, "{} images", results.len());
 }
@@ -241,7 +243,7 @@ fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
 fn planted_bugs_are_caught() {
     for bug in [Bug::ArchivedUnread, Bug::ManifestBeforeStub, Bug::RemovedBeforeManifest, Bug::ManifestBeforeCompacted]
     {
-        assert!(story(Some(bug)).iter().any(Result::is_err), "{bug:?}");
+        assert!(run_workload(Some(bug)).iter().any(Result::is_err), "{bug:?}");
     }
 }
 
@@ -260,9 +262,9 @@ fn an_object_is_rewritten_once_most_of_it_is_trimmed() {
     assert_eq!(archive.names(), [FIRST]);
 
     tier.trim(&|_| Some(n(90))).unwrap();
-    archive.state().away = true;
+    archive.state().is_unreachable = true;
     assert!(!archiver.round() && archiver.warning().unwrap().contains("trimmed records stay"));
-    archive.state().away = false;
+    archive.state().is_unreachable = false;
     assert!(archiver.round() && archiver.round());
     assert!(archived_bytes(&archive) < 50_000);
     let tier = open_archived(&folder, &archive, 0).unwrap();
@@ -337,18 +339,18 @@ fn the_oldest_files_above_the_limit_move_and_read_as_before() {
 }
 
 #[test]
-fn an_archive_that_is_away_or_lacks_a_file_is_told_and_is_no_damage() {
+fn an_unreachable_archive_or_missing_object_is_reported_but_is_not_damage() {
     let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
     let (mut archiver, is_unavailable) =
         (tier.archiver().unwrap(), |error| matches!(error, SsdError::Unavailable { .. }));
-    archive.state().away = true;
+    archive.state().is_unreachable = true;
     add(&tier, &run(2, 0, 5), 2).unwrap();
     assert!(!archiver.round() && archiver.warning().unwrap().contains("no answer"));
     assert!(is_unavailable(read_all(&tier, 1).unwrap_err()));
     assert!(is_unavailable(tier.last(Color(1), None, SeqNum::MIN, SeqNum::MAX).unwrap_err()));
     assert_eq!(read_all(&tier, 2).unwrap().len(), 5, "it stays on the disk");
 
-    archive.state().away = false;
+    archive.state().is_unreachable = false;
     let object = archive.state().objects.remove(FIRST).unwrap();
     assert!(!archiver.round() && archiver.warning().unwrap().contains(&archive.describe(FIRST)));
     assert!(is_unavailable(read_all(&tier, 1).unwrap_err()));
@@ -368,15 +370,15 @@ fn a_damaged_copy_is_no_loss_while_another_is_out_of_reach() {
     let (folder, archive, tier) = archived(&[run(1, 0, 1)]);
     add(&tier, &run(1, 0, 1), 2).unwrap();
     assert!(folder.damage("0000000002.ssd", 110, b"?"));
-    archive.state().away = true;
+    archive.state().is_unreachable = true;
     assert!(matches!(read_all(&tier, 1), Err(SsdError::Unavailable { .. })));
     assert!(matches!(tier.last(Color(1), None, SeqNum::MIN, SeqNum::MAX), Err(SsdError::Unavailable { .. })));
-    archive.state().away = false;
+    archive.state().is_unreachable = false;
     assert_eq!(read_all(&tier, 1).unwrap().len(), 1);
 }
 
 #[test]
-fn what_happens_during_an_upload_does_not_wait_and_is_respected() {
+fn a_trim_or_stop_during_an_upload_does_not_block_and_takes_effect() {
     for stops in [false, true] {
         let (folder, archive, tier) = archived(&[]);
         add(&tier, &run(1, 0, 5), 1).unwrap();
@@ -409,7 +411,7 @@ fn a_file_that_cannot_be_read_holds_up_no_other_and_a_full_disk_fails_nothing() 
     assert_eq!(archive.names().len(), 2);
 }
 
-/// To make the golden files: run with `WRITE_GOLDEN=1`.
+/// `WRITE_GOLDEN=1` regenerates the golden files.
 #[test]
 fn the_manifest_has_version_2_only_while_a_file_is_archived_and_a_bad_stub_is_refused() {
     let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
@@ -445,7 +447,7 @@ fn open_store(
     let mut closed =
         Closed::open(media.device(), "sim".to_owned(), owner, STORE, options)?.with_ssd(Arc::new(folder.clone()));
     if let Some(archive) = archive {
-        closed = closed.with_archive(archive.above(0));
+        closed = closed.with_archive(archive.with_limit(0));
     }
     Ok(closed.open_alone(Uuid::from_u128(4))?.0)
 }
@@ -459,7 +461,7 @@ fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_wi
         let lsn = Lsn(u64::from(nth) + 1);
         let token = Token { shard: ShardId(0), session: SessionId { epoch: Epoch(1), lsn: Lsn(1) }, seq: lsn.0 };
         store.stage(&Append::new(token, Color(1), None, vec![payload.clone()]).unwrap()).unwrap();
-        // So the entry that numbers a record is in the next segment, and outlives the record's.
+        // This puts the entry that numbers a record into the next segment, which outlives the record's.
         store.copy(Color(2), n(nth), std::slice::from_ref(&payload)).unwrap();
         let body = Body::Assign(vec![Assign::one(token, Color(1), n(nth), 1)]);
         store.append(&Entry { lsn, epoch: Epoch(1), body }).unwrap();
@@ -483,7 +485,7 @@ fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_wi
     assert!(error.to_string().contains("--archive") && media.bytes() == before, "{error}");
 
     let objects = archive.state().objects.clone();
-    *archive.state() = State { objects, away: true, ..State::default() };
+    *archive.state() = State { objects, is_unreachable: true, ..State::default() };
     let mut store = open_store(&media, &folder, Some(&archive)).unwrap();
     let (all, mut found) = (Query::new(Color(1), SeqNum::MIN..SeqNum::MAX), Vec::new());
     assert!(store.scrub(all, &mut found).unwrap().wait(&mut found).unwrap() > n(4));
@@ -491,7 +493,7 @@ fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_wi
     assert_eq!(archive.state().calls, 0);
     assert!(matches!(store.read_through(all, &mut found), Err(ReadError::Unavailable { .. })));
     assert!(store.usage().archive_warning.unwrap().contains("no answer"));
-    archive.state().away = false;
+    archive.state().is_unreachable = false;
     found.clear();
     store.read_through(all, &mut found).unwrap();
     assert_eq!((found.len(), store.usage().archive_warning), (6, None));

@@ -1,4 +1,5 @@
-//! What every [`Folder`] must do, on a real disk, on tmpfs and simulated; and what a simulated crash may leave.
+//! The conformance suite of [`Folder`], on a disk, on tmpfs and simulated, and the states that a simulated crash may
+//! leave.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -74,15 +75,15 @@ fn conforms(folder: &dyn Folder) -> bool {
     file.read_at(0, &mut whole).unwrap();
     assert_eq!(&whole, b"other");
 
-    // Creating empties.
+    // Creating an existing file truncates it.
     write(folder, "a", b"long before");
     write(folder, "a", b"new");
     assert_eq!(read(folder, "a"), b"new");
 
-    // Punching zeroes what it names, and nothing else, and the length stays.
+    // Punching zeroes exactly its range, and keeps the length.
     write(folder, "p", &[9; 4 * PAGE + 5]);
     let file = folder.open("p").unwrap();
-    let can = match file.punch(PAGE as u64, 2 * PAGE as u64) {
+    let can_punch = match file.punch(PAGE as u64, 2 * PAGE as u64) {
         Ok(()) => true,
         Err(error) => {
             assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -90,19 +91,19 @@ fn conforms(folder: &dyn Folder) -> bool {
         }
     };
     let mut expected = vec![9; 4 * PAGE + 5];
-    if can {
+    if can_punch {
         expected[PAGE..3 * PAGE].fill(0);
         file.punch(PAGE as u64, 2 * PAGE as u64).unwrap();
     }
     assert_eq!(read(folder, "p"), expected);
-    can
+    can_punch
 }
 
 #[test]
 fn a_folder_on_a_disk_conforms() {
     let dir = tempfile::tempdir().unwrap();
-    let can = conforms(&DirFolder::new(dir.path()));
-    eprintln!("punching on {}: {can}", dir.path().display());
+    let can_punch = conforms(&DirFolder::new(dir.path()));
+    eprintln!("punching on {}: {can_punch}", dir.path().display());
 }
 
 #[test]
@@ -125,7 +126,7 @@ fn a_simulated_folder_conforms() {
 }
 
 #[test]
-fn a_folder_passes_by_what_is_no_file() {
+fn a_listing_skips_entries_that_are_not_files() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("sub")).unwrap();
     std::fs::write(dir.path().join("a"), b"x").unwrap();
@@ -142,7 +143,7 @@ fn a_file_that_may_not_be_written_can_be_read_and_not_punched() {
     std::fs::set_permissions(&path, rights).unwrap();
     let folder = DirFolder::new(dir.path());
     assert_eq!(read(&folder, "a"), [1; 2 * PAGE]);
-    // The superuser may write all the same.
+    // The superuser can write regardless.
     if std::fs::OpenOptions::new().write(true).open(&path).is_err() {
         let error = folder.open("a").unwrap().punch(0, PAGE as u64).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -170,7 +171,7 @@ fn an_unsynced_file_may_be_kept_in_part_and_a_synced_one_is_kept_whole() {
         assert_eq!(folder.crash(seed).contents("a").unwrap(), bytes, "the same seed gives the same image");
     }
     assert!(lengths.len() > 10 && torn > 10, "{} {torn}", lengths.len());
-    // The process died, the machine did not.
+    // A process crash without a power cut loses nothing.
     assert_eq!(folder.copy().contents("a").unwrap().len(), 100 + 3 * PAGE);
 }
 
@@ -214,7 +215,7 @@ fn a_rename_that_is_lost_leaves_the_old_name() {
 }
 
 #[test]
-fn a_punch_is_done_or_lost_and_gives_space_back() {
+fn a_punch_is_atomic_and_frees_space() {
     let folder = SimFolder::new();
     write(&folder, "a", &[5; 4 * PAGE]);
     folder.sync().unwrap();
@@ -231,7 +232,7 @@ fn a_punch_is_done_or_lost_and_gives_space_back() {
 }
 
 #[test]
-fn faults_happen_when_they_are_told_to() {
+fn injected_faults_occur_on_schedule() {
     let folder = SimFolder::new();
     let mut file = folder.create("a").unwrap();
     folder.fail_append(2);
@@ -243,7 +244,7 @@ fn faults_happen_when_they_are_told_to() {
     let reading = folder.open("a").unwrap();
     assert!(reading.read_at(0, &mut [0; 4]).is_err());
     reading.read_at(0, &mut [0; 4]).unwrap();
-    // After a sync that failed, the next one lies, as real ones did.
+    // After a failed sync the next one reports a false success, as on real systems.
     folder.sync().unwrap();
     folder.fail_sync(1);
     assert!(file.sync().is_err());
@@ -268,7 +269,7 @@ fn the_observer_sees_every_change() {
     let count = Arc::new(AtomicUsize::new(0));
     let (seen, view) = (count.clone(), folder.clone());
     folder.on_step(Box::new(move || {
-        // It may look at the folder.
+        // The observer may use the folder.
         let _ = (view.atoms(), view.crash(1));
         seen.fetch_add(1, Ordering::Relaxed);
     }));

@@ -1,4 +1,4 @@
-//! The bytes of the SSD tier: golden files of each format version, and damage of every kind to small files.
+//! The formats of the SSD tier: golden files of each version, and every kind of damage to small files.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ fn golden(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Reading what version 1 wrote, and writing the same again. To make them: run with `WRITE_GOLDEN=1`, and know that a
-/// file that changes without a new version breaks every store there is.
+/// Reads the files that version 1 wrote, and checks that the same bytes are written today. `WRITE_GOLDEN=1` regenerates
+/// them, but a change without a new version breaks every existing store.
 #[test]
 fn golden_files_of_version_1_are_read_and_written() {
     let folder = SimFolder::new();
@@ -59,11 +59,12 @@ fn golden_files_of_version_1_are_read_and_written() {
     }
     assert_eq!(tagged(&tier, 1, &Tag::new("a").unwrap()).unwrap(), [n(0), n(5)]);
     assert_eq!(tagged(&tier, 1, &Tag::new("").unwrap()).unwrap(), [SeqNum::from_raw((7 << 32) | 2)]);
-    // The next file goes on from there.
+    // File ids continue from the golden manifest.
     assert_eq!(add(&tier, &run(3, 0, 1), 6).unwrap().id, 2);
 }
 
-/// A tier over changed bytes: refused, or what it gives out is right, and what is missing is told.
+/// Checks a damaged folder: either it is refused, or every record returned is right and every missing one is reported.
+/// Returns whether it opened.
 fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
     let tier = match open(folder) {
         Ok(tier) => tier,
@@ -76,7 +77,7 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
         match tier.read(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut found) {
             Ok(_) => assert_eq!(found, wanted, "{what}: color {color}"),
             Err(SsdError::Damaged { number, color: of, .. }) => {
-                // Up to the damaged one all is there.
+                // All records before the damaged one are returned.
                 assert!(wanted.starts_with(&found) && of == Color(color), "{what}: color {color}");
                 assert!(wanted.get(found.len()).is_some_and(|(next, _)| number <= *next), "{what}: {color}/{number}");
             }
@@ -137,7 +138,7 @@ fn one_damaged_record_costs_that_record_only() {
     let bytes = folder.contents(FILE).unwrap();
     let at = bytes.windows(5).position(|window| window == b"third").unwrap();
     let tier = open(&folder).unwrap();
-    // Its bytes; its header; and what says how long it is.
+    // Damage its payload, its header, and its length field.
     for place in [at, at - 28 - 5, at - 28 - 5 + 16] {
         let image = folder.copy();
         assert!(image.damage(FILE, place, &[bytes[place] ^ 0x40]));
@@ -151,7 +152,7 @@ fn one_damaged_record_costs_that_record_only() {
             }
         }
     }
-    // A copy in another file heals it, where it is known which number it was.
+    // A copy in another file replaces it, if its number is known.
     assert!(folder.damage(FILE, at, b"T"));
     assert!(read_one(&tier, 1, n(5)).is_err() && read_all(&tier, 1).is_err());
     let healed: Model = model.clone().into_iter().filter(|(key, _)| *key == (Color(1), n(5))).collect();
@@ -177,7 +178,7 @@ fn every_truncation_of_a_file_is_refused() {
 }
 
 #[test]
-fn zeros_and_pages_of_elsewhere_are_noticed() {
+fn zeroed_and_misplaced_pages_are_noticed() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let model: Model = (0..300).map(|at| ((Color(1), n(at)), record(vec![at as u8; 300], &[]))).collect();
@@ -185,11 +186,11 @@ fn zeros_and_pages_of_elsewhere_are_noticed() {
     let bytes = folder.contents(FILE).unwrap();
     for page in 0..bytes.len() / 4096 {
         for from in [None, Some(0), Some(page + 1), Some(page + 4)] {
-            let there = from.and_then(|from| bytes.get(from * 4096..(from + 1) * 4096));
+            let replacement = from.and_then(|from| bytes.get(from * 4096..(from + 1) * 4096));
             let image = folder.copy();
-            assert!(image.damage(FILE, page * 4096, there.unwrap_or(&[0; 4096])));
+            assert!(image.damage(FILE, page * 4096, replacement.unwrap_or(&[0; 4096])));
             let Ok(tier) = open(&image) else { continue };
-            assert_eq!(tier.verify(&never).is_empty(), there == Some(&bytes[page * 4096..(page + 1) * 4096]));
+            assert_eq!(tier.verify(&never).is_empty(), replacement == Some(&bytes[page * 4096..(page + 1) * 4096]));
             let mut bad = 0;
             for ((_, number), record) in &model {
                 match read_one(&tier, 1, *number) {
@@ -198,15 +199,15 @@ fn zeros_and_pages_of_elsewhere_are_noticed() {
                     Err(other) => panic!("{other}"),
                 }
             }
-            // Those of the page, and those beside it in part.
+            // Only the records in the page, and the two that overlap its edges.
             assert!(bad <= 4096 / 328 + 2, "page {page}: {bad} records");
         }
     }
 }
 
 #[test]
-fn a_payload_that_looks_like_a_record_is_none() {
-    // What a client knows of the format, but for the seed.
+fn a_payload_that_looks_like_a_record_is_not_read_as_one() {
+    // A record header as a client could forge it, without the seed.
     let mut fake = Vec::new();
     fake.extend_from_slice(&1u64.to_le_bytes());
     fake.extend_from_slice(&n(1).to_raw().to_le_bytes());
@@ -241,7 +242,7 @@ fn every_flipped_bit_and_truncation_of_a_manifest_is_refused() {
         let image = folder.copy();
         image.put("manifest", &bad);
         assert!(matches!(open(&image), Err(SsdError::Refused(_))), "bit {bit}");
-        assert!(image.contents(FILE).is_some(), "what it lists is never removed for it");
+        assert!(image.contents(FILE).is_some(), "a damaged manifest must not cause files to be removed");
     }
     let longer = [&bytes[..], &[0; 8]].concat();
     assert!(Manifest::decode(&longer, STORE, "m").is_err());
@@ -271,7 +272,7 @@ fn a_file_is_the_same_however_it_is_written() {
 }
 
 #[test]
-fn an_empty_file_is_possible_and_goes_with_the_first_trim() {
+fn an_empty_file_is_valid_and_removed_by_the_first_trim() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &Model::new(), 1).unwrap();

@@ -1,4 +1,4 @@
-//! The store's rules one by one.
+//! Tests of the store's individual guarantees.
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
 use crate::each::{assign, entry, fence_any, n, with_each};
@@ -15,7 +15,7 @@ fn fence<D: Device>(store: &mut Store<D>) {
     assert!(store.fenced().unwrap() >= fence);
 }
 
-/// Ends a store whose medium was given all that it wrote, and made none of it durable.
+/// Drops a store after flushing its writes to the medium, without making them durable.
 fn leave_unfenced(media: &SimMedia, mut store: Store<SimDevice>) {
     media.set_fences(Fences::Lying);
     store.fence().unwrap();
@@ -136,7 +136,7 @@ fn reads_keep_to_their_bounds() {
     assert_eq!(read(n(3), n(9), 0, 9999), [0; 0]);
 }
 
-/// The reserve must be enough for the checkpoint that makes room, also where that is large and has several parts.
+/// The reserve must suffice for the checkpoint that frees space, even a large one with several parts.
 #[test]
 fn a_full_area_has_room_for_a_large_checkpoint() {
     let media = SimMedia::new(96 << 20);
@@ -146,7 +146,8 @@ fn a_full_area_has_room_for_a_large_checkpoint() {
     for _ in 0..3 {
         let first = seq;
         while store.stage(&append(seq + 1, 1, &payload)).is_ok() {
-            (seq, lsn) = (seq + 1, lsn + 1);
+            seq += 1;
+            lsn += 1;
             store.append(&assign(lsn, seq, 1, seq as u32 - 1, 1)).unwrap();
         }
         assert!(seq > first);
@@ -185,7 +186,7 @@ fn a_full_area_takes_appends_again_after_trim_and_checkpoint() {
                 next += 1;
             };
             assert!(full > 0 && store.usage().records >= 50, "{name}: {:?}, before {used:?}", store.usage());
-            // All but the last can go. Reading goes on meanwhile.
+            // Reads work on a full area. Then trim all records but the last.
             assert_eq!(read_all(&*store, 1).len() as u64, store.usage().records, "{name}");
             lsn += 1;
             let upto = n(next - 2);
@@ -214,7 +215,7 @@ fn a_record_that_stays_keeps_only_its_own_segment() {
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     store.stage(&append(1, 2, &[b"stays".to_vec()])).unwrap();
     store.append(&assign(1, 1, 2, 0, 1)).unwrap();
-    // Staged and never numbered: holds its segment too.
+    // An append that is never numbered pins its segment too.
     store.stage(&append(2, 3, &[b"waits".to_vec()])).unwrap();
     let mut lsn = 1;
     for i in 0..1000 {
@@ -257,7 +258,7 @@ fn a_segment_is_not_used_again_before_its_checkpoint_is_durable() {
 }
 
 #[test]
-fn a_full_medium_is_full_and_not_the_end() {
+fn a_full_medium_is_not_a_final_error() {
     let media = SimMedia::new(8192 + 4 * 4096);
     let (mut store, _) = open(&media, options(4096, 100)).unwrap();
     let mut seq = 0;
@@ -287,7 +288,7 @@ fn errors_of_the_medium_are_final() {
         break_it(&media);
         let first = store.stage(&append(7, 1, &[vec![]])).and_then(|()| store.fence().map(|_| ()));
         assert!(matches!(first, Err(StoreError::Failed { .. })), "{first:?}");
-        assert!(store.read_staged(token(7)).unwrap().is_some(), "what it took is not told as damaged");
+        assert!(store.read_staged(token(7)).unwrap().is_some(), "an accepted append stays readable");
         for result in [
             store.stage(&append(8, 1, &[vec![]])),
             store.append(&entry(6, Body::OpenSession { nonce: Uuid::nil() })),
@@ -297,7 +298,7 @@ fn errors_of_the_medium_are_final() {
         ] {
             assert!(matches!(result, Err(StoreError::Failed { .. })), "{result:?}");
         }
-        assert_eq!(read_all(&store, 1).len(), 10, "reads go on");
+        assert_eq!(read_all(&store, 1).len(), 10, "reads continue");
     };
     broken(|media| media.fail_write(1));
     broken(|media| media.fail_fence(1));
@@ -311,7 +312,7 @@ fn no_flipped_bit_gives_a_wrong_record() {
     drop(store);
     let bytes = media.bytes();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 100;
-    let (mut refused, mut fewer, mut told) = (0, 0, 0);
+    let (mut refused, mut fewer, mut reported) = (0, 0, 0);
     for bit in 0..used * 8 {
         let copy = media.copy();
         copy.damage(bit as u64 / 8, &[bytes[bit / 8] ^ 1 << (bit % 8)]);
@@ -321,7 +322,7 @@ fn no_flipped_bit_gives_a_wrong_record() {
                 match store.read_through(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(99, 99999), &mut found) {
                     Ok(()) => fewer += usize::from(found.len() < expected.len()),
                     Err(ReadError::Damaged { number, end, .. }) => {
-                        told += 1;
+                        reported += 1;
                         assert_eq!((number, end.to_raw()), (expected[found.len()].0, number.to_raw() + 1), "bit {bit}");
                     }
                     Err(other) => panic!("bit {bit}: {other}"),
@@ -339,7 +340,7 @@ fn no_flipped_bit_gives_a_wrong_record() {
             Err(OpenError::Version { .. } | OpenError::NotAStore { .. }) => assert!(bit / 8 < 8192, "bit {bit}"),
             Err(error) => panic!("bit {bit}: {error}"),
         }
-        // What is damaged while the store is open is noticed by the read.
+        // A read detects damage that occurs while the store is open.
         if bit % 7 == 0 && bit / 8 > 8192 {
             let copy = media.copy();
             let (store, _) = open(&copy, options(4096, 8)).unwrap();
@@ -352,13 +353,16 @@ fn no_flipped_bit_gives_a_wrong_record() {
         }
     }
     // All but the last entry was covered by the `fenced` of a later one.
-    assert!(refused > 6000 && told > 3000 && fewer == 0, "{refused} refused, {told} told, {fewer} with less");
+    assert!(
+        refused > 6000 && reported > 3000 && fewer == 0,
+        "{refused} refused, {reported} reported, {fewer} with fewer records"
+    );
 }
 
 #[test]
-fn damage_in_the_middle_is_reported_with_its_place() {
+fn damage_in_the_middle_is_reported_with_its_offset() {
     let (media, mut store) = small_log();
-    // What waits for its numbers is durable, and it is known.
+    // Write a later entry that proves the staged append durable.
     let fence = store.fence().unwrap();
     store.wait(fence).unwrap();
     store.seal(Incarnation { position: Position(0), epoch: Epoch(1), uuid: Uuid::from_u128(9) }).unwrap();
@@ -367,7 +371,7 @@ fn damage_in_the_middle_is_reported_with_its_place() {
     drop(store);
     let place =
         |payload: &[u8]| media.bytes().windows(payload.len()).position(|window| window == payload).unwrap() as u64;
-    // In the third record's payload: it is known which record that is.
+    // Damage in the third record's payload is attributed to that record.
     let copy = media.copy();
     copy.damage(place(&[3; 30]), &[99]);
     let (store, _) = open(&copy, options(4096, 8)).unwrap();
@@ -375,14 +379,14 @@ fn damage_in_the_middle_is_reported_with_its_place() {
     let error =
         store.read_through(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(99, 99999), &mut found).unwrap_err();
     assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(found.len() as u32)), "{error}");
-    // In that of the one that waits for its number: no other member can be asked for it.
+    // Damage in a staged record is fatal, since it has no number by which to ask another member.
     let copy = media.copy();
     let staged = store.read_staged(token(6)).unwrap().unwrap();
     let at = place(staged.records()[0].payload());
     copy.damage(at, &[99]);
     let error = open(&copy, options(4096, 8)).unwrap_err();
     assert!(matches!(&error, OpenError::Corrupt { offset, .. } if *offset < at && at - offset < 200), "{error}");
-    // In its head: what it is is not known any more.
+    // Damage in an entry's head is fatal, since the entry cannot be identified.
     let copy = media.copy();
     let at = place(&[3; 30]) - 20;
     copy.damage(at, &[99]);
@@ -395,10 +399,10 @@ fn damage_in_the_middle_is_reported_with_its_place() {
 }
 
 #[test]
-fn a_torn_tail_ends_the_log_and_what_stood_behind_it_never_comes_back() {
+fn a_torn_tail_ends_the_log_and_later_entries_never_return() {
     let (media, mut store) = small_log();
     let expected = read_all(&store, 1);
-    // Two entries after the last fence; of the first a word is lost.
+    // Write two entries after the last fence, and lose a word of the first.
     store.stage(&append(7, 1, &[vec![7; 40]])).unwrap();
     store.stage(&append(8, 1, &[vec![8; 40]])).unwrap();
     leave_unfenced(&media, store);
@@ -410,22 +414,22 @@ fn a_torn_tail_ends_the_log_and_what_stood_behind_it_never_comes_back() {
         let expected_tokens: Vec<u64> = [6].into_iter().chain((0..round).map(|i| 20 + i)).collect();
         assert_eq!(tokens, expected_tokens, "round {round}");
         assert_eq!(read_all(&store, 1), expected);
-        // As long as the torn one: what came behind it stands where the next entry would be.
+        // This is as long as the torn entry, so the stale one after it lies where the next entry would start.
         store.stage(&append(20 + round, 1, &[vec![9; 40]])).unwrap();
         fence(&mut store);
     }
 }
 
-/// The first entry of a segment was torn, and the next one in its place, torn as well, gives it back what it lacked.
+/// A segment's first entry is torn, and a later torn write to the same place supplies its missing bytes.
 #[test]
-fn a_first_entry_that_comes_to_be_later_ends_no_log() {
+fn a_torn_first_entry_that_later_becomes_valid_does_not_cut_the_log() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
     store.stage(&append(1, 1, &[vec![1; 3000]])).unwrap();
     fence(&mut store);
     store.stage(&append(2, 1, &[vec![2; 2000]])).unwrap();
     drop(store);
-    // The second segment begins here; of its first entry the first word did not get to the media, nor did what follows it.
+    // The second segment starts here. Lose the first word of its first entry, and everything after that entry.
     let (at, bytes) = (8192 + 4096, media.bytes());
     let begun = bytes[at..at + 40].to_vec();
     assert_eq!(begun[0], 5, "a segment begins with this kind of entry");
@@ -441,7 +445,7 @@ fn a_first_entry_that_comes_to_be_later_ends_no_log() {
     }
     let (_, recovered) = open(&media, options(4096, 8)).unwrap();
     let seqs: Vec<u64> = recovered.staged.iter().map(|staged| staged.token.seq).collect();
-    assert_eq!(seqs, [1, 3], "what was durable is there");
+    assert_eq!(seqs, [1, 3], "the durable appends survive");
 }
 
 #[test]
@@ -457,25 +461,25 @@ fn reopening_does_not_use_up_segments() {
 }
 
 #[test]
-fn generations_go_on_beyond_what_an_opening_reserves() {
+fn generations_continue_beyond_the_range_that_an_opening_reserves() {
     for fences in [Fences::AtOnce, Fences::WhenTold] {
         let media = SimMedia::new(1 << 20);
         let (mut store, _) = open(&media, options(4096, 8)).unwrap();
         media.set_fences(fences);
-        let mut under_way = None;
+        let mut in_flight = None;
         for i in 1..=1500 {
             store.stage(&append(i, 1, &[vec![1; 2500]])).unwrap();
             store.append(&assign(i, i, 1, i as u32, 1)).unwrap();
             if i % 2 == 0 {
                 store.trim(Color(1), n(i as u32));
                 store.checkpoint(Lsn(i), b"").unwrap();
-                // A wait inside of the store may have ended the last one.
+                // A wait inside the store may already have completed the last fence.
                 media.finish_fence();
                 store.fenced().unwrap();
-                under_way = Some(store.fence().unwrap());
+                in_flight = Some(store.fence().unwrap());
             }
         }
-        store.wait(under_way.unwrap()).unwrap();
+        store.wait(in_flight.unwrap()).unwrap();
         drop(store);
         let (store, recovered) = open(&media.crash(1), options(4096, 8)).unwrap();
         assert_eq!(recovered.checkpoint.unwrap().0, Lsn(1500));
@@ -483,7 +487,7 @@ fn generations_go_on_beyond_what_an_opening_reserves() {
     }
 }
 
-/// Without a fence in between, the store itself waits for the limit to be durable before it goes beyond.
+/// Even if the caller never fences, the store makes a higher generation limit durable before it passes the old one.
 #[test]
 fn no_generation_is_used_before_its_limit_is_durable() {
     let media = SimMedia::new(4 << 20);
@@ -532,7 +536,7 @@ fn entries_above_the_checkpoint_keep_their_segments() {
         store.append(&entry(lsn, Body::OpenSession { nonce: Uuid::from_u128(lsn.into()) })).unwrap();
     }
     for (upto, segments) in [(100, 5), (250, 3), (400, 1)] {
-        // What recovery makes of it has to keep them too.
+        // The recovered state must pin them too.
         fence(&mut store);
         drop(store);
         store = open(&media, options(4096, 12)).unwrap().0;
@@ -585,9 +589,9 @@ fn a_folder_that_cannot_be_written_is_named() {
     assert!(error.to_string().contains("/proc/flexlog"), "{error}");
 }
 
-/// A full SSD is tried again after a while; where nothing is to move then, the wake-ups for it do not go on for ever.
+/// A move to a full SSD is retried after a delay. If nothing needs to move by then, the wake-ups stop.
 #[test]
-fn a_full_ssd_is_tried_again_and_calls_for_nobody_when_nothing_is_to_move() {
+fn a_full_ssd_is_retried_only_while_records_need_to_move() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 30, ..options(4096, 10) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
@@ -610,7 +614,7 @@ fn a_full_ssd_is_tried_again_and_calls_for_nobody_when_nothing_is_to_move() {
     }
     let again = store.background_at().unwrap();
     assert!(again > now, "not at once");
-    // What was to move is trimmed and freed meanwhile.
+    // Meanwhile the records are trimmed and their segments freed.
     store.append(&entry(21, Body::Trim { color: Color(1), upto: n(19) })).unwrap();
     store.trim(Color(1), n(19));
     store.checkpoint(Lsn(21), b"").unwrap();
@@ -620,9 +624,9 @@ fn a_full_ssd_is_tried_again_and_calls_for_nobody_when_nothing_is_to_move() {
     assert_eq!(store.background_at(), None);
 }
 
-/// A file that cannot be read back is no file: its records stay where they are, and it is tried again after a while.
+/// A file that cannot be read back is discarded. Its records stay in the area, and the move is retried after a delay.
 #[test]
-fn a_move_that_cannot_read_what_it_wrote_is_given_up_and_tried_again() {
+fn a_move_that_cannot_read_back_its_file_is_abandoned_and_retried() {
     // It reads the header, the footer, and the indexes.
     for nth in 1..=3 {
         let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
@@ -641,7 +645,7 @@ fn a_move_that_cannot_read_what_it_wrote_is_given_up_and_tried_again() {
         assert_eq!((store.usage().ssd_files, store.usage().segments), (0, used));
         assert!(folder.contents("0000000001.ssd").is_none(), "nothing is left of it");
         assert_eq!(read_all(&store, 1), before);
-        // The store goes on.
+        // The store still accepts writes.
         store.stage(&append(21, 1, &[vec![21; 10]])).unwrap();
         fence(&mut store);
         let again = store.background_at().unwrap();

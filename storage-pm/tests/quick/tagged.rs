@@ -1,4 +1,4 @@
-//! Records by tag, conditions that recovery tells, and space that tag trims and voids give back.
+//! Reads by tag, the conditions that recovery reports, and the space that tag trims and voids free.
 
 use crate::common::{World, options, read_all, read_all_tagged, token};
 use crate::each::{assign, entry, fence_any, n, with_each};
@@ -44,11 +44,12 @@ fn records_are_found_by_their_tags_on_every_device() {
             let of = |name| numbers(&read_all_tagged(&*store, 1, &tag(name)).unwrap());
             assert_eq!(of("a"), (0..60).step_by(3).map(|i| 2 * i).collect::<Vec<_>>(), "{name} {round}");
             assert_eq!((of("b").len(), of("c")), (60, vec![]), "{name} {round}");
-            let mut some = Vec::new();
-            let bounded =
-                store.read(Query::new(COLOR, n(3)..n(40)).with_tag(Some(&tag("b"))).limit(10, 120), &mut some).unwrap();
+            let mut batch = Vec::new();
+            let bounded = store
+                .read(Query::new(COLOR, n(3)..n(40)).with_tag(Some(&tag("b"))).limit(10, 120), &mut batch)
+                .unwrap();
             assert!(matches!(bounded, Reading::Done { covered } if covered == n(8)), "{name}");
-            assert_eq!(numbers(&some), [4, 6], "{name}: two of 50 bytes are within 120");
+            assert_eq!(numbers(&batch), [4, 6], "{name}: two of 50 bytes are within 120");
             assert_eq!(
                 [last(&*store, "a", 119), last(&*store, "a", 11), last(&*store, "c", 119)],
                 [Some(114), Some(6), None]
@@ -56,7 +57,7 @@ fn records_are_found_by_their_tags_on_every_device() {
             drop(store);
             store = reopen().0;
         }
-        // Trimmed, they cost nothing any more.
+        // Trimmed records take no index memory.
         let full = store.usage().index_bytes;
         store.trim(COLOR, n(115));
         assert_eq!((last(&*store, "a", 119), last(&*store, "b", 119)), (None, Some(118)), "{name}");
@@ -81,7 +82,7 @@ fn a_trim_may_end_right_before_an_epoch() {
 }
 
 #[test]
-fn recovery_tells_what_counted_when_an_append_was_numbered() {
+fn recovery_reports_the_marks_of_staged_and_recently_numbered_appends() {
     with_each(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let conditions = [
@@ -99,7 +100,7 @@ fn recovery_tells_what_counted_when_an_append_was_numbered() {
             store.stage(&append).unwrap();
             marks.push((append.token(), append.marks()));
         }
-        // The first is below the checkpoint, the last three wait.
+        // The first is below the checkpoint, and the last three stay staged.
         for (lsn, first) in [(1, 0), (2, 2), (3, 4)] {
             store.append(&assign(lsn, lsn, 1, first, 2)).unwrap();
         }
@@ -107,11 +108,11 @@ fn recovery_tells_what_counted_when_an_append_was_numbered() {
         fence_any(&mut *store);
         drop(store);
         let (_, recovered) = reopen();
-        assert_eq!(recovered.marks, marks[1..5], "{name}: none of the one without");
+        assert_eq!(recovered.marks, marks[1..5], "{name}: the append without marks is not listed");
     });
 }
 
-/// What a client sends under one token is the same each time, but for a client that breaks the rules.
+/// A client that breaks the rules may send different appends under one token.
 #[test]
 fn marks_of_an_append_that_was_dropped_are_not_those_of_the_next_one() {
     with_each(options(65536, 8), |name, reopen| {
@@ -131,7 +132,7 @@ fn marks_of_an_append_that_was_dropped_are_not_those_of_the_next_one() {
 
 /// A segment whose records moved or were trimmed stays as long as entries above the checkpoint numbered them.
 #[test]
-fn marks_are_told_however_far_behind_the_checkpoint_is() {
+fn marks_are_reported_however_far_the_checkpoint_lags() {
     with_each(options(4096, 12), |name, reopen| {
         let (mut store, _) = reopen();
         let mut marks = Vec::new();
@@ -140,7 +141,7 @@ fn marks_are_told_however_far_behind_the_checkpoint_is() {
             store.stage(&append).unwrap();
             marks.push((append.token(), append.marks()));
         }
-        // These are in other segments than what they number.
+        // These entries are in other segments than the appends that they number.
         for i in 0..20_u32 {
             store.append(&assign(u64::from(i) + 1, u64::from(i) + 1, 1, i, 1)).unwrap();
         }
@@ -156,14 +157,15 @@ fn marks_are_told_however_far_behind_the_checkpoint_is() {
 }
 
 #[test]
-fn what_is_gone_gives_its_segments_back() {
+fn removed_records_free_their_segments() {
     with_each(options(65536, 6), |name, reopen| {
         let (mut store, _) = reopen();
         let (mut lsn, mut seq) = (0, 0);
         for round in 0..8 {
             let before = seq;
             while store.stage(&append(seq + 1, None, vec![record(vec![5; 1000], &[b"a"])])).is_ok() {
-                (seq, lsn) = (seq + 1, lsn + 1);
+                seq += 1;
+                lsn += 1;
                 store.append(&assign(lsn, seq, 1, seq as u32 - 1, 1)).unwrap();
             }
             assert!(seq > before + 50, "{name}, round {round}: {:?}", store.usage());
@@ -186,15 +188,15 @@ fn what_is_gone_gives_its_segments_back() {
     });
 }
 
-/// Walks with trims of tags and voids, with moves to files, truncations and crashes; and every store that they leave is sound.
+/// Random walks with tag trims, voids, moves, truncations and crashes. Every resulting store must pass verification.
 #[test]
-fn what_is_gone_is_left_out_of_files_and_not_missed() {
+fn removed_records_are_omitted_from_files_without_faults() {
     let (mut given_up, mut moved) = (0, 0);
     for seed in 0..30 {
         let mut draw = SplitMix(seed);
         let mut world = World::tiered(seed, Options { high_mark: 20, ..options(4096, 12) });
         for _ in 0..400 {
-            // More of what this is about than in the other walks.
+            // Favor tag trims, voids, moves and checkpoints.
             let step = draw.draw() % 120;
             let step = if step < 100 { step } else { [73, 74, 96, 67][step as usize % 4] };
             world.step(step).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -210,14 +212,14 @@ fn what_is_gone_is_left_out_of_files_and_not_missed() {
 
 proptest! {
     #[test]
-    fn files_find_by_tag_what_a_model_finds(
-        seed: u64, files in 1usize..5, reopen: bool, from in 0u32..320, upto in 0u32..320, most in 1usize..30,
+    fn reads_by_tag_in_files_match_the_model(
+        seed: u64, files in 1usize..5, reopen: bool, from in 0u32..320, upto in 0u32..320, max_records in 1usize..30,
         max_bytes in 1usize..4000,
     ) {
         let (mut draw, folder) = (SplitMix(seed), flexlog_storage_pm::ssd::SimFolder::new());
         let (mut tier, mut all) = (open(&folder).unwrap(), Model::new());
         for file in 0..files as u64 {
-            let mut some = Model::new();
+            let mut batch = Model::new();
             for at in 0..300 {
                 let (color, tags) = (1 + draw.draw() % 2, draw.draw());
                 // Some numbers are in several files.
@@ -226,10 +228,10 @@ proptest! {
                         .filter(|(nth, _)| tags >> (8 * nth) & 3 == 0).map(|(_, name)| name).collect();
                     let new = record(vec![at as u8; (draw.draw() % 400) as usize], &names);
                     let key = (Color(color), n(at));
-                    some.insert(key, all.entry(key).or_insert(new).clone());
+                    batch.insert(key, all.entry(key).or_insert(new).clone());
                 }
             }
-            add(&tier, &some, file + 1).unwrap();
+            add(&tier, &batch, file + 1).unwrap();
         }
         if reopen {
             tier = open(&folder).unwrap();
@@ -241,10 +243,10 @@ proptest! {
                 .map(|((_, number), record)| (*number, record.clone())).collect();
             let (mut found, mut at) = (Vec::new(), n(from));
             while at < n(upto) {
-                let mut some = Vec::new();
-                let covered = tier.read(Query::new(COLOR, at..n(upto)).with_tag(Some(&tag)).limit(most, max_bytes), &mut some).unwrap();
-                prop_assert!(covered > at && some.len() <= most);
-                found.append(&mut some);
+                let mut batch = Vec::new();
+                let covered = tier.read(Query::new(COLOR, at..n(upto)).with_tag(Some(&tag)).limit(max_records, max_bytes), &mut batch).unwrap();
+                prop_assert!(covered > at && batch.len() <= max_records);
+                found.append(&mut batch);
                 at = covered;
             }
             prop_assert_eq!(&found, &of);
@@ -254,9 +256,9 @@ proptest! {
     }
 }
 
-/// What a damaged tag index says is found the slow way, and damage to a record without the tag is no matter.
+/// A damaged tag index falls back to a scan, and damage to a record without the tag does not matter.
 #[test]
-fn damage_in_a_file_costs_only_what_has_the_tag() {
+fn damage_in_a_file_affects_only_reads_of_its_tags() {
     let folder = flexlog_storage_pm::ssd::SimFolder::new();
     let tier = open(&folder).unwrap();
     let records: Model = (0..40)
@@ -284,9 +286,9 @@ fn damage_in_a_file_costs_only_what_has_the_tag() {
     assert_eq!(read(), (vec![0, 10, 20, 30], true));
 }
 
-/// Reading by tag says what it could not read, and the next read gets the rest.
+/// A damaged record fails only reads of its own tags.
 #[test]
-fn a_damaged_record_in_the_area_is_told_under_its_tags_alone() {
+fn a_damaged_record_in_the_area_is_reported_only_under_its_tags() {
     let media = flexlog_storage_pm::device::SimMedia::new(1 << 20);
     let (mut store, _) = crate::common::open(&media, options(65536, 8)).unwrap();
     for i in 0..4_u32 {

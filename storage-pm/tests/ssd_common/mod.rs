@@ -1,4 +1,4 @@
-//! What the tests of the SSD tier share: records, and a model of what a tier must hold.
+//! Shared helpers of the SSD tier's tests: records, and a model of a tier's contents.
 #![allow(dead_code)]
 
 use std::borrow::Cow;
@@ -55,7 +55,7 @@ pub fn add(tier: &Tier, records: &Model, upto: u64) -> Result<FileMeta, SsdError
     tier.add(&mut moved(records), Lsn(upto), vec![upto as u32, upto as u32 + 1])
 }
 
-/// `records` of one color, with numbers `from..upto` and payloads that say which they are.
+/// Records of one color with the numbers `from..upto`, whose payloads identify them.
 pub fn run(color: u64, from: u32, upto: u32) -> Model {
     (from..upto).map(|at| ((Color(color), n(at)), record(format!("{color}/{at}"), &[]))).collect()
 }
@@ -73,7 +73,7 @@ pub fn tagged(tier: &Tier, color: u64, tag: &Tag) -> Result<Vec<SeqNum>, SsdErro
     Ok(into.into_iter().map(|(number, _)| number).collect())
 }
 
-/// What the model has of a color in `from..upto`.
+/// The model's records of a color in `from..upto`.
 pub fn of_color(model: &Model, color: Color, from: SeqNum, upto: SeqNum) -> Vec<(SeqNum, Record)> {
     if from >= upto {
         return Vec::new();
@@ -85,7 +85,7 @@ pub fn never(_: Color) -> Option<SeqNum> {
     None
 }
 
-/// A point read: what a number is.
+/// Reads the record of one number.
 pub fn read_one(tier: &Tier, color: u64, at: SeqNum) -> Result<Option<Record>, SsdError> {
     let mut into = Vec::new();
     let upto = SeqNum::from_raw(at.to_raw() + 1);

@@ -1,9 +1,12 @@
 //! Moves the oldest files to the archive, [compacts](super::compaction) them, and deletes the objects of removed files.
 //!
-//! This is for a thread of its own, which holds no lock while it waits for the archive: moves and trims go on meanwhile. A file
-//! is uploaded and read back, its stub is made durable, then the manifest says that it is archived, and only then is it removed.
-//! After a crash the manifest tells which of file and stub is left over, and an upload is done again. An object is deleted only
-//! when the durable manifest has lost its id, which is never used again; so no note of what is to be deleted is needed.
+//! The archiver runs on its own thread, and holds no lock while it waits for the archive, so moves and trims continue.
+//! It uploads a file, reads it back, makes the stub durable, marks the file as archived in the manifest, and only then
+//! removes it. After a crash the manifest tells whether the file or the stub is left over, and an unfinished upload is
+//! repeated.
+//!
+//! An object is deleted only once the durable manifest lacks its id. Ids are never reused, so pending deletions need no
+//! record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -24,33 +27,33 @@ use crate::ssd::folder::Reading;
 use crate::ssd::format::{HEADER, file_id, file_name};
 use crate::ssd::manifest::{FileMeta, path};
 
-/// After so many rounds the archive is listed again, to see that it still has every file.
-const ROUNDS_A_LIST: u32 = 600;
-/// The most files that one round compacts. Their successors stay on the disk until the round uploads them.
+/// The number of rounds between listings of the archive, which check that it still has every file.
+const ROUNDS_PER_LISTING: u32 = 600;
+/// The maximum number of files that one round compacts. Their successors stay on the disk until the round uploads them.
 const COMPACTIONS_PER_ROUND: usize = 16;
-/// Bytes that are read back at once.
-const READ_BACK: u64 = 8 * CHUNK;
+/// The size of each read when an upload is verified.
+const READ_BACK_BYTES: u64 = 8 * CHUNK;
 
-/// A tier's archive.
+/// A tier's archive, with its limit and state.
 #[derive(Debug)]
 pub struct Archiving {
     pub(super) remote: Arc<Remote>,
     limit: u64,
-    /// Why the last round failed.
+    /// The error of the last round.
     failure: Mutex<Option<String>>,
-    /// What the last list lacked.
-    lacking: Mutex<Option<String>>,
+    /// A warning about objects that the last listing lacked.
+    missing: Mutex<Option<String>>,
     closed: AtomicBool,
     /// The files that the last trim found to be mostly trimmed, by id.
     pub(super) sparse: Mutex<BTreeMap<u64, TrimPoints>>,
 }
 
 impl Archiving {
-    /// While the files in the folder take more than `limit` bytes, stubs not counted, the oldest is to move to `archive`.
+    /// The oldest files move to `archive` while the local files, excluding stubs, take more than `limit` bytes.
     #[must_use]
     pub fn new(archive: Arc<dyn Archive>, limit: u64) -> Self {
-        let (failure, lacking, closed, sparse) = Default::default();
-        Self { remote: Arc::new(Remote::new(archive)), limit, failure, lacking, closed, sparse }
+        let (failure, missing, closed, sparse) = Default::default();
+        Self { remote: Arc::new(Remote::new(archive)), limit, failure, missing, closed, sparse }
     }
 }
 
@@ -59,23 +62,23 @@ impl Archiving {
 pub struct Archiver {
     tier: Tier,
     archiving: Arc<Archiving>,
-    /// The objects by id, and their bytes, as listed and written since. `None`: they are to be listed.
+    /// The objects' sizes by id, from the last listing and later uploads. `None` if a new listing is needed.
     objects: Option<BTreeMap<u64, u64>>,
     rounds: u32,
     /// Files that cannot be compacted because of damage, so that they are not downloaded again.
     damaged: BTreeSet<u64>,
 }
 
-/// Why a file stays.
-enum Stays {
-    /// It cannot be read; others may be.
+/// The reason why a file was not archived.
+enum MoveError {
+    /// This file is unreadable, but others may be archived.
     Unreadable(String),
-    /// So would any other.
-    All(String),
+    /// The failure would affect every file.
+    Fatal(String),
 }
 
 impl Tier {
-    /// What moves this tier's files to its archive, if it has one.
+    /// The worker that moves this tier's files to its archive, if it has one.
     #[must_use]
     pub fn archiver(&self) -> Option<Archiver> {
         Some(Archiver {
@@ -87,25 +90,25 @@ impl Tier {
         })
     }
 
-    /// What is wrong with the archive, and what to do.
+    /// A warning about the archive with the next step, if anything is wrong.
     #[must_use]
     pub fn archive_warning(&self) -> Option<String> {
         let archiving = self.0.archiving.as_ref()?;
         let failure = archiving.failure.lock().clone();
-        failure.or_else(|| archiving.lacking.lock().clone()).or_else(|| archiving.remote.away())
+        failure.or_else(|| archiving.missing.lock().clone()).or_else(|| archiving.remote.last_error())
     }
 
-    /// When this returns the archiver changes the folder no more, so another tier may be opened in it.
+    /// Stops the archiver. On return it no longer changes the folder, so another tier may be opened there.
     pub fn stop_archiving(&self) {
         if let Some(archiving) = &self.0.archiving {
             archiving.closed.store(true, Ordering::SeqCst);
-            drop(self.0.changes.lock());
+            drop(self.0.state.lock());
         }
     }
 }
 
 impl Archiver {
-    /// Whether there will be nothing to do any more: its store is gone.
+    /// Whether the archiver was stopped, because its store is closed.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.archiving.closed.load(Ordering::SeqCst)
@@ -117,23 +120,23 @@ impl Archiver {
         self.tier.archive_warning()
     }
 
-    /// Does all that is due, and waits for the archive as long as that takes. Where nothing is due, only every 600th round
-    /// asks the archive anything. Returns whether all was done; if not, [`Archiver::warning`] says why, and the next round
-    /// tries again.
+    /// Does all pending work, blocking on the archive as needed. When idle, only every 600th round contacts the
+    /// archive. Returns whether everything succeeded; if not, [`Archiver::warning`] gives the reason and the next round
+    /// retries.
     pub fn round(&mut self) -> bool {
-        self.rounds = (self.rounds + 1) % ROUNDS_A_LIST;
-        let known = self.objects.take().filter(|_| self.rounds > 0 && self.archiving.remote.away().is_none());
-        let done = known.map_or_else(|| self.list(), Ok).and_then(|mut objects| {
-            self.note_lacking(&objects);
-            // One that may not delete can still make room on the disk, and the other way round.
+        self.rounds = (self.rounds + 1) % ROUNDS_PER_LISTING;
+        let known = self.objects.take().filter(|_| self.rounds > 0 && self.archiving.remote.last_error().is_none());
+        let result = known.map_or_else(|| self.list(), Ok).and_then(|mut objects| {
+            self.check_for_missing(&objects);
+            // Run every step even if one fails: without permission to delete, uploads can still free the disk.
             let deleted = self.delete_dead(&mut objects);
             // Replaced objects are deleted in the next round, so that reads in flight can finish.
             let compacted = self.compact(&objects);
             self.move_oldest(&mut objects).and(deleted).and(compacted).map(|()| objects)
         });
-        *self.archiving.failure.lock() = done.as_ref().err().cloned();
-        // What lacks is looked for again, so that the warning ends when it is back.
-        self.objects = done.ok().filter(|_| self.archiving.lacking.lock().is_none());
+        *self.archiving.failure.lock() = result.as_ref().err().cloned();
+        // While objects are missing, list again each round, so that the warning ends when they are back.
+        self.objects = result.ok().filter(|_| self.archiving.missing.lock().is_none());
         self.objects.is_some()
     }
 
@@ -145,27 +148,27 @@ impl Archiver {
         let listed = self.archive().list().map_err(|error| {
             format!("SSD files stay on the disk, and archived records may not be readable: {error}")
         })?;
-        self.archiving.remote.has_answered();
+        self.archiving.remote.clear_error();
         Ok(listed.into_iter().filter_map(|(name, len)| Some((file_id(&name)?, len))).collect())
     }
 
-    fn note_lacking(&self, objects: &BTreeMap<u64, u64>) {
+    fn check_for_missing(&self, objects: &BTreeMap<u64, u64>) {
         let files = self.tier.snapshot();
         let metas = files.iter().map(|file| file.meta());
-        let mut lacking = metas.filter(|meta| meta.archived && objects.get(&meta.id) != Some(&meta.bytes));
-        *self.archiving.lacking.lock() = lacking.next().map(|first| {
+        let mut missing = metas.filter(|meta| meta.archived && objects.get(&meta.id) != Some(&meta.bytes));
+        *self.archiving.missing.lock() = missing.next().map(|first| {
             format!(
                 "{} archived files are missing or cut, the first is {}. Check the archive's address, bring them back, or \
                  replace the replica",
-                1 + lacking.count(),
+                1 + missing.count(),
                 self.archive().describe(&file_name(first.id))
             )
         });
     }
 
     fn delete_dead(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
-        // Under the lock the list of files is the durable one. An id that this store has not given yet is none of its business.
-        let listed = self.tier.change(|changes| Ok((changes.next_id, self.tier.snapshot())));
+        // Under the lock, the file list is the durable one. Ids that this store has not assigned yet are left alone.
+        let listed = self.tier.change(|state| Ok((state.next_id, self.tier.snapshot())));
         let (next_id, files) = listed.map_err(|error| error.to_string())?;
         let is_dead = |id: &u64| files.binary_search_by_key(id, |file| file.meta().id).is_err();
         let dead: Vec<u64> = objects.range(..next_id).map(|(id, _)| *id).filter(is_dead).collect();
@@ -191,7 +194,7 @@ impl Archiver {
             .collect();
         for (file, points) in due {
             let id = file.meta().id;
-            let object = file.place_of_blocks();
+            let object = file.blocks_location();
             let failed = |why: String| format!("trimmed records stay in {object}: {why}");
             let Some(records) = live_records(&file, &points).map_err(|error| failed(error.to_string()))? else {
                 warn!(object, "a damaged object is not compacted: replace the replica to free its space");
@@ -205,53 +208,54 @@ impl Archiver {
     }
 
     fn move_oldest(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
-        // Not the files themselves: one that is open keeps its space after it is removed.
+        // Collect ids instead of files, because an open file keeps its space after it is removed.
         let mut sizes: Vec<_> = (self.tier.snapshot().iter().filter(|file| !file.meta().archived))
             .map(|file| (file.meta().upto, file.meta().id, file.local_bytes()))
             .collect();
         // A compacted file has a new id and old records.
         sizes.sort_unstable();
         let mut local: u64 = sizes.iter().map(|(.., bytes)| bytes).sum();
-        let mut done = Ok(());
+        let mut result = Ok(());
         for (_, id, bytes) in sizes {
             if local <= self.archiving.limit || self.is_stopped() {
                 break;
             }
             local -= bytes;
             let Some(file) = self.tier.snapshot().iter().find(|file| file.meta().id == id).cloned() else { continue };
-            // A trim removes the file at any moment; then the next round deletes the object.
+            // A trim may remove the file at any moment. The next round then deletes the object.
             objects.insert(id, file.meta().bytes);
             match self.move_one(&file) {
                 Ok(()) => {}
-                Err(Stays::Unreadable(why)) => done = done.and(Err(why)),
-                Err(Stays::All(why)) => return Err(format!("SSD files stay on the disk: {why}")),
+                Err(MoveError::Unreadable(why)) => result = result.and(Err(why)),
+                Err(MoveError::Fatal(why)) => return Err(format!("SSD files stay on the disk: {why}")),
             }
         }
-        done
+        result
     }
 
-    fn move_one(&self, file: &SsdFile) -> Result<(), Stays> {
+    fn move_one(&self, file: &SsdFile) -> Result<(), MoveError> {
         let (name, bytes) = (file_name(file.meta().id), file.meta().bytes);
-        let unreadable = |why: String| Stays::Unreadable(format!("{} stays on the disk: {why}", file.name()));
-        // A stub of damaged indexes would be refused, after an upload in vain.
+        let unreadable = |why: String| MoveError::Unreadable(format!("{} stays on the disk: {why}", file.name()));
+        // A stub with damaged indexes would be refused, so do not waste an upload.
         file.index().map_err(|error| unreadable(error.to_string()))?;
-        let mut source = Source { file: &*file.reading, left: 0..bytes, crc: 0, failed: false };
+        let mut source = Upload { file: &*file.reading, remaining: 0..bytes, crc: 0, failed: false };
         self.archive().put(&name, &mut source).map_err(|error| match source.failed {
             true => unreadable(error.to_string()),
-            false => Stays::All(error.to_string()),
+            false => MoveError::Fatal(error.to_string()),
         })?;
-        self.read_back(&name, bytes, source.crc).map_err(Stays::All)?;
+        self.read_back(&name, bytes, source.crc).map_err(MoveError::Fatal)?;
         self.commit(file).map_err(|error| match error {
             SsdError::Refused(_) => unreadable(error.to_string()),
-            _ => Stays::All(error.to_string()),
+            _ => MoveError::Fatal(error.to_string()),
         })
     }
 
-    /// By checksum, not against the file: a trim may have punched that since.
+    /// Verifies an upload by its checksum. The local file cannot be compared, since a trim may have punched it.
     fn read_back(&self, name: &str, bytes: u64, wanted: u32) -> Result<(), String> {
         let mut crc = 0;
-        for at in (0..bytes).step_by(READ_BACK as usize) {
-            let piece = self.archive().read(name, at..bytes.min(at + READ_BACK)).map_err(|error| error.to_string())?;
+        for at in (0..bytes).step_by(READ_BACK_BYTES as usize) {
+            let piece =
+                self.archive().read(name, at..bytes.min(at + READ_BACK_BYTES)).map_err(|error| error.to_string())?;
             crc = crc32c_append(crc, &piece);
         }
         if crc == wanted {
@@ -260,11 +264,11 @@ impl Archiver {
         Err(format!("{} does not read as it was written. Check the object store", self.archive().describe(name)))
     }
 
-    /// Puts a stub in the place of a file that the archive has.
+    /// Replaces an uploaded file by its stub.
     fn commit(&self, file: &SsdFile) -> Result<(), SsdError> {
         let (tier, id) = (&self.tier, file.meta().id);
         let folder = &*tier.0.folder;
-        tier.change(|changes| {
+        tier.change(|state| {
             let mut files = tier.snapshot().to_vec();
             let at = files.iter().position(|listed| listed.meta().id == id);
             let Some(at) = at.filter(|_| !self.is_stopped()) else { return Ok(()) };
@@ -273,16 +277,16 @@ impl Archiver {
                 let archived = SsdFile::open_with(folder, tier.0.store, meta, Some(&self.archiving.remote))?;
                 archived.index()?;
                 files[at] = Arc::new(archived);
-                tier.manifest(changes.next_id, &files).save(folder)
+                tier.manifest(state.next_id, &files).save(folder)
             });
-            // After a failure for good the manifest on the disk may need the stub.
+            // After a final failure, the manifest on disk may need the stub.
             if listed.as_ref().is_err_and(|error| !matches!(error, SsdError::Failed { .. })) {
                 let _ = folder.remove(&stub_name(id));
             }
             listed?;
             *tier.0.files.write() = Arc::new(files);
             info!(file = file.name(), to = self.archive().describe(&file_name(id)), "archived");
-            // Where this fails, the next open does it.
+            // If this fails, the next opening removes the file.
             if let Err(error) = folder.remove(&file_name(id)) {
                 warn!(file = file.name(), %error, "cannot remove a file that is not needed");
             }
@@ -305,21 +309,21 @@ impl Archiver {
     }
 }
 
-/// A file on its way to the archive.
-struct Source<'a> {
+/// Reads a file for its upload, and computes its checksum.
+struct Upload<'a> {
     file: &'a dyn Reading,
-    left: Range<u64>,
-    /// Of all that was read.
+    remaining: Range<u64>,
+    /// The checksum of the bytes read so far.
     crc: u32,
     failed: bool,
 }
 
-impl Read for Source<'_> {
+impl Read for Upload<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let len = (self.left.end - self.left.start).min(into.len() as u64) as usize;
-        self.file.read_at(self.left.start, &mut into[..len]).inspect_err(|_| self.failed = true)?;
+        let len = (self.remaining.end - self.remaining.start).min(into.len() as u64) as usize;
+        self.file.read_at(self.remaining.start, &mut into[..len]).inspect_err(|_| self.failed = true)?;
         self.crc = crc32c_append(self.crc, &into[..len]);
-        self.left.start += len as u64;
+        self.remaining.start += len as u64;
         Ok(len)
     }
 }

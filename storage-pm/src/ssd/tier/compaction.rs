@@ -1,4 +1,4 @@
-//! Rewrites files that are mostly trimmed, since no holes can be punched into an object of the archive.
+//! Rewrites files that are mostly trimmed, since holes cannot be punched into an object of the archive.
 //!
 //! The live records go to a new local file, and one manifest replaces the old file by the new one. The archiver then
 //! treats both as usual: it deletes the old object, and uploads the new file. After a crash the manifest lists exactly
@@ -17,7 +17,7 @@ use super::{Moved, Tier};
 use crate::ssd::error::SsdError;
 use crate::ssd::file::{FileIndex, SsdFile, Trims};
 use crate::ssd::format::RECORD_HEADER;
-use crate::ssd::read::{Spot, walk};
+use crate::ssd::read::{BlockItem, walk};
 
 /// The durable trim points of the colors in one file.
 #[derive(Clone, Debug)]
@@ -57,8 +57,8 @@ pub(super) fn live_records(file: &SsdFile, points: &TrimPoints) -> io::Result<Op
         // A later trim may have punched it.
         let Some(block) = file.block(nth, row)? else { continue };
         let mut intact = 0;
-        walk(&block, row, file.seed, |spot| {
-            let Spot::Record { header, encoded, .. } = spot else { return false };
+        walk(&block, row, file.seed, |item| {
+            let BlockItem::Record { header, encoded, .. } = item else { return false };
             if points.keeps(header.color, header.number) {
                 let encoded = Cow::from(block[encoded].to_vec());
                 if stored_checksum(&encoded) != header.crc {
@@ -85,14 +85,14 @@ impl Tier {
         records: Vec<Moved<'_>>,
         points: impl FnOnce() -> Option<TrimPoints>,
     ) -> Result<(), SsdError> {
-        self.change(|changes| {
+        self.change(|state| {
             let mut others = self.snapshot().to_vec();
             let at = others.iter().position(|file| file.meta().id == old.meta().id);
             let Some((at, points)) = at.zip(points()) else { return Ok(()) };
             others.remove(at);
             let mut live = records.into_iter().filter(|it| points.keeps(it.color, it.number)).map(Ok);
-            let written = self.write(changes.next_id, &mut live, old.meta().upto, old.meta().sources.clone());
-            self.publish(changes, written, others)?;
+            let written = self.write(state.next_id, &mut live, old.meta().upto, old.meta().sources.clone());
+            self.publish(state, written, others)?;
             self.discard(old);
             self.recompute_highest();
             Ok(())

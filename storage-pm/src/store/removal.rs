@@ -13,7 +13,7 @@ use crate::offload::Moved;
 
 /// A request to remove records.
 #[derive(Clone, Debug)]
-pub(super) enum Gone {
+pub(super) enum Removal {
     /// See [`LogStore::trim_tag`].
     Tag { color: Color, tag: Tag, upto: SeqNum },
     /// See [`LogStore::void`].
@@ -23,14 +23,14 @@ pub(super) enum Gone {
 impl<D: Device> Store<D> {
     /// Applies the removals that are durable. Waiting ensures that a crash cannot revive a record that a move has
     /// omitted.
-    pub(super) fn settle_gone(&mut self) {
+    pub(super) fn apply_removals(&mut self) {
         let durable = self.log.durable();
-        while let Some((_, gone)) = self.going.pop_front_if(|(address, _)| *address <= durable) {
-            match gone {
-                Gone::Tag { color, tag, upto } => {
+        while let Some((_, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
+            match removal {
+                Removal::Tag { color, tag, upto } => {
                     self.since.trims += u64::from(self.index.trim_tag(color, &tag, upto));
                 }
-                Gone::Void { color, first, count } => {
+                Removal::Void { color, first, count } => {
                     self.index.void(color, first, count);
                     self.since.trims += 1;
                 }
@@ -39,9 +39,9 @@ impl<D: Device> Store<D> {
     }
 
     /// Drops a segment's removed records from the index. The segment must have no others.
-    pub(super) fn forget_gone(&mut self, gone: &[Moved]) {
-        for &Moved { color, number, loc } in gone {
-            debug_assert!(loc.is_gone(), "{color}/{number} is in a segment that is being freed");
+    pub(super) fn forget_removed(&mut self, removed: &[Moved]) {
+        for &Moved { color, number, loc } in removed {
+            debug_assert!(loc.is_removed(), "{color}/{number} is in a segment that is being freed");
             self.index.forget(color, number, loc);
         }
     }
