@@ -23,9 +23,9 @@
 //! shard-log entry
 //!   lsn                  0..8
 //!   epoch                8..12
-//!   variant             12..16   1 assign, 2 hole, 3 epoch end, 4 view, 5 open session, 6 close session, 7 trim, 8
-//!                                decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it, 13 (version
-//!                                8) command
+//!   variant             12..16   1 assign, 2 hole, 3 epoch end, 4 view, 5 open session, 6 close session, 7 trim,
+//!                                8 decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it,
+//!                                13 command (version 8)
 //!   assign                       each 48: token 24, color 8, first 8, tokens u32, records u32 (its highest bit: some
 //!                                of the appends have marks, so their records may be removed without a trim)
 //!   hole                         color 8, first 8, count u32
