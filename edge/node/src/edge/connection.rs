@@ -32,6 +32,8 @@ impl Primaries {
 enum Ended {
     /// The primary does not lead, and may name the one that does.
     Redirected(Option<String>),
+    /// No connection was established.
+    Unreachable(String),
     Lost(String),
     /// The domain does not exist.
     Deleted,
@@ -43,10 +45,17 @@ enum Ended {
 pub(super) async fn maintain(link: &Link, primaries: &Primaries) {
     // The others still name a leader that has just fallen silent, and each attempt would cost a timeout.
     let mut lost = None;
+    let mut unreachable_in_a_row = 0;
     for listed in primaries.addresses.iter().cycle() {
         let mut address = listed.clone();
         for is_redirected in [false, true] {
-            match exchange(link, primaries, &address).await {
+            let ended = exchange(link, primaries, &address).await;
+            if !is_redirected {
+                unreachable_in_a_row =
+                    if matches!(ended, Ended::Unreachable(_)) { unreachable_in_a_row + 1 } else { 0 };
+                link.set_reaches_primary(unreachable_in_a_row < primaries.addresses.len());
+            }
+            match ended {
                 Ended::Redirected(leader) => {
                     link.disconnected(format!("the primary at {address} does not lead: see `flexlog-edge status`"));
                     match leader {
@@ -58,7 +67,7 @@ pub(super) async fn maintain(link: &Link, primaries: &Primaries) {
                         _ => break,
                     }
                 }
-                Ended::Lost(why) => {
+                Ended::Unreachable(why) | Ended::Lost(why) => {
                     link.disconnected(why);
                     lost = Some(address);
                     break;
@@ -75,7 +84,7 @@ pub(super) async fn maintain(link: &Link, primaries: &Primaries) {
 async fn exchange(link: &Link, primaries: &Primaries, address: &str) -> Ended {
     let mut connection = match primaries.transport.dial(address, ToPrimary::Open(link.domain.clone())).await {
         Ok(connection) => connection,
-        Err(why) => return Ended::Lost(why),
+        Err(why) => return Ended::Unreachable(why),
     };
     let (requests, mut to_send) = outbox(primaries.rtt / 2);
     let (answers, mut arrived) = outbox(primaries.rtt / 2);

@@ -85,18 +85,28 @@ impl Domains {
         }
     }
 
-    /// Whether some domain has a leader or, before the first call, some primary answers.
-    pub(super) async fn reaches_primary(self: &Arc<Self>) -> bool {
+    /// `None` if some domain has a leader or, before the first call, some primary answers. The text is public, so it
+    /// names no address.
+    pub(super) async fn why_not_ready(self: &Arc<Self>) -> Option<&'static str> {
+        const NO_PRIMARY: &str = "no primary is reachable: see the edge's log";
+        const NO_LEADER: &str = "a primary is reachable, but none serves as leader: check that the log is running, \
+            and see `flexlog-edge status`";
         let mut links: Vec<_> = self.links.lock().values().cloned().collect();
         // A new link's first attempt to connect is not a failure.
         links.retain(|link| link.is_connected() || link.trouble().is_some());
+        if links.iter().any(|link| link.is_connected()) {
+            return None;
+        }
         if !links.is_empty() {
-            return links.iter().any(|link| link.is_connected());
+            return Some(if links.iter().any(|link| link.reaches_primary()) { NO_LEADER } else { NO_PRIMARY });
         }
         // In a task, so that a slow answer still serves the next check.
         let domains = self.clone();
         let probe = tokio::spawn(async move { domains.refresh(PROBE_INTERVAL).await });
-        matches!(tokio::time::timeout(Config::default().leader_timeout, probe).await, Ok(Ok(Ok(()))))
+        match tokio::time::timeout(Config::default().leader_timeout, probe).await {
+            Ok(Ok(Ok(()))) => None,
+            _ => Some(NO_PRIMARY),
+        }
     }
 
     /// Waits for the calls in flight, including those whose users have left, and closes all links.

@@ -91,7 +91,7 @@ impl Frontend {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("it is stopping".to_owned());
         }
-        (!self.domains.reaches_primary().await).then(|| "no primary is reachable: see the edge's log".to_owned())
+        self.domains.why_not_ready().await.map(str::to_owned)
     }
 
     /// Returns the function's reply and where it ran, or else the edge's own error.

@@ -63,6 +63,8 @@ struct Inner {
     address: String,
     /// Why there is no leader.
     trouble: Option<String>,
+    /// Whether one of the listed primaries accepted its last connection, as leader or not.
+    reaches_primary: bool,
 }
 
 struct Caller {
@@ -89,8 +91,15 @@ impl Link {
 
     fn start(domain: &str, primaries: Primaries, config: Config, local: Option<Local>) -> Arc<Self> {
         let edge = Edge::new(config.clone());
-        let inner =
-            Inner { config, edge, callers: BTreeMap::new(), outbox: None, address: String::new(), trouble: None };
+        let inner = Inner {
+            config,
+            edge,
+            callers: BTreeMap::new(),
+            outbox: None,
+            address: String::new(),
+            trouble: None,
+            reaches_primary: false,
+        };
         let link = Arc::new(Self {
             domain: domain.to_owned(),
             start: Instant::now(),
@@ -183,6 +192,14 @@ impl Link {
 
     pub(crate) fn trouble(&self) -> Option<String> {
         self.inner.lock().trouble.clone()
+    }
+
+    pub(super) fn reaches_primary(&self) -> bool {
+        self.inner.lock().reaches_primary
+    }
+
+    pub(super) fn set_reaches_primary(&self, reaches_primary: bool) {
+        self.inner.lock().reaches_primary = reaches_primary;
     }
 
     pub(super) fn resize_cache(&self, bytes: usize) {

@@ -192,13 +192,16 @@ fn only_certificates_of_the_primarys_ca_reach_it() {
 }
 
 #[test]
-fn status_reports_an_unreachable_log() {
+fn status_and_readiness_report_an_unreachable_log() {
     let mut rig = Rig::new();
     let primary = rig.primary(&[]);
     let at = primary.address();
     rig.deploy_greeter(at, "hotel", "hi");
     assert!(run(&["primary", "--log", at]).unwrap_err().contains("not a node of the log"));
+    let edge = edge(at, &[]);
+    edge.warm("/hotel/hello");
     rig.log.take().unwrap().stop();
+    until("the edge names the log as a cause", || edge.post("/~ready").body.contains("check that the log is running"));
     until("it is a problem", || {
         run(&["status", "--primary", at]).err().filter(|said| said.contains("'hotel' has a problem"))
     });
