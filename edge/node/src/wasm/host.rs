@@ -8,12 +8,15 @@ use flexlog_edge::run::{Run, Source, Stop};
 use flexlog_edge::{Input, Key, Keys, Reply, Value, Versioned, Versions, alarm};
 use wasmtime::{Caller, Extern, ExternType, InstancePre, Linker, ResourceLimiter, Store, Trap, UpdateDeadline};
 
-use super::engine::{EXPORT, MEMORY_BYTES, Module, TABLE_ELEMENTS};
+use super::engine::{EXPORT, MEMORY_BYTES, Module, TABLE_ELEMENTS, one_line};
 use super::{Cancel, abi};
 
 /// The most that a run may log.
 const LOG_BYTES: usize = 16 << 10;
 const LOG_LINES: usize = 100;
+/// The start of the line that a Rust module logs when it panics, and how much of that line is retained.
+const PANIC_PREFIX: &[u8] = b"panicked at ";
+const PANIC_BYTES: usize = 450;
 /// The fuel of an import, in addition to a unit for each byte that it copies.
 const IMPORT_FUEL: u64 = 1000;
 /// The further fuel of a listing, which merges a page with the run's writes.
@@ -50,6 +53,8 @@ pub(super) struct Context {
     stop: Option<Stop>,
     lines: Vec<String>,
     logged: usize,
+    /// The message of the module's panic, even if its log is full.
+    panic: Option<String>,
 }
 
 impl Context {
@@ -70,6 +75,9 @@ impl Context {
     }
 
     fn log(&mut self, line: &[u8]) {
+        if line.starts_with(PANIC_PREFIX) {
+            self.panic = Some(one_line(&String::from_utf8_lossy(&line[..line.len().min(PANIC_BYTES)])));
+        }
         let was_full = self.logged > LOG_BYTES || self.lines.len() > LOG_LINES;
         self.logged = self.logged.saturating_add(line.len());
         if self.logged <= LOG_BYTES && self.lines.len() < LOG_LINES {
@@ -314,6 +322,7 @@ pub(super) fn call(
         stop: None,
         lines: Vec::new(),
         logged: 0,
+        panic: None,
     };
     let mut store = Store::new(linked.module().engine(), context);
     store.limiter(|context| context);
@@ -326,10 +335,12 @@ pub(super) fn call(
         instance.get_typed_func::<(), ()>(&mut store, &export)?.call(&mut store, ())
     });
     let used = fuel.saturating_sub(store.get_fuel().unwrap_or(0));
-    let Context { run, reply, stop, mut lines, .. } = store.into_data();
+    let Context { run, reply, stop, mut lines, panic, .. } = store.into_data();
+    // A panic's message may reveal data, so a request's reply omits it. An alarm's error stays within the domain.
+    let panic = if run.firing().is_some() { panic } else { None };
     let end = match called {
         Ok(()) => reply.ok_or_else(|| Stop::trap("ended without a reply")),
-        Err(error) => Err(stop.unwrap_or_else(|| stop_of(&error))),
+        Err(error) => Err(stop.unwrap_or_else(|| stop_of(&error, panic.as_deref()))),
     };
     if let Err(Stop::Failed(reply)) = &end {
         lines.push(String::from_utf8_lossy(&reply.body).trim_end().to_owned());
@@ -337,11 +348,11 @@ pub(super) fn call(
     Ended { run, end, lines, fuel: used }
 }
 
-fn stop_of(error: &wasmtime::Error) -> Stop {
+fn stop_of(error: &wasmtime::Error, panic: Option<&str>) -> Stop {
     match error.downcast_ref() {
         Some(Trap::OutOfFuel) => Stop::trap("ran out of fuel: do less in one call, or deploy with more --fuel"),
         Some(Trap::StackOverflow) => Stop::trap("ran out of stack: recurse less deeply"),
-        Some(Trap::UnreachableCodeReached) => Stop::trap("panicked: the node's log says why"),
+        Some(Trap::UnreachableCodeReached) => Stop::trap(panic.unwrap_or("panicked: the node's log says why")),
         Some(trap) => Stop::trap(format_args!("ended by a {trap}")),
         // A shortage on this machine is not a failure of the call.
         None => {

@@ -66,11 +66,14 @@ fn fires_alarms(one: &str, two: &str, primary: &str) {
     // The function panics until the note is repaired.
     let put = |value| run(&["put", "board", "note/f/1", value, "--primary", primary]).unwrap();
     put("not JSON");
+    // The reply to a request does not reveal the panic's message.
+    send(one, "GET notes/f", "", "").is(500, "panicked: the node's log says why");
     send(one, "POST schedule/f/1", "", "b").is(200, "");
     let failed = until("an attempt fails", || {
         Some(json(&send(two, "GET schedule/f/1", "", ""))).filter(|alarm| alarm["failures"] != 0)
     });
-    assert!(failed["error"].as_str().unwrap().contains("panicked"), "{failed}");
+    let error = failed["error"].as_str().unwrap();
+    assert!(error.contains("panicked") && error.contains("the value of note/f/1 is not what"), "{failed}");
     put(r#""a""#);
     until("the retry succeeds", || (texts(&send(one, "GET notes/f", "", "")) == ["ab"]).then_some(()));
 }
