@@ -1,7 +1,7 @@
 //! One domain at a primary: its connections and its runs. The protocol has a thread of its own.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flexlog_edge::admin::AdminCall;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::catalog::{self, Catalog};
 use super::peer::Peer;
+use super::registry::Registry;
 use super::{Node, host, poll_until};
 use crate::metrics::Metrics;
 use crate::net::{Accepted, Deployed, DomainReport, Frame, FromPrimary, ToPrimary};
@@ -26,6 +27,8 @@ use crate::wasm::{Cancel, Compilation, Functions, Task};
 const EVENTS: usize = 256;
 /// A recurring error is logged once per this interval, and is reported as a problem for a little longer.
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a warning waits for the log to say whether its domain was deleted.
+const DELETION_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest that a call can take.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for a stopping leader to append its invitation to the standbys.
@@ -37,6 +40,7 @@ pub(super) struct Domain {
     pub(super) name: String,
     pub(super) node: Arc<Node>,
     pub(super) supervisor: Supervisor,
+    registry: Weak<Registry>,
     events: mpsc::Sender<Event>,
     functions: Arc<Functions>,
     deletion: Notify,
@@ -74,12 +78,18 @@ impl Drop for Registration<'_> {
 }
 
 impl Domain {
-    pub(super) fn start(node: &Arc<Node>, name: &str, first_home: Home) -> Result<Arc<Self>, String> {
+    pub(super) fn start(
+        node: &Arc<Node>,
+        registry: Weak<Registry>,
+        name: &str,
+        first_home: Home,
+    ) -> Result<Arc<Self>, String> {
         let (events, receiver) = mpsc::channel(EVENTS);
         let domain = Arc::new(Self {
             name: name.to_owned(),
             node: node.clone(),
             supervisor: Supervisor::new(name, Some(node.metrics.clone())),
+            registry,
             events,
             functions: Functions::new(name, node.engine.clone(), &node.runs, node.metrics.clone()),
             deletion: Notify::new(),
@@ -350,7 +360,7 @@ impl Domain {
             Output::Notice(Notice::Trouble(what)) => {
                 metrics.event(&self.name, "trouble");
                 if shared.trouble.as_ref().is_none_or(|(since, _)| since.elapsed() >= TROUBLE_INTERVAL) {
-                    tracing::warn!(domain = self.name, "{what}");
+                    tokio::spawn(self.clone().warn_unless_deleted(what.clone()));
                     shared.trouble = Some((Instant::now(), what));
                 }
             }
@@ -359,6 +369,16 @@ impl Domain {
             Output::Notice(Notice::Finished) => metrics.event(&self.name, "intent_finished"),
             Output::Notice(Notice::Again) => metrics.event(&self.name, "rejoined"),
             Output::Notice(Notice::Checkpoint) => metrics.event(&self.name, "checkpoint"),
+        }
+    }
+
+    /// Another primary may delete the domain's colors before this one has read the deletion. The errors that follow are
+    /// expected.
+    async fn warn_unless_deleted(self: Arc<Self>, warning: String) {
+        let Some(registry) = self.registry.upgrade() else { return };
+        _ = tokio::time::timeout(DELETION_CHECK_TIMEOUT, registry.refresh()).await;
+        if !registry.is_deleted(&self) {
+            tracing::warn!(domain = self.name, "{warning}");
         }
     }
 

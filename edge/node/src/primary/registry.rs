@@ -5,7 +5,7 @@
 //! batch with a record for each home; any primary then deletes their colors, also after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flexlog_client::{AppendError, ColorError, ColorSpec, Condition, Log, NextOutcome, Record, SeqNum, Tag};
@@ -28,6 +28,8 @@ const SUFFIX_DIGITS: usize = 12;
 
 pub(super) struct Registry {
     pub(super) node: Arc<Node>,
+    /// A reference to this registry, for the domains that it starts.
+    this: Weak<Self>,
     log: Log,
     reader: tokio::sync::Mutex<Reader>,
     domains: Mutex<BTreeMap<String, Arc<Domain>>>,
@@ -53,7 +55,8 @@ impl Registry {
         wait_for_log(|| log.read_next(SeqNum::MIN), |error| error.is_retryable()).await?;
         let reader = Reader { next: SeqNum::MIN, changes: BTreeMap::new() }.into();
         let (domains, retired) = Default::default();
-        let registry = Arc::new(Self { node: Arc::new(node), log, reader, domains, retired });
+        let registry =
+            Arc::new_cyclic(|this| Self { node: Arc::new(node), this: this.clone(), log, reader, domains, retired });
         registry.refresh().await?;
         let this = registry.clone();
         tokio::spawn(async move {
@@ -118,7 +121,8 @@ impl Registry {
         }
         while let Some(change) = reader.changes.first_entry() {
             let name = change.key();
-            let started = change.get().clone().map(|home| Domain::start(&self.node, name, home)).transpose()?;
+            let start = |home| Domain::start(&self.node, self.this.clone(), name, home);
+            let started = change.get().clone().map(start).transpose()?;
             let mut domains = self.domains.lock();
             if let Some(previous) = domains.remove(name) {
                 tracing::info!(domain = name, "the domain has been deleted");
@@ -132,6 +136,16 @@ impl Registry {
 
     pub(super) fn domains(&self) -> Vec<Arc<Domain>> {
         self.domains.lock().values().cloned().collect()
+    }
+
+    /// Whether a domain of this name exists, as of the last refresh.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.domains.lock().contains_key(name)
+    }
+
+    /// Whether this domain was deleted, as of the last refresh. Its name may be in use again.
+    pub(super) fn is_deleted(&self, domain: &Arc<Domain>) -> bool {
+        !self.domains.lock().get(&domain.name).is_some_and(|current| Arc::ptr_eq(current, domain))
     }
 
     /// `None` only if the log has confirmed that the domain does not exist.
@@ -195,19 +209,54 @@ impl Registry {
         let domain = self.domains.lock().get(name).cloned().ok_or_else(|| no_such_domain(name))?;
         // The listing also finds the homes of moves that failed. It cannot have those of a later domain of this name,
         // since the append would then fail.
-        let listed = self.node.client.colors().await.map_err(text)?;
-        let mut own: BTreeSet<_> = listed.iter().filter_map(|color| home_color(name, &color.name)).collect();
+        let mut own = self.list_homes(name).await?;
         own.extend(domain.report().status.map(|status| status.home.color));
         if own.is_empty() {
             // Its colors were deleted by hand, and the batch needs a record.
             own.insert(format!("edge.{name}.{:0SUFFIX_DIGITS$}", 0));
         }
-        let homes: Vec<_> = own.into_iter().map(|color| Home { color, site: String::new() }).collect();
-        if !self.append(name, &homes, tag, last).await? {
+        if !self.retire(name, own, tag, last).await? {
             return Err(format!("'{name}' was created or deleted meanwhile: see `flexlog-edge status`"));
         }
+        let retired = self.retire_late_homes(name).await;
+        retired.map_err(|why| format!("'{name}' is deleted, but colors edge.{name}.* may remain: {why}"))
+    }
+
+    /// Retires the homes that a move has created between a deletion's listing and its append. A later move notices the
+    /// deletion itself.
+    async fn retire_late_homes(&self, name: &str) -> Result<(), String> {
+        let (tag, last) = self.last_record(name).await?;
+        let late = self.list_homes(name).await?;
+        // If the name is in use again, the homes are left to the deletion of that domain.
+        if !late.is_empty() && !self.contains(name) {
+            self.retire(name, late, tag, last).await?;
+        }
+        Ok(())
+    }
+
+    /// The colors of all homes in the log that were created for this name.
+    async fn list_homes(&self, name: &str) -> Result<BTreeSet<String>, String> {
+        let listed = self.node.client.colors().await.map_err(text)?;
+        Ok(listed.iter().filter_map(|color| home_color(name, &color.name)).collect())
+    }
+
+    /// Appends a deletion record for each home, and deletes their colors. Returns `false`, and does nothing, if the name
+    /// has a later record than `last`.
+    async fn retire(
+        &self,
+        name: &str,
+        home_colors: BTreeSet<String>,
+        tag: Tag,
+        last: Option<SeqNum>,
+    ) -> Result<bool, String> {
+        let homes: Vec<_> = home_colors.into_iter().map(|color| Home { color, site: String::new() }).collect();
+        if !self.append(name, &homes, tag, last).await? {
+            return Ok(false);
+        }
         let swept = self.sweep(homes.iter().flat_map(colors).collect::<Vec<_>>()).await;
-        swept.map_err(|why| format!("'{name}' is deleted, and the primaries keep trying to delete its colors: {why}"))
+        swept
+            .map_err(|why| format!("'{name}' is deleted, and the primaries keep trying to delete its colors: {why}"))?;
+        Ok(true)
     }
 
     pub(super) async fn relocate(&self, name: &str, site: String, owner: Option<String>) -> Result<(), String> {
@@ -219,7 +268,7 @@ impl Registry {
         let home = self.new_home(name, site, owner).await?;
         // A deletion that has listed the domain's colors before these were created would leave them behind.
         self.refresh().await?;
-        if !self.domains.lock().get(name).is_some_and(|current| Arc::ptr_eq(current, &domain)) {
+        if self.is_deleted(&domain) {
             self.retired.lock().extend(colors(&home));
             return Err(no_such_domain(name));
         }

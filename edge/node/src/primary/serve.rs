@@ -37,12 +37,16 @@ pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
 /// Returns the connection's last messages.
 async fn respond(registry: &Registry, first: ToPrimary, connection: &mut Accepted) -> Result<Vec<FromPrimary>, String> {
     let last = match first {
-        ToPrimary::Open(name) => match registry.find(&name).await? {
-            Some(domain) => domain.serve(connection).await,
-            None => {
-                return Ok(vec![FromPrimary::Report(registry.report()), FromPrimary::Refused(no_such_domain(&name))]);
+        ToPrimary::Open(name) => {
+            if let Some(domain) = registry.find(&name).await? {
+                let redirect = domain.serve(connection).await;
+                // If a deletion has ended the connection, a redirect would make the edge warn of a missing leader.
+                if registry.contains(&name) {
+                    return Ok(vec![redirect]);
+                }
             }
-        },
+            return Ok(vec![FromPrimary::Report(registry.report()), FromPrimary::Refused(no_such_domain(&name))]);
+        }
         ToPrimary::Ask(ask) => {
             match ask {
                 Ask::Report => _ = tokio::time::timeout(REFRESH_TIMEOUT, registry.refresh()).await,

@@ -161,6 +161,50 @@ fn a_deleted_domain_leaves_nothing_and_its_name_is_free() {
 }
 
 #[test]
+fn deleting_a_domain_logs_no_warning() {
+    let rig = Rig::new();
+    let leader = rig.primary(&[]);
+    let standby = rig.primary(&["--site", "far"]);
+    let edge = edge(leader.address(), &[]);
+    let nodes = [&leader, &standby, &edge];
+    // On an overloaded machine timeouts cause real warnings, so one deletion without any is enough.
+    until("a deletion logs no warning", || {
+        let domain = format!("d{}", rand::random::<u32>());
+        let field = format!(r#"domain="{domain}""#);
+        import(leader.address(), &domain, &export_of(&[])).ok()?;
+        until("the standby has the domain", || {
+            admin(standby.address(), "status").is_ok_and(|out| out.contains(&domain))
+        });
+        until("the edge is connected", || edge.post(&format!("/{domain}/f")).body.contains("has no module"));
+
+        let lengths = nodes.map(|node| node.log().len());
+        admin(leader.address(), &format!("delete-domain {domain} --yes")).ok()?;
+        for node in nodes {
+            assert!(node.logs(|line| line.contains(&field) && line.contains("has been deleted")));
+        }
+        let is_quiet = nodes.iter().zip(lengths).all(|(node, length)| !node.log()[length..].contains("WARN"));
+        is_quiet.then_some(())
+    });
+}
+
+#[test]
+fn a_move_that_races_a_deletion_leaves_no_colors() {
+    let rig = Rig::new();
+    let primary = rig.primary(&[]);
+    let at = primary.address();
+    for round in 0..8 {
+        let domain = format!("d{round}");
+        until("the domain is created", || import(at, &domain, &export_of(&[])));
+        std::thread::scope(|scope| {
+            // The move may succeed or fail.
+            scope.spawn(|| admin(at, &format!("move {domain} --to {at}")));
+            admin(at, &format!("delete-domain {domain} --yes")).unwrap();
+        });
+    }
+    until("only the list of domains is left", || colors(&rig) == ["edge.domains"]);
+}
+
+#[test]
 fn dev_deploys_a_changed_file_unless_it_is_invalid() {
     let rig = Rig::new();
     let dev = rig.dev(&rig.file("d.wasm", &greeter("one", 0)), &[]);
