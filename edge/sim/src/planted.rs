@@ -20,6 +20,8 @@ pub enum Planted {
     OtherBytes,
     /// A kept reply goes to any caller.
     OtherCaller,
+    /// The log does not record that a call has found a key expired.
+    UnloggedExpiry,
 }
 
 impl Planted {
@@ -32,6 +34,7 @@ impl Planted {
             Self::AlarmTwice,
             Self::OtherBytes,
             Self::OtherCaller,
+            Self::UnloggedExpiry,
         ];
         Bug::ALL.into_iter().map(Self::Core).chain(later)
     }

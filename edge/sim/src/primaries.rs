@@ -178,6 +178,7 @@ impl World {
     }
 
     fn ask_log(&mut self, at: usize, Asked { color, operation, slot }: Asked) {
+        let operation = self.forgery.forge_operation(operation);
         let is_cut = self.primaries[at].cut_until > self.now;
         let (mut there, mut slot) = (self.log_delay(), Some(slot));
         if is_cut || self.fails(self.setup.log_faults) {

@@ -7,9 +7,10 @@ use flexlog_edge::primary::{Appended, Encoded, Last, LogError, Read};
 use flexlog_edge::record::{self, Body, Checkpoint, Number, Record};
 
 use super::Forgery;
-use crate::Bug;
+
 use crate::host::Trays;
 use crate::log::{Operation, Response};
+use crate::{Bug, Planted};
 
 /// A part of a checkpoint: the name of its snapshot, its index, and its items.
 type Part = (u128, u32, Value);
@@ -106,6 +107,24 @@ impl Trays {
 }
 
 impl Forgery {
+    /// [`Planted::UnloggedExpiry`]: expiry marks reach the log with the date 0, at which no key has expired.
+    pub(crate) fn forge_operation(&self, mut operation: Operation) -> Operation {
+        if self.has(Planted::UnloggedExpiry)
+            && let Operation::Append(_, records) = &mut operation
+        {
+            for encoded in records {
+                if let Some(mut record) = decode(&encoded.bytes)
+                    && let Body::Commit(commit) = &mut record.body
+                    && let Some(date) = commit.writes.get_mut("~date")
+                {
+                    *date = Some(record::to_bytes(&0_u64).into());
+                    encoded.bytes = record::encode(&record).into();
+                }
+            }
+        }
+        operation
+    }
+
     /// [`Bug::Gap`]: trimmed records are read as beats, so a standby reads on without their effects.
     pub(crate) fn forge_response(&mut self, color: &str, operation: &Operation, response: Response) -> Response {
         if !self.is(Bug::Gap) {

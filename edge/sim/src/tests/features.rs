@@ -16,10 +16,10 @@ use crate::log::{Operation, Response};
 use crate::requests::Meaning;
 use crate::scenario::Plot;
 use crate::world::World;
-use crate::{Checked, play};
+use crate::{Checked, Planted, play};
 
-/// Plays a plot without faults and tight bounds. Returns how often `event` happened.
-fn play_calmly(event: &str, plot: Plot) -> u64 {
+/// A world whose limits are too high to be reached.
+fn world_with_high_limits() -> World {
     let mut world = World::new(0, false);
     let setup = &mut world.setup;
     setup.primary.calls = 1000;
@@ -31,7 +31,12 @@ fn play_calmly(event: &str, plot: Plot) -> u64 {
     setup.lost_pushes = 0;
     setup.workload = Workload { keys: 4, writers: 100, ..Workload::default() };
     world.sites.iter_mut().for_each(|site| site.edge.resize_cache(1 << 20));
-    let report = play(world, plot, None);
+    world
+}
+
+/// Runs a scenario without faults or tight limits. Returns how often `event` happened.
+fn play_calmly(event: &str, plot: Plot) -> u64 {
+    let report = play(world_with_high_limits(), plot, None);
     assert_eq!(report.violation, None);
     report.counts.get(event).copied().unwrap_or(0)
 }
@@ -114,9 +119,10 @@ fn an_intent_is_finished_on_its_own_page_after_a_checkpoint() {
     });
 }
 
+/// An expired key stays absent at a successor whose clock is behind.
 #[test]
-fn an_expired_key_stays_absent_at_a_successor_whose_clock_is_behind() {
-    play_calmly("", |world| {
+fn unlogged_expiry() {
+    let plot: Plot = |world| {
         let get = || SystemCall::Get("a".into()).input();
         world.run_function(Program::putting_a_for(Duration::from_secs(2)))?;
         let expiry = world.judge.data().expiry("a").ok_or("the key does not expire")?.as_millis() as u64;
@@ -130,10 +136,14 @@ fn an_expired_key_stays_absent_at_a_successor_whose_clock_is_behind() {
         world.start(0)?;
         world.set_clock_lag(0, 3_600_000);
         world.wait(1500, |_| false)?;
-        assert_eq!(world.run_system(get())?.status, 404);
+        let expected = if world.forgery.has(Planted::UnloggedExpiry) { 200 } else { 404 };
+        assert_eq!(world.run_system(get())?.status, expected);
         world.set_clock_lag(0, 0);
         (1..world.primaries.len()).try_for_each(|at| world.start(at))
-    });
+    };
+    assert_eq!(play(world_with_high_limits(), plot, None).violation, None);
+    let violation = play(world_with_high_limits(), plot, Some(Planted::UnloggedExpiry)).violation;
+    assert!(violation.as_ref().is_some_and(|violation| violation.starts_with("N1:")), "{violation:?}");
 }
 
 #[test]
