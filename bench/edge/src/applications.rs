@@ -10,7 +10,7 @@ edge_fn::export!(stories, view, vote, submit);
 edge_fn::export!(search, recommend, attractions, book, review);
 
 const SUBJECTS: usize = 1000;
-/// The entries that a list keeps.
+/// The maximum number of entries in a list.
 const KEPT: usize = 10;
 
 fn login(call: &Call, db: &mut Db) -> Reply {

@@ -1,6 +1,6 @@
 //! The functions that benchmarks and tests of edges call. `./build` compiles them to `apps.wasm`.
 //!
-//! Work is a pause, so that few cores can stand for many: nodes need `--allow-pause`.
+//! Work is simulated by sleeping, so that few cores can act like many: nodes need `--allow-pause`.
 
 mod applications;
 mod counters;

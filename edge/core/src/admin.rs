@@ -52,14 +52,14 @@ pub enum Entry {
     Value {
         /// The key.
         key: Key,
-        /// Its value.
+        /// The value.
         value: Value,
-        /// When it expires, since 1970.
+        /// The expiry time, since 1970.
         expires: Option<Duration>,
     },
     /// A pending or failed alarm.
     Alarm {
-        /// Its name.
+        /// The alarm's name.
         name: String,
         /// See [`Alarm::function`].
         function: String,
@@ -76,7 +76,7 @@ pub enum Entry {
     Reply {
         /// The reserved key.
         key: Key,
-        /// Its value, which is opaque.
+        /// The stored value, which is opaque.
         bytes: Value,
     },
 }
@@ -88,7 +88,7 @@ enum Import {
 }
 
 impl AdminCall {
-    /// As a call's input.
+    /// Encodes this call as an [`Input`].
     #[must_use]
     pub fn input(&self) -> Input {
         Input { function: FUNCTION.into(), once: None, time: Duration::ZERO, bytes: encode(&(TAG, self)) }
@@ -139,7 +139,7 @@ impl Entry {
     /// Checks that the entry can be imported.
     ///
     /// # Errors
-    /// The limit that it exceeds.
+    /// The entry exceeds a limit, which the message names.
     pub fn check(&self) -> Result<(), String> {
         self.clone().writes().map(drop)
     }

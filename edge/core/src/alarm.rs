@@ -13,9 +13,9 @@ use crate::limits::{ALARM_ATTEMPTS, ALARM_NAME_BYTES, ALARM_PAYLOAD_BYTES, NAME_
 use crate::reserved::{ALARM, millis};
 use crate::system;
 
-/// The pause after the first failure. It doubles with each further one.
+/// The delay after the first failure. It doubles with each further failure.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// How much of a failure's message is stored.
+/// The maximum stored length of a failure's message.
 const ERROR_BYTES: usize = 512;
 
 /// A pending or failed alarm.
@@ -24,9 +24,9 @@ const ERROR_BYTES: usize = 512;
 pub struct Alarm {
     /// The module's alarm function that is called.
     pub function: String,
-    /// The time for which it was set, since 1970.
+    /// The scheduled time, since 1970.
     pub time: Duration,
-    /// Passed to the function.
+    /// The bytes that are passed to the function.
     pub payload: Value,
     /// The number of failed attempts.
     pub failures: u32,
@@ -49,7 +49,7 @@ impl Alarm {
         self.failures >= ALARM_ATTEMPTS
     }
 
-    /// The alarm in a value of `~alarm/`.
+    /// Decodes the value of a key under `~alarm/`.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         postcard::from_bytes(value).ok()

@@ -11,7 +11,7 @@ use crate::limits::{INPUT_BYTES, KEY_BYTES, NAME_BYTES, SYSTEM_BYTES};
 /// Marks a refusal. HTTP has no such header, so no function can set it.
 const REFUSED: &str = "~refused";
 
-/// 128 random bits, which the edge draws for each call.
+/// 128 random bits, which the edge generates for each call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CallId(pub u128);
 
@@ -40,7 +40,7 @@ pub struct Input {
 }
 
 impl Input {
-    /// Whether it is a system call.
+    /// Whether this is a system call.
     #[must_use]
     pub fn is_system(&self) -> bool {
         self.function.starts_with('~')
@@ -58,9 +58,9 @@ impl Input {
 pub struct Reply {
     /// The HTTP status.
     pub status: u16,
-    /// Names and values.
+    /// The names and values of the HTTP headers.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// The HTTP body.
     pub body: Value,
 }
 
@@ -87,7 +87,7 @@ impl Reply {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        // As in HTTP, where a header takes four bytes more.
+        // As in HTTP, each header adds four bytes of separators.
         self.body.len() + self.headers.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>()
     }
 }

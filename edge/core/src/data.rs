@@ -21,9 +21,9 @@ pub(crate) const ENTRY_BYTES: usize = 128;
 pub type Key = Arc<str>;
 /// A set of keys.
 pub type Keys = BTreeSet<Key>;
-/// What a run has read: the version of each key.
+/// A run's read set: the version of each key.
 pub type Versions = BTreeMap<Key, Place>;
-/// What a run has written; `None` deletes.
+/// A run's write set; `None` deletes the key.
 pub type Writes = BTreeMap<Key, Option<Value>>;
 
 /// A record's index, counted from the domain's first record through all its colors. A value's version is the place of
@@ -130,7 +130,7 @@ impl Data {
         self.values.get(key).cloned().unwrap_or_default()
     }
 
-    /// When a key expires, since 1970.
+    /// A key's expiry time, since 1970.
     #[must_use]
     pub fn expiry(&self, key: &str) -> Option<Duration> {
         self.expiries.get(key).copied().map(Duration::from_millis)
@@ -150,7 +150,7 @@ impl Data {
         later.take_while(move |(expiry, _)| *expiry <= upto).map(|(_, key)| key)
     }
 
-    /// Sets the expiry time of the keys that have expired at `date` to 0, which no clock is behind.
+    /// Sets the expiry time of the keys that have expired at `date` to 0, so that they are expired on every clock.
     pub(crate) fn mark_expired(&mut self, date: u64, version: Place) {
         let expired: Vec<Key> = self.expiring_between(0, date).map(|key| expiry_key(key)).collect();
         let mark = Versioned::written(Some(system::encode(&0_u64)), version);
@@ -161,13 +161,13 @@ impl Data {
         &self.alarm_schedule
     }
 
-    /// How many keys have a value.
+    /// The number of keys that have a value.
     #[must_use]
     pub fn keys(&self) -> usize {
         self.values.len()
     }
 
-    /// Its approximate size in memory.
+    /// The approximate size in memory, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -184,7 +184,7 @@ impl Data {
     }
 
     pub(crate) fn set(&mut self, key: Key, to: Versioned) {
-        self.bytes = self.bytes + weight(&key, to.value.as_ref()) - self.weight(&key);
+        self.bytes = self.bytes + entry_size(&key, to.value.as_ref()) - self.entry_size(&key);
         if let Some(expiring) = key.strip_prefix(EXPIRY) {
             self.schedule_expiry(expiring.into(), to.value.as_ref());
         } else if key.starts_with(ALARM) {
@@ -218,15 +218,15 @@ impl Data {
     }
 
     pub(crate) fn grows_by(&self, writes: &Writes) -> bool {
-        let after: u64 = writes.iter().map(|(key, value)| weight(key, value.as_ref())).sum();
-        after > writes.keys().map(|key| self.weight(key)).sum()
+        let after: u64 = writes.iter().map(|(key, value)| entry_size(key, value.as_ref())).sum();
+        after > writes.keys().map(|key| self.entry_size(key)).sum()
     }
 
-    fn weight(&self, key: &str) -> u64 {
-        weight(key, self.values.get(key).and_then(|held| held.value.as_ref()))
+    fn entry_size(&self, key: &str) -> u64 {
+        entry_size(key, self.values.get(key).and_then(|entry| entry.value.as_ref()))
     }
 }
 
-fn weight(key: &str, value: Option<&Value>) -> u64 {
+fn entry_size(key: &str, value: Option<&Value>) -> u64 {
     value.map_or(0, |value| (ENTRY_BYTES + key.len() + value.len()) as u64)
 }

@@ -10,10 +10,10 @@ use crate::run::{Run, Source, Stop};
 use crate::system::{CODE, Code, PART_BYTES, PARTS, decode, encode, failed, read_as};
 
 const HISTORY: &str = "~deployments";
-/// The deployments whose modules are kept, including the current one.
+/// The number of deployments whose modules are kept, including the current one.
 const HISTORY_LENGTH: usize = 4;
-/// The parts that are kept: those of the history, and of three deployments in progress.
-const MOST_PARTS: usize = (HISTORY_LENGTH + 3) * MODULE_BYTES / PART_BYTES;
+/// The maximum number of stored parts: those of the history, and of three deployments in progress.
+const MAX_PARTS: usize = (HISTORY_LENGTH + 3) * MODULE_BYTES / PART_BYTES;
 
 /// An entry of a domain's deployment history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,11 +21,11 @@ const MOST_PARTS: usize = (HISTORY_LENGTH + 3) * MODULE_BYTES / PART_BYTES;
 pub struct Deployment {
     /// The module and its fuel.
     pub code: Code,
-    /// When it was deployed, since 1970; zero if an earlier release deployed it.
+    /// The time of the deployment, since 1970; zero if an earlier release deployed it.
     pub time: Duration,
 }
 
-/// Whether a write is done even in a full domain. Parts are bounded, and a new module may be what frees space.
+/// Whether the key may be written even in a full domain. Parts are bounded, and a new module may be what frees space.
 pub(crate) fn is_deployment_key(key: &str) -> bool {
     key.starts_with("~part") || key == CODE || key == HISTORY
 }
@@ -95,7 +95,7 @@ pub(crate) fn put_part<S: Source>(run: &mut Run<S>, code: &Code, nth: u32, bytes
     }
     parts.retain(|part| *part != key);
     // Abandoned deployments must not pile up.
-    if parts.len() >= MOST_PARTS
+    if parts.len() >= MAX_PARTS
         && let Some(oldest) = parts.iter().position(|part| !in_use.contains(part))
     {
         run.write(parts.remove(oldest), None)?;
@@ -108,7 +108,7 @@ pub(crate) fn put_part<S: Source>(run: &mut Run<S>, code: &Code, nth: u32, bytes
 pub(crate) fn deploy<S: Source>(run: &mut Run<S>, code: Code, time: Duration) -> Result<(), Stop> {
     let found: Vec<_> = code.parts().map(|key| run.read(key)).collect::<Result<_, _>>()?;
     if code.join(found.into_iter().flatten()).is_none() {
-        return Err(failed(409, "another deployment came between, and deleted parts of this module: deploy again"));
+        return Err(failed(409, "a concurrent deployment has deleted parts of this module: deploy again"));
     }
     let (mut history, parts) = read_history(run)?;
     put_first(&mut history, Deployment { code, time });

@@ -19,12 +19,12 @@ use crate::reserved::FORMAT;
 use crate::run::Outcome;
 use crate::system::ONCE;
 
-/// An edge's bounds for one domain.
+/// An edge's limits for one domain.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The size of the cache.
+    /// The capacity of the cache, in bytes.
     pub cache_bytes: usize,
-    /// The most calls in flight.
+    /// The maximum number of calls in flight.
     pub calls: usize,
     /// How long a call waits for a leader before it is sent.
     pub leader_timeout: Duration,
@@ -34,21 +34,25 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let (leader_timeout, call_timeout) = (Duration::from_secs(5), Duration::from_secs(30));
-        Self { cache_bytes: 1 << 30, calls: 1024, leader_timeout, call_timeout }
+        Self {
+            cache_bytes: 1 << 30,
+            calls: 1024,
+            leader_timeout: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
+        }
     }
 }
 
-/// What the driver must do.
+/// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send this to the leader.
+    /// Send this request to the leader.
     Send(Request),
     /// Answer the user, and stop the call's run if it has not ended.
     End(CallId, End),
 }
 
-/// How a call ends.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     /// The edge's run has committed.
@@ -68,8 +72,8 @@ struct Pending {
     input: Input,
     since: Duration,
     /// The validation request for the leader, once the run has produced it.
-    question: Option<(Versions, Then)>,
-    /// The id and the last copy, once one was sent.
+    validation: Option<(Versions, Then)>,
+    /// The call's id and the number of its last copy, once one was sent.
     sent: Option<(Exec, u32)>,
     /// The version of the run's writes, once it is known to commit.
     valid: Option<Place>,
@@ -78,12 +82,12 @@ struct Pending {
 
 impl Pending {
     fn has_intent(&self) -> bool {
-        matches!(&self.question, Some((_, Then::Keys(keys))) if !keys.is_empty())
+        matches!(&self.validation, Some((_, Then::Keys(keys))) if !keys.is_empty())
     }
 
     /// The next copy of the unanswered request.
     fn request(&mut self, id: CallId, place: Place, has_format_2: bool) -> Option<Request> {
-        let (reads, then) = self.question.clone()?;
+        let (reads, then) = self.validation.clone()?;
         // A valid call needs the leader again only if its run fails.
         if self.valid.is_some() && self.outcome.is_none() {
             return None;
@@ -106,7 +110,7 @@ pub struct Edge {
     calls: BTreeMap<CallId, Pending>,
     /// The last leader's term.
     term: Option<Term>,
-    /// The last place that it has reported.
+    /// The highest place that a leader has reported.
     place: Place,
     is_connected: bool,
     /// Whether the leader of this connection has announced format 2.
@@ -135,12 +139,12 @@ impl Edge {
         }
     }
 
-    /// Takes what the driver must do, in order.
+    /// Removes and returns the pending outputs, in order.
     pub fn outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Whether a leader has welcomed it.
+    /// Whether a leader has accepted this edge's connection.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.is_connected
@@ -157,7 +161,7 @@ impl Edge {
         self.cache.resize(bytes);
     }
 
-    /// What a run reads. A reply that is not cached is taken as absent, since most requests are no retries.
+    /// Looks up a key for a run. A reply that is not cached is treated as absent, since most requests are not retries.
     pub fn cached(&mut self, key: &Key) -> Option<Versioned> {
         self.cache.get(key).or_else(|| key.starts_with(ONCE).then(Versioned::default))
     }
@@ -167,7 +171,7 @@ impl Edge {
         let has_space = self.calls.len() < self.config.calls;
         if has_space {
             self.calls
-                .insert(id, Pending { input, since: now, question: None, sent: None, valid: None, outcome: None });
+                .insert(id, Pending { input, since: now, validation: None, sent: None, valid: None, outcome: None });
         } else {
             self.outputs.push(Output::End(id, End::Busy));
         }
@@ -177,7 +181,7 @@ impl Edge {
     /// A call's run has declared what it reads and may write. Returns whether the run is still needed.
     pub fn declared(&mut self, id: CallId, reads: &Versions, keys: &Keys) -> bool {
         let Some(call) = self.calls.get_mut(&id) else { return false };
-        call.question = Some((reads.clone(), Then::Keys(keys.clone())));
+        call.validation = Some((reads.clone(), Then::Keys(keys.clone())));
         self.send(id);
         true
     }
@@ -185,19 +189,19 @@ impl Edge {
     /// A call's run has ended.
     pub fn ended(&mut self, id: CallId, outcome: Outcome) {
         let Some(call) = self.calls.get_mut(&id) else { return };
-        let is_asked = call.question.is_some();
-        call.question.get_or_insert_with(|| {
+        let is_validation_started = call.validation.is_some();
+        call.validation.get_or_insert_with(|| {
             let values = outcome.reply().map(|_| Then::Values(outcome.writes.clone()));
             (outcome.versions(), values.unwrap_or_else(|| Then::Unknown(outcome.keys.clone())))
         });
         call.outcome = Some(outcome);
-        if is_asked { self.conclude(id) } else { self.send(id) }
+        if is_validation_started { self.try_complete(id) } else { self.send(id) }
     }
 
     /// A message of the leader has arrived.
     pub fn received(&mut self, answer: Answer) {
         match answer {
-            Answer::Welcome(lineage) => self.welcomed(&lineage),
+            Answer::Welcome(lineage) => self.on_welcome(&lineage),
             Answer::Alive(place) => {
                 self.place = self.place.max(place);
                 std::mem::take(&mut self.refused).into_iter().for_each(|id| self.send(id));
@@ -231,14 +235,14 @@ impl Edge {
         });
     }
 
-    fn end_if(&mut self, is_over: impl Fn(&Pending) -> bool) {
+    fn end_if(&mut self, should_end: impl Fn(&Pending) -> bool) {
         let unsent = if self.is_connected { End::Busy } else { End::NoLeader };
-        for (id, call) in self.calls.extract_if(.., |_, call| is_over(call)) {
+        for (id, call) in self.calls.extract_if(.., |_, call| should_end(call)) {
             self.outputs.push(Output::End(id, if call.sent.is_some() { End::Unknown } else { unsent.clone() }));
         }
     }
 
-    fn welcomed(&mut self, lineage: &Lineage) {
+    fn on_welcome(&mut self, lineage: &Lineage) {
         if self.term.is_some_and(|term| !lineage.has(term, self.place)) {
             // The known versions may name other values in this log.
             self.cache.clear();
@@ -265,10 +269,10 @@ impl Edge {
         match verdict {
             Verdict::Valid(version) => {
                 call.valid = Some(version);
-                self.conclude(id);
+                self.try_complete(id);
             }
             Verdict::Ran { reply, fresh } => {
-                fresh.into_iter().for_each(|(key, held)| self.cache.put(key, held));
+                fresh.into_iter().for_each(|(key, entry)| self.cache.put(key, entry));
                 self.end(id, End::Ran(reply));
             }
             // An earlier copy may commit.
@@ -284,7 +288,7 @@ impl Edge {
     }
 
     /// Answers the user once the run has ended and is known to commit.
-    fn conclude(&mut self, id: CallId) {
+    fn try_complete(&mut self, id: CallId) {
         let Some(call) = self.calls.get(&id) else { return };
         let (Some(version), Some(outcome), Some((exec, _))) = (call.valid, &call.outcome, call.sent) else { return };
         // The primary has more fuel and stack, and may succeed.

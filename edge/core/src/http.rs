@@ -4,7 +4,7 @@
 //! u64 time | u64 seed | STRING method | LIST arguments | LIST query | LIST headers | STRING body | Origin
 //! ```
 //!
-//! Numbers are little-endian. A STRING is a `u32` length and so many bytes; a LIST is a `u32` count and so many
+//! Numbers are little-endian. A STRING is a `u32` length and that many bytes; a LIST is a `u32` count and that many
 //! STRINGs. Everything up to the body is what a module gets as its input. The [`Origin`], in postcard, is missing from
 //! the calls of edges that know only format 1, and is not sent to such primaries.
 
@@ -25,7 +25,7 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpRequest<'a> {
-    /// When it arrived at its edge, since 1970.
+    /// The time of arrival at the edge, since 1970.
     pub time: Duration,
     /// A random number for the function.
     pub seed: u64,
@@ -33,17 +33,18 @@ pub struct HttpRequest<'a> {
     pub method: &'a str,
     /// The path segments that are passed to the function.
     pub args: Vec<&'a str>,
-    /// Names and values, in order.
+    /// The names and values of the query parameters, in order.
     pub query: Vec<(&'a str, &'a str)>,
-    /// Lower-case names and values.
+    /// The lower-case names and the values of the headers.
     pub headers: Vec<(&'a str, &'a str)>,
-    /// The body.
+    /// The request body.
     pub body: &'a [u8],
-    /// What the edge knows beyond the module's input.
+    /// Details of the request that are not part of the module's input.
     pub origin: Origin<'a>,
 }
 
-/// What an edge knows beyond the module's input. All are `None` if an edge of an earlier release took the request.
+/// Details of a request that are not part of the module's input. All are `None` if an edge of an earlier release took
+/// the request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Origin<'a> {

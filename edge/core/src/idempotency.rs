@@ -55,28 +55,28 @@ impl Idempotent {
         Self { time: input.time, reply_key, index }
     }
 
-    /// The keys that [`Idempotent::keep`] may write.
+    /// The keys that [`Idempotent::store_reply`] may write.
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
         self.index.iter().map(|(key, _)| key.clone()).chain([self.reply_key.clone()])
     }
 
     /// The answer to a retry; `None` if this is the first call.
     pub(crate) fn look_up<S: Source>(&self, run: &mut Run<S>) -> Result<Option<Reply>, Stop> {
-        let mut kept = None;
+        let mut stored = None;
         if let Some((index_key, _)) = &self.index
             && let Some(entry) = run.read(index_key.clone())?
         {
             let (_, reply_key): (Duration, Key) = system::decode(&entry)?;
-            kept = run.read(reply_key)?;
+            stored = run.read(reply_key)?;
         }
-        if kept.is_none() {
-            kept = run.read(self.reply_key.clone())?;
+        if stored.is_none() {
+            stored = run.read(self.reply_key.clone())?;
         }
-        let Some(kept) = kept else { return Ok(None) };
-        let ((_, reply), rest) = system::decode_front::<(Duration, Reply)>(&kept)?;
+        let Some(stored) = stored else { return Ok(None) };
+        let ((_, reply), rest) = system::decode_front::<(Duration, Reply)>(&stored)?;
         if let Some((_, retry)) = &self.index
             && !rest.is_empty()
-            && let Err(why) = system::decode::<Fingerprint>(rest)?.admits(retry)
+            && let Err(why) = system::decode::<Fingerprint>(rest)?.check_retry(retry)
         {
             return Ok(Some(Reply::refusal(422, &why)));
         }
@@ -84,7 +84,7 @@ impl Idempotent {
     }
 
     /// Adds the reply to the call's writes.
-    pub(crate) fn keep<S: Source>(self, run: &mut Run<S>, reply: &Reply) -> Result<(), Stop> {
+    pub(crate) fn store_reply<S: Source>(self, run: &mut Run<S>, reply: &Reply) -> Result<(), Stop> {
         let mut value = to_bytes(&(self.time, reply));
         let Some((index_key, fingerprint)) = self.index else { return run.write(self.reply_key, Some(value.into())) };
         // A rejected caller may retry with other credentials.

@@ -8,7 +8,7 @@ pub const VALUE_BYTES: usize = 256 << 10;
 pub const INPUT_BYTES: usize = 256 << 10;
 /// The largest reply: headers and body.
 pub const REPLY_BYTES: usize = 256 << 10;
-/// The keys that a function may touch. An alarm counts as one, and so does a page of a listing.
+/// The maximum number of keys that a function may access. An alarm counts as one, and so does a page of a listing.
 pub const KEYS: usize = 256;
 /// The bytes of values that a call may read. With its writes and its reply they fit into one frame.
 pub const READ_BYTES: usize = 4 << 20;
@@ -18,7 +18,7 @@ pub const WRITE_BYTES: usize = 512 << 10;
 pub const MODULE_BYTES: usize = 4_000_000;
 /// The longest name of a function.
 pub const NAME_BYTES: usize = 64;
-/// The most entries in a page of a listing.
+/// The maximum number of entries in a page of a listing.
 pub const PAGE_KEYS: usize = 1000;
 /// A page of a listing ends with the entry that brings its keys and values to this size.
 pub const PAGE_BYTES: usize = 1 << 20;
@@ -29,7 +29,8 @@ pub const ALARM_PAYLOAD_BYTES: usize = 64 << 10;
 /// How often an alarm's function may fail before the alarm is marked as failed.
 pub const ALARM_ATTEMPTS: u32 = 7;
 
-/// What the system may add to an input or to a call's writes. It is derived from the request's head, of 64 KiB at most.
+/// The bytes that the system may add to an input or to a call's writes. It is derived from the request's head, of 64
+/// KiB at most.
 pub(crate) const SYSTEM_BYTES: usize = 96 << 10;
 /// The keys of a call: those of its function, `~code`, `~format`, and three for its idempotency key.
 pub(crate) const KEYS_OF_CALL: usize = KEYS + 5;

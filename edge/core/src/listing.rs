@@ -23,7 +23,7 @@ pub struct Listing<'a> {
     pub prefix: &'a str,
     /// The page begins after this key, in the order of the listing.
     pub after: Option<&'a str>,
-    /// The most entries in the page: 1 to [`PAGE_KEYS`].
+    /// The maximum number of entries in the page: 1 to [`PAGE_KEYS`].
     pub limit: usize,
     /// Whether the keys descend. They are ordered by their UTF-8 bytes.
     pub is_reverse: bool,
@@ -77,7 +77,7 @@ impl Scan {
     /// The scan for a listing's page, if the run has not written into the range.
     pub(crate) fn new(listing: &Listing<'_>) -> Self {
         let Listing { prefix, after, limit, is_reverse } = *listing;
-        // One entry more tells whether another page follows.
+        // One extra entry shows whether another page follows.
         let mut scan = Self { start: prefix.to_owned(), end: prefix_end(prefix), limit: limit + 1, is_reverse };
         match after {
             Some(after) if is_reverse => scan.lower_end(after.to_owned()),
@@ -178,7 +178,7 @@ impl Scan {
     }
 
     /// The last key of a page that a limit has ended; `None` if the page has the whole range.
-    fn cut<'a>(&self, page: &'a [(Key, Versioned)]) -> Option<&'a Key> {
+    fn truncated_at<'a>(&self, page: &'a [(Key, Versioned)]) -> Option<&'a Key> {
         let bytes: usize = page.iter().map(|(key, entry)| bytes_of(key, entry.value.as_ref())).sum();
         let (last, _) = page.last()?;
         (page.len() >= self.limit || bytes >= PAGE_BYTES).then_some(last)
@@ -188,7 +188,7 @@ impl Scan {
     #[must_use]
     pub fn covered_by(&self, page: &[(Key, Versioned)]) -> Self {
         let mut covered = self.clone();
-        match self.cut(page) {
+        match self.truncated_at(page) {
             Some(last) if self.is_reverse => covered.raise_start(last.to_string()),
             Some(last) => covered.lower_end(successor(last)),
             None => {}
@@ -197,14 +197,14 @@ impl Scan {
     }
 
     /// Reads one more entry for each that the run has deleted, so that its page is still full.
-    pub(crate) fn make_up_for_deletions(&mut self, writes: &Writes) {
+    pub(crate) fn extend_for_deletions(&mut self, writes: &Writes) {
         self.limit += writes.iter().filter(|(key, value)| value.is_none() && self.contains(key)).count().min(KEYS);
     }
 
     /// The page of at most `limit` entries that a run sees: the stored one with the run's own writes.
     pub(crate) fn merge(&self, stored: Vec<(Key, Versioned)>, writes: &Writes, limit: usize) -> Page {
         let covered = self.covered_by(&stored);
-        let mut next = self.cut(&stored).cloned();
+        let mut next = self.truncated_at(&stored).cloned();
         let mut merged: Writes = stored.into_iter().map(|(key, entry)| (key, entry.value)).collect();
         let own = writes.iter().filter(|(key, _)| covered.contains(key));
         merged.extend(own.map(|(key, value)| (key.clone(), value.clone())));
@@ -259,7 +259,7 @@ mod tests {
         let mut after = first.after.map(Key::from);
         loop {
             let mut scan = Scan::new(&Listing { after: after.as_deref(), ..first });
-            scan.make_up_for_deletions(writes);
+            scan.extend_for_deletions(writes);
             assert_eq!(Scan::from_key(&scan.key()).as_ref(), Some(&scan));
             let page = scan.merge(View { data, date: 0 }.page(&scan), writes, first.limit);
             pages.push(page.entries.iter().map(|(key, _)| key.to_string()).collect());

@@ -14,18 +14,18 @@ const OVERHEAD: usize = 256;
 /// A message from an edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Asks whether what a run has read is current.
+    /// Asks whether the versions that a run has read are current.
     Call(Call),
     /// The run of an intent has ended. There is no answer.
     Done {
-        /// The call.
+        /// The call's id.
         exec: Exec,
         /// The run's writes.
         writes: Writes,
     },
     /// The run of an intent has failed, so the primary's decides.
     Finish {
-        /// The call.
+        /// The call's id.
         exec: Exec,
         /// As [`Call::copy`].
         copy: u32,
@@ -35,26 +35,26 @@ pub enum Request {
 /// A call, with the versions that the edge's run has read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// Its id.
+    /// The call's id.
     pub exec: Exec,
     /// The number of this transmission, from 1.
     pub copy: u32,
-    /// Its input.
+    /// The call's input.
     pub input: Input,
     /// The versions that the edge's run has read.
     pub reads: Versions,
-    /// What the run does if those versions are current.
+    /// The run's effect if those versions are current.
     pub then: Then,
 }
 
-/// What a run does if its reads are current.
+/// The effect of a run whose reads are current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Then {
-    /// It continues, and writes only these keys.
+    /// The run continues, and writes only these keys.
     Keys(Keys),
     /// The run has ended with these writes.
     Values(Writes),
-    /// It could not continue at the edge. It intended to write these keys.
+    /// The run could not continue at the edge. It intended to write these keys.
     Unknown(Keys),
 }
 
@@ -89,7 +89,7 @@ impl Call {
 }
 
 impl Request {
-    /// Its approximate size.
+    /// The approximate encoded size, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -105,11 +105,11 @@ impl Request {
 pub enum Answer {
     /// The leader accepts requests on this connection.
     Welcome(Lineage),
-    /// It still leads, and has reached this place.
+    /// A heartbeat: the sender still leads, and has reached this place.
     Alive(Place),
     /// The result of a call.
     Verdict {
-        /// The call.
+        /// The call's id.
         exec: Exec,
         /// The copy that is answered.
         copy: u32,
@@ -136,14 +136,14 @@ pub enum Verdict {
         /// Current values for the cache. Any may be omitted.
         fresh: Vec<(Key, Versioned)>,
     },
-    /// Too many calls wait. This copy does nothing.
+    /// Too many calls are waiting. This copy has no effect.
     Busy,
-    /// The primary cannot tell whether the call has committed before, or cannot reach the log. This copy does nothing.
+    /// The primary cannot tell whether the call has committed before, or cannot reach the log. This copy has no effect.
     Old,
 }
 
 impl Answer {
-    /// Its approximate size.
+    /// The approximate encoded size, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let (reply, values) = match self {
@@ -151,7 +151,7 @@ impl Answer {
             Self::Written(_, values) => (0, &values[..]),
             _ => return OVERHEAD,
         };
-        OVERHEAD + reply + values.iter().map(|(key, held)| bytes_of(key, held.value.as_ref())).sum::<usize>()
+        OVERHEAD + reply + values.iter().map(|(key, entry)| bytes_of(key, entry.value.as_ref())).sum::<usize>()
     }
 }
 

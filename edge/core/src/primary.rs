@@ -16,34 +16,34 @@ use std::time::Duration;
 use futures::future::{Either, Fuse, FusedFuture, select};
 use futures::{FutureExt, select_biased};
 
-use self::chain::{Batch, persist};
+use self::chain::{Batch, retry};
 pub use self::host::{
     Appended, Connection, Encoded, Event, Host, Job, Last, LogError, Notice, Output, Read, RunId, Status,
 };
-use self::leader::{Leader, Question};
+use self::leader::{Leader, LogRequest};
 use crate::record::{Checkpoint, FormatError, Home, Number, Term};
 use crate::state::State;
 use crate::system::Code;
 
-/// The most pending events that are handled before a batch is made.
-const EVENTS_AT_ONCE: usize = 256;
+/// The maximum number of pending events that are handled before a batch is made.
+const MAX_EVENTS_PER_BATCH: usize = 256;
 
 /// A primary's settings for one domain.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The domain's first home.
     pub first_home: Home,
-    /// Where edges reach this primary.
+    /// The address at which edges reach this primary.
     pub address: String,
-    /// Its site.
+    /// This primary's site.
     pub site: String,
-    /// An idle leader appends a record this often.
+    /// The interval between the heartbeat records of an idle leader.
     pub beat: Duration,
-    /// A standby reads this often.
+    /// The interval between a standby's reads of the log.
     pub poll: Duration,
-    /// The silence after which a standby of the domain's site takes over.
+    /// The time without new records after which a standby at the domain's site takes over.
     pub takeover: Duration,
-    /// The same for a standby of another site.
+    /// The time without new records after which a standby at another site takes over.
     pub takeover_from_afar: Duration,
     /// How long an intent that nobody waits for is left to its edge.
     pub intent_timeout: Duration,
@@ -51,13 +51,13 @@ pub struct Config {
     pub call_timeout: Duration,
     /// How long the reply to a call with an idempotency key is kept.
     pub once_lifetime: Duration,
-    /// The most calls in flight.
+    /// The maximum number of calls in flight.
     pub calls: usize,
-    /// The most bytes of calls in flight.
+    /// The maximum total size of the calls in flight.
     pub call_bytes: usize,
     /// The bytes of commits that are kept for copies of their calls.
     pub commit_bytes: usize,
-    /// The bytes of writes that are pushed to edges within a beat; 1 MiB at most.
+    /// The bytes of writes that are pushed to edges within one heartbeat interval; 1 MiB at most.
     pub push_bytes: usize,
     /// The size at which the domain is full.
     pub domain_bytes: u64,
@@ -68,7 +68,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Settings with the default bounds and times.
+    /// Settings with the default limits and timeouts.
     #[must_use]
     pub fn new(first_home: Home, address: String, site: String) -> Self {
         Self {
@@ -93,9 +93,9 @@ impl Config {
     }
 }
 
-/// Why a standby does not have the state.
+/// A failure to load the state from the log.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum LoadError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error("records of color '{0}' are gone: take retention off the domain's colors, and restore them from a backup")]
@@ -127,7 +127,7 @@ pub async fn run(host: &impl Host, config: &Config) -> Infallible {
 /// # Errors
 /// The log does not answer, or does not have the state.
 pub async fn read_state(host: &impl Host, config: &Config) -> Result<State, String> {
-    standby::read_state(host, config).await.map_err(|trouble| trouble.to_string())
+    standby::read_state(host, config).await.map_err(|error| error.to_string())
 }
 
 async fn close_connections(host: &impl Host) -> Infallible {
@@ -138,10 +138,10 @@ async fn close_connections(host: &impl Host) -> Infallible {
     }
 }
 
-/// The log's answer to a [`Question`].
-enum Proof {
+/// The outcome of a [`LogRequest`].
+enum LogResponse {
     Appended(Batch, Number),
-    Alone,
+    StillLeader,
     Deposed,
 }
 
@@ -149,7 +149,7 @@ enum Proof {
 async fn lead(host: &impl Host, config: &Config, state: State, term: Term) -> State {
     let mut leader = Leader::new(config, state, term, host.now());
     let mut proof = pin!(Fuse::terminated());
-    let mut upkeep = pin!(Fuse::terminated());
+    let mut maintenance = pin!(Fuse::terminated());
     host.observe(leader.data());
     loop {
         leader.set_date(host.date());
@@ -158,24 +158,24 @@ async fn lead(host: &impl Host, config: &Config, state: State, term: Term) -> St
             leader.invite_takeover();
         }
         if proof.is_terminated()
-            && let Some(question) = leader.question()
+            && let Some(request) = leader.next_log_request()
         {
-            proof.set(ask(host, question).fuse());
+            proof.set(send_log_request(host, request).fuse());
         }
-        if upkeep.is_terminated()
-            && let Some(work) = leader.upkeep()
+        if maintenance.is_terminated()
+            && let Some(work) = leader.maintenance()
         {
-            upkeep.set(do_upkeep(host, config, work).fuse());
+            maintenance.set(run_maintenance(host, config, work).fuse());
         }
         leader.outputs().for_each(|output| host.emit(output));
         select_biased! {
             proof = proof => {
                 leader.set_date(host.date());
-                let has_appended = matches!(proof, Proof::Appended(..));
+                let has_appended = matches!(proof, LogResponse::Appended(..));
                 let is_leading = match proof {
-                    Proof::Appended(batch, last) => leader.proven(host.now(), batch.numbered(last)),
-                    Proof::Alone => leader.proven(host.now(), std::iter::empty()),
-                    Proof::Deposed => false,
+                    LogResponse::Appended(batch, last) => leader.on_proof(host.now(), batch.numbered(last)),
+                    LogResponse::StillLeader => leader.on_proof(host.now(), std::iter::empty()),
+                    LogResponse::Deposed => false,
                 };
                 if has_appended {
                     host.observe(leader.data());
@@ -185,13 +185,13 @@ async fn lead(host: &impl Host, config: &Config, state: State, term: Term) -> St
                     return leader.into_state();
                 }
             }
-            written = upkeep => leader.upkeep_done(written),
+            written = maintenance => leader.on_maintenance_done(written),
             event = host.event().fuse() => {
-                let more = std::iter::from_fn(|| host.event().now_or_never()).take(EVENTS_AT_ONCE);
+                let more = std::iter::from_fn(|| host.event().now_or_never()).take(MAX_EVENTS_PER_BATCH);
                 for event in std::iter::once(event).chain(more) {
                     // A call must not see a key that expired before it arrived.
                     leader.set_date(host.date());
-                    leader.take(event);
+                    leader.on_event(event);
                 }
             }
             () = host.sleep_until(leader.wake_at()).fuse() => {}
@@ -199,29 +199,31 @@ async fn lead(host: &impl Host, config: &Config, state: State, term: Term) -> St
     }
 }
 
-async fn ask(host: &impl Host, question: Question) -> Proof {
-    match question {
-        Question::Append(batch) => batch.append(host).await.map_or(Proof::Deposed, |last| Proof::Appended(batch, last)),
-        Question::EndsBefore(color, from) => {
-            if persist(host, || host.ends_before(&color, from)).await {
-                Proof::Alone
+async fn send_log_request(host: &impl Host, request: LogRequest) -> LogResponse {
+    match request {
+        LogRequest::Append(batch) => {
+            batch.append(host).await.map_or(LogResponse::Deposed, |last| LogResponse::Appended(batch, last))
+        }
+        LogRequest::EndsBefore(color, from) => {
+            if retry(host, || host.ends_before(&color, from)).await {
+                LogResponse::StillLeader
             } else {
-                Proof::Deposed
+                LogResponse::Deposed
             }
         }
     }
 }
 
-/// A leader's background work, which is done one piece at a time.
-enum Upkeep {
+/// A leader's background task. One runs at a time.
+enum Maintenance {
     Checkpoint(Box<State>),
     Trim(Home, Vec<(Home, Number)>),
 }
 
-async fn do_upkeep(host: &impl Host, config: &Config, work: Upkeep) -> Option<Checkpoint> {
+async fn run_maintenance(host: &impl Host, config: &Config, work: Maintenance) -> Option<Checkpoint> {
     match work {
-        Upkeep::Checkpoint(state) => Some(checkpoint::write(host, *state, config.part_bytes).await),
-        Upkeep::Trim(home, former) => {
+        Maintenance::Checkpoint(state) => Some(checkpoint::write(host, *state, config.part_bytes).await),
+        Maintenance::Trim(home, former) => {
             checkpoint::trim(host, home, former).await;
             None
         }

@@ -30,7 +30,7 @@ pub struct Term(pub u128);
 /// A domain's color and site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
-    /// The color of its records.
+    /// The color of the domain's records.
     pub color: String,
     /// The site whose primaries are preferred as its leader.
     pub site: String,
@@ -51,7 +51,7 @@ pub struct Record {
     pub term: Term,
     /// One more than the previous record's.
     pub place: Place,
-    /// Its content.
+    /// The record's content.
     pub body: Body,
 }
 
@@ -87,9 +87,9 @@ impl Body {
 /// Everything that is needed to finish a call without its edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// The call.
+    /// The call's id.
     pub exec: Exec,
-    /// Its input.
+    /// The call's input.
     pub input: Input,
     /// The versions that it reads, which are current at this record.
     pub reads: Versions,
@@ -106,22 +106,22 @@ impl Intent {
 /// The writes of a call, which end it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
-    /// The call.
+    /// The call's id.
     pub exec: Exec,
-    /// Their version is the place of the call's intent, or else of this record.
+    /// The writes. Their version is the place of the call's intent, or else of this record.
     pub writes: Writes,
     /// `None` if the edge's own run commits.
     pub reply: Option<Reply>,
 }
 
 impl Commit {
-    /// Its date in milliseconds since 1970, if it is an expiry mark.
+    /// The date in milliseconds since 1970, if this commit is an expiry mark.
     pub(crate) fn expiry_mark(&self) -> Option<u64> {
         postcard::from_bytes(self.writes.get(DATE)?.as_ref()?).ok()
     }
 }
 
-/// Where the parts of a checkpoint are, and which records it covers.
+/// The location of a checkpoint's parts, and the records that it covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// The last record of this color that the state has; `None` for the state that a domain moves in with.
@@ -130,17 +130,17 @@ pub struct Checkpoint {
     pub snapshot: u128,
     /// The number of its first part.
     pub first: Number,
-    /// How many parts it has.
+    /// The number of parts.
     pub parts: u32,
 }
 
-/// Why bytes cannot be decoded.
+/// A failure to decode bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// A later release wrote them.
     #[error("has format {0}, and this program knows only {FORMAT} and {FORMAT_2}: update it")]
     Newer(u8),
-    /// Something else wrote them.
+    /// Another program wrote them.
     #[error(
         "was not written by a primary: let nothing else append to the domain's colors, and restore them from a backup"
     )]

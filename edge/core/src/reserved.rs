@@ -18,7 +18,7 @@ pub(crate) const DATE: &str = "~date";
 /// Never stored: has a version only at a primary that knows format 2, so no other validates a run that reads it.
 pub(crate) const FORMAT: &str = "~format";
 
-/// What a read of [`FORMAT`] finds.
+/// The result of a read of [`FORMAT`].
 pub(crate) const FORMAT_2: Versioned = Versioned { version: Place(2), value: None };
 
 /// Whether a primary that knows only format 1 would misread a record with this key.

@@ -20,7 +20,7 @@ use crate::reserved::{FORMAT, FORMAT_2, expiry_key, lock_key, millis};
 use crate::system::{self, CODE, Code};
 use crate::view::View;
 
-/// What a run reads from: an edge's cache, or a primary's snapshot.
+/// The data that a run reads: an edge's cache, or a primary's snapshot.
 pub trait Source {
     /// A key's value and version; `None` if they are not known here. The key may describe a [`Scan`].
     fn get(&mut self, key: &Key) -> Option<Versioned>;
@@ -50,7 +50,7 @@ impl Source for Snapshot {
     }
 }
 
-/// Why a run ends before its function does.
+/// The reason why a run ends before its function does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
     /// The call has failed with this reply, and writes nothing.
@@ -71,11 +71,11 @@ impl Stop {
 pub struct Outcome {
     /// The values that the run has read, excluding its own writes.
     pub reads: BTreeMap<Key, Versioned>,
-    /// Empty unless it succeeded.
+    /// The writes; empty unless the run succeeded.
     pub writes: Writes,
     /// The keys that it wrote or intended to write, however it ended.
     pub keys: Keys,
-    /// Its reply, or why it has none of its own.
+    /// The function's reply, or the reason why there is none.
     pub end: Result<Reply, Stop>,
 }
 
@@ -99,8 +99,8 @@ impl Outcome {
         versions(&self.reads)
     }
 
-    /// The values that an edge lacks which has read `known`. They are those of `view`, since the run's own may be older
-    /// than what was pushed meanwhile. If they have outgrown a call's limits, some are omitted.
+    /// The current values for an edge that has read the versions `known`. They are those of `view`, since the run's own
+    /// may be older than what was pushed meanwhile. If they have outgrown a call's limits, some are omitted.
     pub(crate) fn fresh(&self, known: &Versions, view: View<'_>) -> Vec<(Key, Versioned)> {
         let is_stale = |key: &&Key| known.get(*key) != Some(&view.version(key));
         let keys: BTreeSet<_> = self.reads.keys().filter(is_stale).chain(self.writes.keys()).collect();
@@ -137,7 +137,7 @@ pub struct Run<S> {
     touched: Keys,
     read_bytes: usize,
     write_bytes: usize,
-    most_write_bytes: usize,
+    max_write_bytes: usize,
     firing: Option<Alarm>,
 }
 
@@ -214,7 +214,7 @@ impl<S: Source> Run<S> {
     /// As [`Run::list`], of any prefix.
     pub(crate) fn read_page(&mut self, listing: &Listing<'_>) -> Result<Page, Stop> {
         let mut scan = Scan::new(listing);
-        scan.make_up_for_deletions(&self.writes);
+        scan.extend_for_deletions(&self.writes);
         let key = self.count(scan.key())?;
         let stored = system::decode(&self.read(key)?.unwrap_or_default())?;
         Ok(scan.merge(stored, &self.writes, listing.limit))
@@ -326,7 +326,7 @@ impl<S: Source> Run<S> {
         if let Some(before) = self.writes.insert(key.clone(), value) {
             self.write_bytes -= bytes_of(&key, before.as_ref());
         }
-        if self.write_bytes > self.most_write_bytes {
+        if self.write_bytes > self.max_write_bytes {
             return Err(Stop::trap(format_args!(
                 "wrote more than {WRITE_BYTES} bytes: split the work into several calls"
             )));
@@ -346,7 +346,7 @@ impl<S: Source> Run<S> {
 
     /// Raises the limit on writes after the function has ended, for what the system adds to them.
     pub(crate) fn allow_system_bytes(&mut self) {
-        self.most_write_bytes = WRITE_BYTES_OF_CALL;
+        self.max_write_bytes = WRITE_BYTES_OF_CALL;
     }
 }
 
@@ -369,16 +369,16 @@ pub fn execute<S: Source>(
         touched: Keys::new(),
         read_bytes: 0,
         write_bytes: 0,
-        most_write_bytes: WRITE_BYTES,
+        max_write_bytes: WRITE_BYTES,
         firing: None,
     };
     let end = match begin(&mut run, input) {
-        Ok(Begun::Function(code, idempotent)) => {
+        Ok(Dispatch::Function(code, idempotent)) => {
             let end;
             (run, end) = function(run, &code);
             end.and_then(|reply| finish(&mut run, idempotent, reply))
         }
-        Ok(Begun::Answered(reply)) => Ok(reply),
+        Ok(Dispatch::Answered(reply)) => Ok(reply),
         Err(stop) => Err(stop),
     };
     let writes = if end.is_ok() { run.writes } else { Writes::new() };
@@ -387,26 +387,26 @@ pub fn execute<S: Source>(
     outcome
 }
 
-enum Begun {
+enum Dispatch {
     /// The call needs no function.
     Answered(Reply),
     Function(Code, Option<Idempotent>),
 }
 
-fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Begun, Stop> {
+fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Dispatch, Stop> {
     let mut idempotent = None;
     if let Some(key) = alarm::fired_by(input) {
         run.firing = system::read_as::<S, Alarm>(run, key)?.filter(|alarm| alarm.is_fired_by(input));
         if run.firing.is_none() {
-            return Ok(Begun::Answered(Reply::new(200, Value::default())));
+            return Ok(Dispatch::Answered(Reply::new(200, Value::default())));
         }
         run.write(key.clone(), None)?;
     } else if input.is_system() {
-        return system::execute(run, input).map(Begun::Answered);
+        return system::execute(run, input).map(Dispatch::Answered);
     } else if let Some(reply_key) = &input.once {
         let call = idempotent.insert(Idempotent::new(input, reply_key.clone()));
         if let Some(reply) = call.look_up(run)? {
-            return Ok(Begun::Answered(reply));
+            return Ok(Dispatch::Answered(reply));
         }
         run.keys.extend(call.keys());
     }
@@ -414,7 +414,7 @@ fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Begun, Stop> {
         admin::refuse_during_import(run, 503)?;
         return Err(system::failed(404, "this domain has no module: `flexlog-edge deploy` gives it one"));
     };
-    Ok(Begun::Function(code, idempotent))
+    Ok(Dispatch::Function(code, idempotent))
 }
 
 fn finish<S: Source>(run: &mut Run<S>, idempotent: Option<Idempotent>, reply: Reply) -> Result<Reply, Stop> {
@@ -422,7 +422,7 @@ fn finish<S: Source>(run: &mut Run<S>, idempotent: Option<Idempotent>, reply: Re
         return Err(Stop::trap(format_args!("replied with more than {REPLY_BYTES} bytes: reply in pages")));
     }
     if let Some(idempotent) = idempotent {
-        idempotent.keep(run, &reply)?;
+        idempotent.store_reply(run, &reply)?;
     }
     Ok(reply)
 }

@@ -11,8 +11,8 @@ use crate::record::{Body, Commit, Home, Intent, Number, Record, Term, to_bytes};
 use crate::reserved::{DATE, expiry_key};
 use crate::view::View;
 
-/// The terms in a lineage. An edge that has missed more empties its cache.
-const TERMS: usize = 64;
+/// The maximum number of terms in a lineage. An edge that has missed more empties its cache.
+const MAX_TERMS: usize = 64;
 /// The log's overhead for one record.
 const RECORD_BYTES: u64 = 64;
 
@@ -23,14 +23,14 @@ pub struct State {
     pub(crate) data: Data,
     pub(crate) intents: OrdMap<Exec, OpenIntent>,
     /// The last commits, for copies of their calls.
-    pub(crate) commits: OrdMap<Exec, Kept>,
-    /// Their ids, the oldest first.
-    pub(crate) order: Vector<Exec>,
+    pub(crate) commits: OrdMap<Exec, CommitSummary>,
+    /// The ids of those commits, the oldest first.
+    pub(crate) commit_order: Vector<Exec>,
     commit_bytes: usize,
-    most_commit_bytes: usize,
+    max_commit_bytes: usize,
 }
 
-/// The small parts of a [`State`].
+/// The metadata of a [`State`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) home: Home,
@@ -64,7 +64,7 @@ impl OpenIntent {
 
 /// The retained summary of a commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct CommitSummary {
     place: Place,
     version: Place,
     pub(crate) reply: Option<Reply>,
@@ -78,7 +78,7 @@ pub(crate) fn digest(writes: &Writes) -> Digest {
     blake3::hash(&to_bytes(writes)).into()
 }
 
-impl Kept {
+impl CommitSummary {
     pub(crate) fn verdict(&self) -> Verdict {
         self.reply.clone().map_or(Verdict::Valid(self.version), |reply| Verdict::Ran { reply, fresh: Vec::new() })
     }
@@ -89,9 +89,9 @@ impl Kept {
 }
 
 impl State {
-    /// The state of a domain without records. It will retain `most_commit_bytes` of commits.
+    /// The state of a domain without records. It will retain `max_commit_bytes` of commits.
     #[must_use]
-    pub fn new(home: Home, most_commit_bytes: usize) -> Self {
+    pub fn new(home: Home, max_commit_bytes: usize) -> Self {
         let head = Head {
             home,
             last: None,
@@ -107,13 +107,13 @@ impl State {
             data: Data::default(),
             intents: OrdMap::new(),
             commits: OrdMap::new(),
-            order: Vector::new(),
+            commit_order: Vector::new(),
             commit_bytes: 0,
-            most_commit_bytes,
+            max_commit_bytes,
         }
     }
 
-    /// The values, without what open intents are going to write.
+    /// The values, without the pending writes of open intents.
     #[must_use]
     pub fn data(&self) -> &Data {
         &self.data
@@ -136,7 +136,7 @@ impl State {
             Body::Lead(address) => {
                 head.leader = Some(address);
                 head.terms.push((term, place));
-                head.terms.drain(..head.terms.len().saturating_sub(TERMS));
+                head.terms.drain(..head.terms.len().saturating_sub(MAX_TERMS));
             }
             Body::Beat => {}
             Body::Intent(intent) => {
@@ -170,19 +170,19 @@ impl State {
             planted_bug!(RebornKey => let version = self.data.get(&key).version.max(Place(1 << 40)).next());
             self.data.set(key, Versioned::written(value, version));
         }
-        self.keep(exec, Kept { place, version, reply, digest });
+        self.retain_commit(exec, CommitSummary { place, version, reply, digest });
     }
 
-    pub(crate) fn keep(&mut self, exec: Exec, kept: Kept) {
-        self.commit_bytes += kept.bytes();
-        self.commits.insert(exec, kept);
-        self.order.push_back(exec);
-        while self.commit_bytes > self.most_commit_bytes
-            && let Some(oldest) = self.order.pop_front()
+    pub(crate) fn retain_commit(&mut self, exec: Exec, summary: CommitSummary) {
+        self.commit_bytes += summary.bytes();
+        self.commits.insert(exec, summary);
+        self.commit_order.push_back(exec);
+        while self.commit_bytes > self.max_commit_bytes
+            && let Some(oldest) = self.commit_order.pop_front()
         {
-            if let Some(kept) = self.commits.remove(&oldest) {
-                self.commit_bytes -= kept.bytes();
-                self.head.forgotten = kept.place;
+            if let Some(summary) = self.commits.remove(&oldest) {
+                self.commit_bytes -= summary.bytes();
+                self.head.forgotten = summary.place;
             }
         }
     }

@@ -33,12 +33,12 @@ pub(crate) const ONCE: &str = "~once/";
 pub(crate) const PART_BYTES: usize = 250_000;
 const FUNCTION: &str = "~system";
 
-/// A module, and how it is run.
+/// The identity of a module, and its fuel limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
-    /// BLAKE3 of its bytes.
+    /// The BLAKE3 hash of the module.
     pub hash: [u8; 32],
-    /// Its size.
+    /// The module's size in bytes.
     pub bytes: u32,
     /// The fuel of one run. It is stored with the module, so all nodes agree on it.
     pub fuel: u64,
@@ -57,15 +57,16 @@ impl Code {
         decode(&data.get(CODE).value?).ok()
     }
 
-    /// Its hash in hexadecimal, shortened to 128 bits.
+    /// The hash in hexadecimal, shortened to 128 bits.
     #[must_use]
     pub fn name(&self) -> String {
         hex(self.hash.into())
     }
 
-    /// The keys of its parts, in order.
+    /// The keys of the module's parts, in order.
     pub fn parts(&self) -> impl Iterator<Item = Key> + use<> {
-        let (name, count) = (self.name(), (self.bytes as usize).min(MODULE_BYTES).div_ceil(PART_BYTES));
+        let name = self.name();
+        let count = (self.bytes as usize).min(MODULE_BYTES).div_ceil(PART_BYTES);
         (0..count).map(move |nth| format!("~part/{name}/{nth}").into())
     }
 
@@ -107,7 +108,7 @@ pub enum SystemCall {
     Part {
         /// The module.
         code: Code,
-        /// Which part, from 0.
+        /// The part's index, from 0.
         nth: u32,
         /// The part's bytes.
         bytes: Value,
@@ -128,7 +129,7 @@ impl SystemCall {
         parts.chain([Self::Deploy(code)]).collect()
     }
 
-    /// As a call's input.
+    /// Encodes this call as an [`Input`].
     #[must_use]
     pub fn input(&self) -> Input {
         Input { function: FUNCTION.into(), once: None, time: Duration::ZERO, bytes: encode(self) }

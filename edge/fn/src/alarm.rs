@@ -55,31 +55,31 @@ impl Alarm {
         format!("{KEY_PREFIX}{name}")
     }
 
-    /// Its name.
+    /// The alarm's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The name of its function.
+    /// The name of the alarm's function.
     #[must_use]
     pub fn function(&self) -> &str {
         &self.function
     }
 
-    /// The time for which it was set, since 1970.
+    /// The scheduled time, since 1970.
     #[must_use]
     pub fn time(&self) -> Duration {
         self.time
     }
 
-    /// Its payload.
+    /// The payload.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         &self.payload
     }
 
-    /// Its payload, read as JSON.
+    /// The payload, parsed as JSON.
     ///
     /// # Errors
     /// The payload is not JSON of this type.
@@ -87,7 +87,7 @@ impl Alarm {
         serde_json::from_slice(&self.payload)
     }
 
-    /// How many attempts have failed so far.
+    /// The number of failed attempts so far.
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.failures
@@ -111,7 +111,7 @@ impl Alarm {
         self.fired_at
     }
 
-    /// In its function: a random number, drawn for this attempt. Zero elsewhere.
+    /// In its function: a random number, generated for this attempt. Zero elsewhere.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed

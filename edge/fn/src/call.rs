@@ -137,7 +137,7 @@ impl Call {
         target.split_once('?').map_or(target, |(path, _)| path)
     }
 
-    /// What follows the `?`, as the client sent it; `None` without a `?`.
+    /// The query after the `?`, as the client sent it; `None` without a `?`.
     #[must_use]
     pub fn raw_query(&self) -> Option<&str> {
         self.target().split_once('?').map(|(_, query)| query)
@@ -198,13 +198,13 @@ impl Call {
         serde_json::from_slice(&self.body)
     }
 
-    /// A random number, drawn when the request arrived.
+    /// A random number, generated when the request arrived.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// When the request arrived, since 1970, by the clock of its edge.
+    /// The request's time of arrival, since 1970, by the clock of its edge.
     #[must_use]
     pub fn time(&self) -> Duration {
         self.time

@@ -106,7 +106,7 @@ pub(crate) mod module {
         Some(address.ip())
     }
 
-    /// Stands for work in benchmarks. Nodes refuse a module that uses it, unless they have `--allow-pause`.
+    /// Simulates work in benchmarks. Nodes refuse a module that uses it, unless they have `--allow-pause`.
     pub fn pause(milliseconds: u32) {
         imports::pause(milliseconds);
     }
@@ -115,7 +115,7 @@ pub(crate) mod module {
         imports::log(text.as_ptr(), text.len());
     }
 
-    /// What was found, given the length that an import has just returned.
+    /// Copies the bytes that the host has found, given the length that an import has just returned.
     fn take(length: i32) -> Option<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(length).ok()?];
         // SAFETY: the host writes `length` bytes: there is one thread, so it has found nothing else since.

@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 
-/// Which page [`Db::list`](crate::Db::list) returns. A `&str` converts into the first page of that prefix.
+/// Selects the page that [`Db::list`](crate::Db::list) returns. A `&str` converts into the first page of that prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listing<'a> {
     pub(crate) prefix: &'a str,
@@ -77,7 +77,7 @@ impl Page {
         self.entries.iter().map(|(key, value)| (key.as_str(), crate::db::from_json(key, value))).collect()
     }
 
-    /// What to pass to [`Listing::after`] for the next page; `None` on the last.
+    /// The key to pass to [`Listing::after`] for the next page; `None` on the last.
     #[must_use]
     pub fn next_after(&self) -> Option<&str> {
         self.next_after.as_deref()

@@ -1,4 +1,4 @@
-//! The host's stand-in for tests: a map with the same rules.
+//! A replacement for the host in tests: a map with the same rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) struct MemoryValues {
     run: Run,
 }
 
-/// What the current call has done.
+/// The reads and writes of the current call.
 #[derive(Debug, Default)]
 struct Run {
     touched: BTreeSet<String>,

@@ -21,7 +21,7 @@ impl Names {
         Self { key: key.into() }
     }
 
-    /// Its key, for [`Db::will_write`].
+    /// The group's key, for [`Db::will_write`].
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key

@@ -7,7 +7,7 @@ use serde::Serialize;
 pub struct Reply {
     /// The HTTP status.
     pub status: u16,
-    /// Names and values.
+    /// The names and values of the headers.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,

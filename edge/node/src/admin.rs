@@ -21,7 +21,7 @@ use serde_json::json;
 use self::deploy::ModuleFile;
 use self::session::{Session, find};
 use crate::edge::{Primaries, PrimaryList};
-use crate::net::{Ask, ExportPart, Selection};
+use crate::net::{AdminRequest, ExportPart, Selection};
 use crate::{Result, say};
 
 /// One to five seconds of work.
@@ -190,16 +190,17 @@ fn timestamp(time: Duration) -> String {
 
 async fn relocate(target: Target, to: String, owner: Option<String>) -> Result {
     let transport = target.primaries()?.transport;
-    let (domain, to) = (target.domain, [to]);
-    let there = transport.ask(&to, &Ask::Report).await?;
-    let site = there.site.clone();
-    let Some(Status { leader: Some(leader), home: before, .. }) = find(there, &domain)? else {
+    let domain = target.domain;
+    let to = [to];
+    let destination = transport.admin_request(&to, &AdminRequest::Report).await?;
+    let site = destination.site.clone();
+    let Some(Status { leader: Some(leader), home: before, .. }) = find(destination, &domain)? else {
         return Err(format!("the primary at {} knows no leader of '{domain}' yet: try again", to[0]).into());
     };
-    transport.ask(&[leader], &Ask::Move { domain: domain.clone(), site, owner }).await?;
+    transport.admin_request(&[leader], &AdminRequest::Move { domain: domain.clone(), site, owner }).await?;
     let arrival = async {
         loop {
-            match find(transport.ask(&to, &Ask::Report).await?, &domain)? {
+            match find(transport.admin_request(&to, &AdminRequest::Report).await?, &domain)? {
                 Some(Status { leader: Some(leader), home, .. }) if home != before => {
                     say(format_args!("{domain} is at site {}, in color {}, led by {leader}", home.site, home.color));
                     return Ok(());
@@ -208,8 +209,9 @@ async fn relocate(target: Target, to: String, owner: Option<String>) -> Result {
             }
         }
     };
-    let late = |_| format!("'{domain}' has not arrived: see `flexlog-edge status`, and move it again if necessary");
-    tokio::time::timeout(MOVE_TIMEOUT, arrival).await.map_err(late)?
+    let timed_out =
+        |_| format!("'{domain}' has not arrived: see `flexlog-edge status`, and move it again if necessary");
+    tokio::time::timeout(MOVE_TIMEOUT, arrival).await.map_err(timed_out)?
 }
 
 async fn list(target: &Target, prefix: &str, as_json: bool) -> Result {
@@ -296,7 +298,7 @@ pub(crate) async fn run(command: Command) -> Result {
                     format!("this deletes '{domain}' with all its data, and cannot be undone: add --yes").into()
                 );
             }
-            target.primaries()?.ask(&Ask::Delete { domain }).await?;
+            target.primaries()?.admin_request(&AdminRequest::Delete { domain }).await?;
             say(format_args!("{} is deleted", target.domain));
         }
         Command::Move { target, to, owner } => relocate(target, to, owner).await?,

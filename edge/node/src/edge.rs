@@ -85,7 +85,7 @@ fn round_trip(text: &str) -> Result<Duration, String> {
     millis.map(Duration::from_millis).ok_or_else(|| "write whole milliseconds up to 1000, such as 70ms".to_owned())
 }
 
-/// What the edges of one process share. Only `dev` has more than one.
+/// The state that the edges of one process share. Only `dev` has more than one.
 pub(crate) struct Node {
     options: Options,
     engine: Arc<Engine>,

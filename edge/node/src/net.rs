@@ -41,7 +41,7 @@ pub(crate) enum ToPrimary {
     Open(String),
     Request(Request),
     /// Like all that follow, the only message of its connection.
-    Ask(Ask),
+    AdminRequest(AdminRequest),
     /// Answered by [`FromPrimary::Deployments`].
     Deployments,
     /// Answered by a domain's leader with [`FromPrimary::Export`]s.
@@ -53,7 +53,7 @@ pub(crate) enum ToPrimary {
 
 /// A request that is answered by a [`Report`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum AdminRequest {
     Report,
     Create { domain: String, owner: Option<String> },
     Move { domain: String, site: String, owner: Option<String> },
@@ -99,7 +99,7 @@ pub(crate) struct DomainReport {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Deployed {
     pub(crate) code: Code,
-    /// Since 1970. Older primaries did not record it.
+    /// The time of the deployment, since 1970. Older primaries did not record it.
     pub(crate) time: Option<Duration>,
 }
 
@@ -155,8 +155,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Message for Frame<T> {
     }
 }
 
-pub(crate) type Dialed = Connection<Frame<ToPrimary>, Frame<FromPrimary>>;
-pub(crate) type Accepted = Connection<Frame<FromPrimary>, Frame<ToPrimary>>;
+pub(crate) type OutgoingConnection = Connection<Frame<ToPrimary>, Frame<FromPrimary>>;
+pub(crate) type AcceptedConnection = Connection<Frame<FromPrimary>, Frame<ToPrimary>>;
 
 /// No log has this id, so the handshake fails if a primary is mistaken for a node of the log, or the reverse.
 fn hello() -> Hello {
@@ -186,8 +186,8 @@ pub(crate) struct Transport(pub(crate) Option<Credentials>);
 
 impl Transport {
     /// Connects, and sends the first message.
-    pub(crate) async fn dial(&self, address: &str, first: ToPrimary) -> Result<Dialed, String> {
-        let dialed: Result<Dialed, _> = match &self.0 {
+    pub(crate) async fn dial(&self, address: &str, first: ToPrimary) -> Result<OutgoingConnection, String> {
+        let dialed: Result<OutgoingConnection, _> = match &self.0 {
             Some(credentials) => quic::connect_as(address, credentials, &hello(), HANDSHAKE_TIMEOUT).await,
             None => tcp::connect_as(address, &hello(), HANDSHAKE_TIMEOUT).await,
         };
@@ -204,9 +204,13 @@ impl Transport {
     }
 
     /// Asks the first of these primaries that answers.
-    pub(crate) async fn ask(&self, addresses: &[String], ask: &Ask) -> Result<Report, String> {
+    pub(crate) async fn admin_request(
+        &self,
+        addresses: &[String],
+        admin_request: &AdminRequest,
+    ) -> Result<Report, String> {
         let report = |answer| if let FromPrimary::Report(report) = answer { Some(report) } else { None };
-        self.request(addresses, &ToPrimary::Ask(ask.clone()), report).await
+        self.request(addresses, &ToPrimary::AdminRequest(admin_request.clone()), report).await
     }
 
     /// Tries each primary until `accept` takes an answer. A refusal is a better error than a failure to connect.
@@ -217,12 +221,12 @@ impl Transport {
         accept: impl Fn(FromPrimary) -> Option<T>,
     ) -> Result<T, String> {
         let mut refusal = None;
-        let mut trouble = "no primary was named: give --primary".to_owned();
+        let mut last_error = "no primary was named: give --primary".to_owned();
         for address in addresses {
             let mut connection = match self.dial(address, request.clone()).await {
                 Ok(connection) => connection,
                 Err(error) => {
-                    trouble = error;
+                    last_error = error;
                     continue;
                 }
             };
@@ -232,11 +236,13 @@ impl Transport {
                 Some(FromPrimary::Refused(why)) => refusal = Some(explain_refusal(why)),
                 answer => match answer.and_then(&accept) {
                     Some(accepted) => return Ok(accepted),
-                    None => trouble = format!("the primary at {address} has not answered: see its log, and try again"),
+                    None => {
+                        last_error = format!("the primary at {address} has not answered: see its log, and try again")
+                    }
                 },
             }
         }
-        Err(refusal.unwrap_or(trouble))
+        Err(refusal.unwrap_or(last_error))
     }
 
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener> {
@@ -275,7 +281,7 @@ impl Listener {
 }
 
 impl Incoming {
-    pub(crate) async fn greet(self) -> Result<Accepted, ConnectError> {
+    pub(crate) async fn handshake(self) -> Result<AcceptedConnection, ConnectError> {
         let refuse = |theirs: &Hello| {
             let why = "this is a primary of flexlog-edge, not a node of the log: check the address";
             (theirs.cluster != hello().cluster).then(|| why.to_owned())

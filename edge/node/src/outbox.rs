@@ -15,7 +15,7 @@ pub(crate) const BYTES: usize = 256 << 20;
 /// The size of the batch that is taken out at once.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// When a message is due, its size, and the message.
+/// A message's delivery time, its size, and the message.
 type Item<T> = (Instant, usize, T);
 
 pub(crate) struct Outbox<T> {

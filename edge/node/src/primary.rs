@@ -26,9 +26,9 @@ use crate::net::{self, CertArgs, Listener, Transport};
 use crate::wasm::{Compiler, Engine, RunArgs};
 use crate::{Result, announce_ready, shutdown_signal};
 
-const CONNECTIONS: usize = 16_384;
-const EXPORTS: usize = 8;
-/// The time for an answer of the log.
+const MAX_CONNECTIONS: usize = 16_384;
+const MAX_EXPORTS: usize = 8;
+/// The timeout of a request to the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time a primary is ready even if some domains are not. It serves the others from the start.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -117,7 +117,7 @@ pub(crate) struct Config {
     pub(crate) compiler: Arc<Compiler>,
 }
 
-/// What the domains of a primary share.
+/// The state that the domains of a primary share.
 struct Node {
     client: Client,
     address: String,
@@ -160,10 +160,11 @@ impl RunningPrimary {
             tracing::warn!("{bound} is open: everybody who reaches it may read, write and deploy. Give --certs");
         }
         let address = options.advertise.clone().unwrap_or_else(|| bound.to_string());
-        let (exports, is_stopping) = (Semaphore::new(EXPORTS), AtomicBool::new(false));
+        let exports = Semaphore::new(MAX_EXPORTS);
+        let is_stopping = AtomicBool::new(false);
         let node = Node { client, address, options, runs, engine, metrics, exports, is_stopping };
         let registry = Registry::start(node).await?;
-        let connections = Arc::new(Semaphore::new(CONNECTIONS));
+        let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         tokio::spawn(accept(listener, registry.clone(), connections.clone()));
         Ok(Self { address: bound, registry, connections })
     }
@@ -181,7 +182,7 @@ impl RunningPrimary {
         let domains = self.registry.domains();
         futures::future::join_all(domains.iter().map(|domain| domain.hand_over())).await;
         // The accept loop holds one permit.
-        poll_until(FLUSH_TIMEOUT, || self.connections.available_permits() >= CONNECTIONS - 1).await;
+        poll_until(FLUSH_TIMEOUT, || self.connections.available_permits() >= MAX_CONNECTIONS - 1).await;
     }
 }
 
@@ -198,7 +199,9 @@ async fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> b
 async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Semaphore>) {
     while let Ok(permit) = connections.clone().acquire_owned().await {
         if connections.available_permits() == 0 {
-            tracing::warn!("there are {CONNECTIONS} connections, and new ones wait: spread the domains over more logs");
+            tracing::warn!(
+                "there are {MAX_CONNECTIONS} connections, and new ones wait: spread the domains over more logs"
+            );
         }
         match listener.accept().await {
             Ok(incoming) => {

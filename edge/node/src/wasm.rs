@@ -48,7 +48,7 @@ pub(crate) struct RunArgs {
     total_runs: Option<u16>,
     #[command(flatten)]
     compiler: CompilerArgs,
-    /// Let modules import `edge1_bench::pause`, which stands for work in measurements, and `edge1_bench::chance`, with
+    /// Let modules import `edge1_bench::pause`, which simulates work in measurements, and `edge1_bench::chance`, with
     /// which tests make runs differ.
     #[arg(long, hide = true)]
     pub(crate) allow_pause: bool,
@@ -95,12 +95,12 @@ pub(crate) struct Task {
     pub(crate) source: Box<dyn Source + Send>,
     /// At a primary: the snapshot, from which the module is compiled if necessary.
     pub(crate) data: Option<Data>,
-    /// It finishes an intent, whose user may have been answered.
+    /// Whether the run finishes an intent, whose user may have been answered.
     pub(crate) is_finish: bool,
     pub(crate) cancel: Cancel,
 }
 
-/// What a run holds: one of its domain's slots, and one of the node's. A system call has neither.
+/// The permits of a run: one of its domain's slots, and one of the node's. A system call has neither.
 #[derive(Default)]
 struct Permits {
     _domain: Option<OwnedSemaphorePermit>,
@@ -153,7 +153,9 @@ impl Functions {
             tokio::task::spawn_blocking(move || {
                 let Some(permits) = permits else { return ended(Outcome::incomplete(), Vec::new()) };
                 let slot = permits.node.as_ref();
-                let (input, data, is_finish) = (task.input.clone(), task.data.clone(), task.is_finish);
+                let input = task.input.clone();
+                let data = task.data.clone();
+                let is_finish = task.is_finish;
                 let (outcome, lines) = this.run_supervised(task, slot);
                 let first = (this.runs_twice && outcome.reply().is_some()).then(|| outcome.clone());
                 ended(outcome, lines);
@@ -161,7 +163,7 @@ impl Functions {
                     let source = Box::new(Replay(first.reads.clone()));
                     let task = Task { input: input.clone(), source, data, is_finish, cancel: Cancel::default() };
                     if this.run_supervised(task, slot).0 != first {
-                        this.differs(Some(&input.function));
+                        this.report_mismatch(Some(&input.function));
                     }
                 }
                 drop(permits);
@@ -190,7 +192,7 @@ impl Functions {
         tokio::time::timeout(QUEUE_TIMEOUT, acquire).await.ok()?
     }
 
-    pub(crate) fn differs(&self, function: Option<&str>) {
+    pub(crate) fn report_mismatch(&self, function: Option<&str>) {
         self.metrics.event(&self.domain, "differs");
         let next = "run one release on all nodes, and report the module";
         tracing::error!(domain = self.domain, function, "two runs on the same data gave different results: {next}");

@@ -1,7 +1,7 @@
 //! Edges and their users' calls.
 //!
-//! A run takes time, and the cache changes under it. So it is repeated for each of its steps: earlier reads are
-//! replayed from a tape, one more read goes to the edge, and the next one pauses the run.
+//! A run takes time, and the cache changes meanwhile. So it is repeated for each of its steps: earlier reads are
+//! replayed from a recording, one more read goes to the edge, and the next one pauses the run.
 
 use std::time::Duration;
 
@@ -12,29 +12,30 @@ use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
 use flexlog_testkit::simulation::Dice;
 
-use crate::function::{Program, Trap};
-use crate::requests::Meaning;
+use crate::function::{Program, StackOverflow};
+use crate::requests::RequestContent;
 use crate::scenario::Setup;
 use crate::world::World;
 use crate::{Checked, Time};
 
 const TICK: Time = 100;
 
-pub(crate) struct Site {
+pub(crate) struct EdgeNode {
     pub(crate) edge: Edge,
     pub(crate) link: Option<usize>,
-    /// When it last received a message, or connected.
-    pub(crate) heard: Time,
+    /// The time at which the edge last received a message, or connected.
+    pub(crate) last_message_at: Time,
     /// The latency to the primaries.
-    pub(crate) distance: Time,
-    /// The edge disconnects after this much silence.
-    patience: Time,
+    pub(crate) latency: Time,
+    /// The edge disconnects after this long without a message.
+    heartbeat_timeout: Time,
 }
 
-impl Site {
-    pub(crate) fn new(setup: &Setup, dice: &mut Dice) -> Self {
-        let (distance, patience) = (dice.pick(&[1, 5, 15, 40]), dice.pick(&[setup.takeover + 50, 800, 3000]));
-        Self { edge: Edge::new(setup.edge.clone()), link: None, heard: 0, distance, patience }
+impl EdgeNode {
+    pub(crate) fn new(setup: &Setup, rng: &mut Dice) -> Self {
+        let latency = rng.pick(&[1, 5, 15, 40]);
+        let heartbeat_timeout = rng.pick(&[setup.takeover + 50, 800, 3000]);
+        Self { edge: Edge::new(setup.edge.clone()), link: None, last_message_at: 0, latency, heartbeat_timeout }
     }
 }
 
@@ -42,7 +43,7 @@ pub(crate) struct UserCall {
     pub(crate) site: usize,
     pub(crate) input: Input,
     /// `None` unless it is a call of a function.
-    pub(crate) meaning: Option<Meaning>,
+    pub(crate) content: Option<RequestContent>,
     pub(crate) program: Program,
     pub(crate) called: Time,
     /// A call whose edge was killed ends as unknown.
@@ -56,59 +57,59 @@ pub(crate) struct UserCall {
 impl UserCall {
     pub(crate) fn new(site: usize, input: Input, program: Program, called: Time) -> Self {
         let primary_runs = Vec::new();
-        Self { site, input, meaning: None, program, called, end: None, edge_run: None, primary_runs, next: None }
+        Self { site, input, content: None, program, called, end: None, edge_run: None, primary_runs, next: None }
     }
 }
 
 /// A run at an edge, between its steps.
-struct Paused {
+struct PausedRun {
     call: usize,
-    tape: Vec<Option<Versioned>>,
-    trap: Trap,
+    recording: Vec<Option<Versioned>>,
+    trap: StackOverflow,
     has_module: bool,
 }
 
 struct Step<'a> {
     edge: &'a mut Edge,
     id: CallId,
-    tape: &'a mut Vec<Option<Versioned>>,
-    /// The questions of earlier steps, and those so far in this one.
-    known: usize,
-    asked: &'a mut usize,
+    recording: &'a mut Vec<Option<Versioned>>,
+    /// The number of reads in earlier steps, and the number so far in this step.
+    recorded_count: usize,
+    read_count: &'a mut usize,
 }
 
 impl Step<'_> {
-    fn ask(&mut self, question: impl FnOnce(&mut Edge) -> Option<Versioned>) -> Option<Versioned> {
-        if *self.asked == self.known {
-            self.tape.push(question(self.edge));
+    fn replay_or_read(&mut self, read: impl FnOnce(&mut Edge) -> Option<Versioned>) -> Option<Versioned> {
+        if *self.read_count == self.recorded_count {
+            self.recording.push(read(self.edge));
         }
-        *self.asked += 1;
-        self.tape.get(*self.asked - 1)?.clone()
+        *self.read_count += 1;
+        self.recording.get(*self.read_count - 1)?.clone()
     }
 }
 
 impl Source for Step<'_> {
     fn get(&mut self, key: &Key) -> Option<Versioned> {
-        self.ask(|edge| edge.cached(key))
+        self.replay_or_read(|edge| edge.cached(key))
     }
 
     fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool {
         let id = self.id;
-        self.ask(|edge| edge.declared(id, reads, keys).then(Versioned::default)).is_some()
+        self.replay_or_read(|edge| edge.declared(id, reads, keys).then(Versioned::default)).is_some()
     }
 }
 
 impl World {
     /// The simulated duration of a function's work.
     pub(crate) fn work(&mut self) -> Time {
-        let longest = if self.fails(10) { 10 * self.setup.work } else { self.setup.work };
-        self.dice.within(0..longest)
+        let longest = if self.should_inject(10) { 10 * self.setup.work } else { self.setup.work };
+        self.rng.within(0..longest)
     }
 
     /// A user calls a function. Returns the call's number.
-    pub(crate) fn call_function(&mut self, site: usize, meaning: Meaning, program: Program) -> usize {
-        let input = self.input(meaning);
-        self.call(UserCall { meaning: Some(meaning), ..UserCall::new(site, input, program, self.now) })
+    pub(crate) fn call_function(&mut self, site: usize, content: RequestContent, program: Program) -> usize {
+        let input = self.input(content);
+        self.call(UserCall { content: Some(content), ..UserCall::new(site, input, program, self.now) })
     }
 
     /// An operator makes a system call, and `next` after it.
@@ -120,13 +121,18 @@ impl World {
         let call = self.calls.len();
         let id = CallId(call as u128);
         let site = user.site;
-        self.note(format_args!("call {call} at edge {site}: {:?}", user.program));
+        self.trace_event(format_args!("call {call} at edge {site}: {:?}", user.program));
         user.input.time = Duration::from_millis(user.called);
-        let has_begun = self.sites[site].edge.begin(user.input.time, id, user.input.clone());
+        let has_begun = self.edges[site].edge.begin(user.input.time, id, user.input.clone());
         if AdminCall::of(&user.input).is_some() {
-            self.sites[site].edge.ended(id, Outcome::incomplete());
+            self.edges[site].edge.ended(id, Outcome::incomplete());
         } else if has_begun {
-            let run = Paused { call, tape: Vec::new(), trap: Trap::draw(&mut self.dice), has_module: !self.fails(3) };
+            let run = PausedRun {
+                call,
+                recording: Vec::new(),
+                trap: StackOverflow::generate(&mut self.rng),
+                has_module: !self.should_inject(3),
+            };
             self.after(0, |world| world.step(run));
         }
         self.calls.push(user);
@@ -134,22 +140,25 @@ impl World {
         call
     }
 
-    fn step(&mut self, mut run: Paused) -> Checked {
-        let (call, id) = (&mut self.calls[run.call], CallId(run.call as u128));
+    fn step(&mut self, mut run: PausedRun) -> Checked {
+        let call = &mut self.calls[run.call];
+        let id = CallId(run.call as u128);
         if call.end.is_some() {
             return Ok(());
         }
-        let (site, known, mut asked) = (call.site, run.tape.len(), 0);
-        let edge = &mut self.sites[site].edge;
-        let step = Step { edge, id, tape: &mut run.tape, known, asked: &mut asked };
-        let step = self.forgery.source(step, &call.input, None);
+        let site = call.site;
+        let recorded_count = run.recording.len();
+        let mut read_count = 0;
+        let edge = &mut self.edges[site].edge;
+        let step = Step { edge, id, recording: &mut run.recording, recorded_count, read_count: &mut read_count };
+        let step = self.injector.source(step, &call.input, None);
         let outcome = call.program.execute(step, &call.input, run.trap, |_| run.has_module);
-        if asked == known {
+        if read_count == recorded_count {
             call.edge_run = Some(outcome.clone());
-            self.forgery.forge_run_end(edge, &outcome);
+            self.injector.before_run_ends(edge, &outcome);
             edge.ended(id, outcome);
         } else {
-            let time = if asked == run.tape.len() || self.dice.percent(15) { self.work() } else { 0 };
+            let time = if read_count == run.recording.len() || self.rng.percent(15) { self.work() } else { 0 };
             self.after(time, |world| world.step(run));
         }
         self.drain(site);
@@ -157,20 +166,20 @@ impl World {
     }
 
     pub(crate) fn deliver(&mut self, site: usize, answer: Answer) -> Checked {
-        self.note(format_args!("edge {site} receives {answer:?}"));
-        self.sites[site].heard = self.now;
-        let answer = self.forgery.forge_received_answer(&mut self.sites[site].edge, answer);
-        self.sites[site].edge.received(answer);
+        self.trace_event(format_args!("edge {site} receives {answer:?}"));
+        self.edges[site].last_message_at = self.now;
+        let answer = self.injector.tamper_with_received_answer(&mut self.edges[site].edge, answer);
+        self.edges[site].edge.received(answer);
         self.drain(site);
         Ok(())
     }
 
     pub(crate) fn tick(&mut self) -> Checked {
-        for site in 0..self.sites.len() {
-            if self.now > self.sites[site].heard + self.sites[site].patience {
-                self.hang_up(site);
+        for site in 0..self.edges.len() {
+            if self.now > self.edges[site].last_message_at + self.edges[site].heartbeat_timeout {
+                self.disconnect(site);
             }
-            self.sites[site].edge.tick(Duration::from_millis(self.now));
+            self.edges[site].edge.tick(Duration::from_millis(self.now));
             self.drain(site);
         }
         self.after(TICK, Self::tick);
@@ -178,28 +187,28 @@ impl World {
     }
 
     pub(crate) fn restart_edge(&mut self, site: usize) {
-        self.hang_up(site);
-        self.sites[site].edge = Edge::new(self.setup.edge.clone());
+        self.disconnect(site);
+        self.edges[site].edge = Edge::new(self.setup.edge.clone());
         for call in self.calls.iter_mut().filter(|call| call.site == site) {
             call.end.get_or_insert((self.now, End::Unknown));
         }
     }
 
     fn drain(&mut self, site: usize) {
-        for output in self.sites[site].edge.outputs() {
+        for output in self.edges[site].edge.outputs() {
             match output {
                 Output::Send(request) => self.request(site, request),
-                Output::End(id, end) => self.end(id.0 as usize, self.forgery.forge_end(id, end)),
+                Output::End(id, end) => self.end(id.0 as usize, self.injector.tamper_with_end(id, end)),
             }
         }
     }
 
     fn end(&mut self, call: usize, end: End) {
-        self.note(format_args!("call {call} ends: {end:?}"));
+        self.trace_event(format_args!("call {call} ends: {end:?}"));
         self.count(match &end {
-            End::Ran(reply) if reply.status == 507 => "calls without space",
+            End::Ran(reply) if reply.status == 507 => "calls to a full domain",
             End::Valid(reply) | End::Ran(reply) if reply.status == 422 => "reused keys",
-            End::Ran(reply) if reply.is_refusal() => "calls too late",
+            End::Ran(reply) if reply.is_refusal() => "calls timed out in the queue",
             End::Valid(_) => "calls valid",
             End::Ran(_) => "calls run by a primary",
             End::Busy | End::NoLeader => "calls refused",

@@ -23,7 +23,7 @@ type Target = Option<usize>;
 /// The kinds of calls in a seed. Probabilities are in percent.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Workload {
-    /// How many of [`KEYS`] are used.
+    /// The number of [`KEYS`] that are used.
     pub(crate) keys: usize,
     pub(crate) writers: u64,
     pub(crate) listings: u64,
@@ -42,7 +42,7 @@ enum AlarmStep {
     Read,
 }
 
-/// What a call does.
+/// The operations of one call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Program {
     workload: Workload,
@@ -52,27 +52,27 @@ pub(crate) struct Program {
     writes: Vec<Target>,
     time_to_live: Option<Duration>,
     deletes: bool,
-    /// On half of all data it writes nothing.
+    /// Whether the call writes nothing for half of all values that it may read.
     may_refuse: bool,
-    /// It calls `will_write`.
+    /// Whether the function calls `will_write`.
     declares: bool,
-    /// It reads what it is about to write, which is against the rules if it has only named that.
-    peeks: bool,
-    /// It needs so much stack that it traps on some machines.
-    is_heavy: bool,
+    /// Whether the function reads each key before writing it, which is invalid if only `will_write` has named the key.
+    reads_before_write: bool,
+    /// Whether the function needs so much stack that it traps on some machines.
+    needs_deep_stack: bool,
 }
 
-/// Where a run has too little stack for a heavy program.
+/// The point at which a run overflows its stack, if its program needs a deep one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trap {
+pub(crate) enum StackOverflow {
     Never,
     Early,
     Late,
 }
 
-impl Trap {
-    pub(crate) fn draw(dice: &mut Dice) -> Self {
-        dice.pick(&[Self::Never, Self::Never, Self::Early, Self::Late])
+impl StackOverflow {
+    pub(crate) fn generate(rng: &mut Dice) -> Self {
+        rng.pick(&[Self::Never, Self::Never, Self::Early, Self::Late])
     }
 }
 
@@ -81,41 +81,41 @@ fn mix(digest: u64, bytes: &[u8]) -> u64 {
     digest ^ (digest >> 29)
 }
 
-fn draw_listing(dice: &mut Dice, keys: usize) -> Listing<'static> {
-    let mut listing = Listing::new(dice.pick(&PREFIXES), dice.pick(&[1, 2, 100]));
-    listing.after = dice.percent(30).then(|| KEYS[dice.below(keys)]);
-    listing.is_reverse = dice.percent(30);
+fn generate_listing(rng: &mut Dice, keys: usize) -> Listing<'static> {
+    let mut listing = Listing::new(rng.pick(&PREFIXES), rng.pick(&[1, 2, 100]));
+    listing.after = rng.percent(30).then(|| KEYS[rng.below(keys)]);
+    listing.is_reverse = rng.percent(30);
     listing
 }
 
-fn draw_alarm_step(dice: &mut Dice) -> AlarmStep {
-    let delay = Duration::from_millis(dice.pick(&[0, 30, 200, 900]));
-    let set = AlarmStep::Set { delay, failures: dice.pick(&[0, 0, 0, 0, 1, 2]) };
-    dice.pick(&[set, set, set, AlarmStep::Cancel, AlarmStep::Read])
+fn generate_alarm_step(rng: &mut Dice) -> AlarmStep {
+    let delay = Duration::from_millis(rng.pick(&[0, 30, 200, 900]));
+    let set = AlarmStep::Set { delay, failures: rng.pick(&[0, 0, 0, 0, 1, 2]) };
+    rng.pick(&[set, set, set, AlarmStep::Cancel, AlarmStep::Read])
 }
 
 impl Program {
-    pub(crate) fn draw(dice: &mut Dice, workload: Workload) -> Self {
-        let target = |dice: &mut Dice| dice.percent(80).then(|| dice.below(workload.keys));
-        let reads: Vec<_> = (0..dice.pick(&[0, 1, 1, 1, 2, 2, 3])).map(|_| target(dice)).collect();
-        let count = if dice.percent(workload.writers) { dice.pick(&[1, 1, 2]) } else { 0 };
-        let write = |_| if !reads.is_empty() && dice.percent(50) { dice.pick(&reads) } else { target(dice) };
+    pub(crate) fn generate(rng: &mut Dice, workload: Workload) -> Self {
+        let target = |rng: &mut Dice| rng.percent(80).then(|| rng.below(workload.keys));
+        let reads: Vec<_> = (0..rng.pick(&[0, 1, 1, 1, 2, 2, 3])).map(|_| target(rng)).collect();
+        let count = if rng.percent(workload.writers) { rng.pick(&[1, 1, 2]) } else { 0 };
+        let write = |_| if !reads.is_empty() && rng.percent(50) { rng.pick(&reads) } else { target(rng) };
         Self {
             workload,
             writes: (0..count).map(write).collect(),
             reads,
-            listing: dice.percent(workload.listings).then(|| draw_listing(dice, workload.keys)),
-            alarm: dice.percent(workload.alarms).then(|| (dice.pick(&ALARMS), draw_alarm_step(dice))),
-            time_to_live: dice.percent(workload.expiries).then(|| Duration::from_millis(dice.pick(&[0, 40, 150, 900]))),
-            deletes: dice.percent(20),
-            may_refuse: dice.percent(30),
-            declares: dice.percent(60),
-            peeks: dice.percent(5),
-            is_heavy: dice.percent(10),
+            listing: rng.percent(workload.listings).then(|| generate_listing(rng, workload.keys)),
+            alarm: rng.percent(workload.alarms).then(|| (rng.pick(&ALARMS), generate_alarm_step(rng))),
+            time_to_live: rng.percent(workload.expiries).then(|| Duration::from_millis(rng.pick(&[0, 40, 150, 900]))),
+            deletes: rng.percent(20),
+            may_refuse: rng.percent(30),
+            declares: rng.percent(60),
+            reads_before_write: rng.percent(5),
+            needs_deep_stack: rng.percent(10),
         }
     }
 
-    /// The program of the leader's own calls. An alarm's function is drawn from its payload.
+    /// The program of the leader's own calls. An alarm's function is generated from its payload.
     pub(crate) fn of_leader(workload: Workload) -> Self {
         Self { workload, ..Self::default() }
     }
@@ -156,12 +156,12 @@ impl Program {
         &self,
         source: S,
         input: &Input,
-        trap: Trap,
+        trap: StackOverflow,
         has_module: impl FnOnce(&Code) -> bool,
     ) -> Outcome {
         run::execute(source, input, |mut run, code| {
             let seed = mix(mix(mix(0, &code.hash), &input.bytes), &input.time.as_millis().to_le_bytes());
-            let trap = if self.is_heavy { trap } else { Trap::Never };
+            let trap = if self.needs_deep_stack { trap } else { StackOverflow::Never };
             let end = match run.firing().cloned() {
                 _ if !has_module(code) => Err(Stop::Incomplete),
                 Some(alarm) => self.fire(&mut run, &alarm, input.time, seed),
@@ -173,13 +173,19 @@ impl Program {
 
     /// The payload's first byte is the number of attempts that fail.
     fn fire<S: Source>(&self, run: &mut Run<S>, alarm: &Alarm, time: Duration, seed: u64) -> Result<Reply, Stop> {
-        let program = Self::draw(&mut Dice::new(mix(0, &alarm.payload)), self.workload);
-        let reply = Self { peeks: false, ..program }.call(run, time, seed, Trap::Never)?;
+        let program = Self::generate(&mut Dice::new(mix(0, &alarm.payload)), self.workload);
+        let reply = Self { reads_before_write: false, ..program }.call(run, time, seed, StackOverflow::Never)?;
         let fails = alarm.payload.first().is_some_and(|failures| alarm.failures < u32::from(*failures));
         if fails { Err(Stop::trap("panicked")) } else { Ok(reply) }
     }
 
-    fn call<S: Source>(&self, run: &mut Run<S>, time: Duration, mut digest: u64, trap: Trap) -> Result<Reply, Stop> {
+    fn call<S: Source>(
+        &self,
+        run: &mut Run<S>,
+        time: Duration,
+        mut digest: u64,
+        trap: StackOverflow,
+    ) -> Result<Reply, Stop> {
         let key =
             |target: &Target, digest: u64| KEYS[target.unwrap_or_else(|| (digest >> 8) as usize % self.workload.keys)];
         let overflow = |at| if trap == at { Err(Stop::trap("ran out of stack")) } else { Ok(()) };
@@ -197,20 +203,20 @@ impl Program {
             digest = mix(digest, format!("{:?}", run.list(listing)?).as_bytes());
         }
         digest = self.use_alarm(run, time, digest)?;
-        overflow(Trap::Early)?;
+        overflow(StackOverflow::Early)?;
         let is_refused = self.may_refuse && digest.is_multiple_of(2);
         let writes: Vec<_> = self.writes.iter().filter(|_| !is_refused).map(|target| key(target, digest)).collect();
         if self.declares {
             run.will_write(writes.iter().copied())?;
         }
-        overflow(Trap::Late)?;
+        overflow(StackOverflow::Late)?;
         if let Some((key, value)) = first
             && run.get(key)? != value
         {
             return Ok(Reply::new(TORN, Value::default()));
         }
         for (nth, key) in writes.into_iter().enumerate() {
-            if self.peeks {
+            if self.reads_before_write {
                 digest = mix(digest, run.get(key)?.as_deref().unwrap_or_default());
             }
             let value = Value::from(format!("{digest:x}{}", ".".repeat(digest as usize % 16)).into_bytes());

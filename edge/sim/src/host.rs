@@ -12,95 +12,95 @@ use flexlog_edge::primary::{Appended, Encoded, Event, Host, Last, LogError, Outp
 use flexlog_edge::record::Number;
 use flexlog_testkit::simulation::Dice;
 
-use crate::forgery::LogForgery;
+use crate::injector::LogInjector;
 use crate::log::{Operation, Response};
 use crate::{Bug, Time};
 
-/// Where the response to an operation is put.
+/// The cell that receives the response to an operation.
 pub(crate) type Slot = Rc<Cell<Option<Result<Response, LogError>>>>;
 
 /// An operation in flight to the log.
-pub(crate) struct Asked {
+pub(crate) struct LogRequest {
     pub(crate) color: String,
     pub(crate) operation: Operation,
     pub(crate) slot: Slot,
 }
 
-pub(crate) struct Trays {
+pub(crate) struct SimHost {
     pub(crate) now: Cell<Time>,
-    /// How far its date is behind the true time.
+    /// The lag of this host's date behind the true time.
     pub(crate) clock_lag: Cell<Time>,
     /// The earliest time that the last poll has waited for.
-    pub(crate) alarm: Cell<Option<Time>>,
+    pub(crate) wake_at: Cell<Option<Time>>,
     pub(crate) is_stopping: Cell<bool>,
     pub(crate) events: RefCell<VecDeque<Event>>,
-    pub(crate) asked: RefCell<Vec<Asked>>,
+    pub(crate) log_requests: RefCell<Vec<LogRequest>>,
     pub(crate) outputs: RefCell<Vec<Output>>,
-    pub(crate) forgery: LogForgery,
-    dice: RefCell<Dice>,
+    pub(crate) injector: LogInjector,
+    rng: RefCell<Dice>,
 }
 
-impl Trays {
+impl SimHost {
     pub(crate) fn new(seed: u64, bug: Option<Bug>) -> Self {
         Self {
             now: Cell::default(),
             clock_lag: Cell::default(),
-            alarm: Cell::default(),
+            wake_at: Cell::default(),
             is_stopping: Cell::default(),
             events: RefCell::default(),
-            asked: RefCell::default(),
+            log_requests: RefCell::default(),
             outputs: RefCell::default(),
-            forgery: LogForgery::new(bug),
-            dice: RefCell::new(Dice::new(seed)),
+            injector: LogInjector::new(bug),
+            rng: RefCell::new(Dice::new(seed)),
         }
     }
 
-    /// Sends an operation to the log as it is. [`Trays::ask`] may plant a bug in it first.
+    /// Sends an operation to the log as it is. [`SimHost::send_with_bug`] may plant a bug in it first.
     pub(crate) async fn send(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
         let slot = Slot::default();
-        self.asked.borrow_mut().push(Asked { color: color.to_owned(), operation, slot: slot.clone() });
+        self.log_requests.borrow_mut().push(LogRequest { color: color.to_owned(), operation, slot: slot.clone() });
         poll_fn(|_| slot.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 }
 
-impl Host for Trays {
+impl Host for SimHost {
     async fn append(&self, color: &str, after: Option<Number>, records: &[Encoded]) -> Result<Appended, LogError> {
-        match self.ask(color, Operation::Append(after, records.to_vec())).await? {
+        match self.send_with_bug(color, Operation::Append(after, records.to_vec())).await? {
             Response::Appended(appended) => Ok(appended),
             other => unreachable!("an append returned {other:?}"),
         }
     }
 
     async fn put(&self, color: &str, part: Value) -> Result<Number, LogError> {
-        match self.ask(color, Operation::Put(part)).await? {
+        match self.send_with_bug(color, Operation::Put(part)).await? {
             Response::Appended(Appended::Upto(number)) => Ok(number),
             other => unreachable!("a put returned {other:?}"),
         }
     }
 
     async fn last(&self, color: &str, which: Last) -> Result<Option<(Number, Value)>, LogError> {
-        match self.ask(color, Operation::Last(which)).await? {
+        match self.send_with_bug(color, Operation::Last(which)).await? {
             Response::Last(last) => Ok(last),
             other => unreachable!("the last record is {other:?}"),
         }
     }
 
     async fn read(&self, color: &str, from: Number) -> Result<Read, LogError> {
-        match self.ask(color, Operation::Read(from)).await? {
+        match self.send_with_bug(color, Operation::Read(from)).await? {
             Response::Read(read) => Ok(read),
             other => unreachable!("a read returned {other:?}"),
         }
     }
 
     async fn ends_before(&self, color: &str, from: Number) -> Result<bool, LogError> {
-        if self.forgery.skips_proof() {
+        if self.injector.skips_proof() {
             return Ok(true);
         }
         Ok(self.read(color, from).await? == Read::Records(Vec::new()))
     }
 
     async fn trim(&self, color: &str, upto: Number) -> Result<(), LogError> {
-        self.ask(color, Operation::Trim(upto)).await.map(drop)
+        self.send_with_bug(color, Operation::Trim(upto)).await.map(drop)
     }
 
     fn now(&self) -> Duration {
@@ -117,14 +117,14 @@ impl Host for Trays {
             if self.now.get() >= time {
                 return Poll::Ready(());
             }
-            self.alarm.set(Some(self.alarm.get().map_or(time, |alarm| alarm.min(time))));
+            self.wake_at.set(Some(self.wake_at.get().map_or(time, |wake_at| wake_at.min(time))));
             Poll::Pending
         })
     }
 
     fn random(&self) -> u128 {
-        let mut dice = self.dice.borrow_mut();
-        u128::from(dice.number()) << 64 | u128::from(dice.number())
+        let mut rng = self.rng.borrow_mut();
+        u128::from(rng.number()) << 64 | u128::from(rng.number())
     }
 
     fn event(&self) -> impl Future<Output = Event> {

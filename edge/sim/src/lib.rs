@@ -1,13 +1,13 @@
 //! A seeded simulator of one domain: primaries, edges, users and a log, with the faults between them.
 //!
-//! Primaries and edges are the real cores. A seed draws the bounds, the calls and the faults; then the faults end, and
-//! the domain must recover. `docs/internals/edge-protocol.md` names the invariants.
+//! Primaries and edges are the real cores. A seed determines the limits, the calls and the faults; then the faults end,
+//! and the domain must recover. `docs/internals/edge-protocol.md` names the invariants.
 
+mod checker;
 mod edges;
-mod forgery;
 mod function;
 mod host;
-mod judge;
+mod injector;
 mod log;
 mod network;
 mod planted;
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 pub use flexlog_edge::planted::{Bug, Bug as Mistake};
 
 pub use self::planted::Planted;
-use self::scenario::Plot;
+use self::scenario::Scenario;
 use self::world::World;
 
 /// The result of a seed.
@@ -31,7 +31,7 @@ use self::world::World;
 pub struct Report {
     /// The first invariant that was broken, and how.
     pub violation: Option<String>,
-    /// How often each kind of event happened.
+    /// The number of events of each kind.
     pub counts: BTreeMap<&'static str, u64>,
     /// The events, if a trace was requested.
     pub trace: Vec<String>,
@@ -52,13 +52,13 @@ pub fn run(seed: u64, bug: Option<Bug>, is_traced: bool) -> Report {
 /// As [`run`].
 #[must_use]
 pub fn run_planted(seed: u64, bug: Option<Planted>, is_traced: bool) -> Report {
-    play(World::new(seed, is_traced), World::storm, bug)
+    run_scenario(World::new(seed, is_traced), World::run_with_faults, bug)
 }
 
-fn play(mut world: World, plot: Plot, planted: Option<Planted>) -> Report {
-    world.forgery.planted = planted;
-    flexlog_planted::plant(world.forgery.bug().filter(|bug| bug.has_switch()));
-    let violation = world.play(plot).err();
+fn run_scenario(mut world: World, scenario: Scenario, planted: Option<Planted>) -> Report {
+    world.injector.planted = planted;
+    flexlog_planted::plant(world.injector.bug().filter(|bug| bug.has_switch()));
+    let violation = world.run_scenario(scenario).err();
     flexlog_planted::plant(None::<Bug>);
     Report { violation, counts: world.counts, trace: world.trace.unwrap_or_default() }
 }

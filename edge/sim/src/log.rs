@@ -37,8 +37,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// A read returns at most `most` records.
-    pub(crate) fn apply(&mut self, color: &str, operation: &Operation, most: usize) -> Response {
+    /// A read returns at most `limit` records.
+    pub(crate) fn apply(&mut self, color: &str, operation: &Operation, limit: usize) -> Response {
         let color = self.colors.entry(color.to_owned()).or_default();
         let shown = |(number, record): (&Number, &Encoded)| (*number, record.bytes.clone());
         match operation {
@@ -51,7 +51,7 @@ impl Log {
             }
             Operation::Read(from) => Response::Read(match color.trimmed {
                 Some(upto) if upto >= *from => Read::Trimmed(upto),
-                _ => Read::Records(color.records.range(from..).take(most).map(shown).collect()),
+                _ => Read::Records(color.records.range(from..).take(limit).map(shown).collect()),
             }),
             Operation::Trim(upto) => {
                 let before = color.records.len();

@@ -10,101 +10,103 @@ use crate::world::World;
 pub(crate) struct Link {
     site: usize,
     primary: usize,
-    /// The process of that primary.
-    life: u64,
-    /// When the last message of each direction arrives.
-    up: Time,
-    down: Time,
-    /// Requests in flight are lost.
-    is_cut: bool,
+    /// The incarnation of that primary.
+    incarnation: u64,
+    /// The arrival time of the last message in each direction.
+    last_request_at: Time,
+    last_answer_at: Time,
+    /// Whether requests in flight are lost.
+    drops_requests: bool,
     is_welcomed: bool,
     is_closed: bool,
 }
 
 impl World {
     pub(crate) fn connect(&mut self, site: usize) {
-        let primary = if self.fails(20) { self.dice.below(self.primaries.len()) } else { self.judge.leader };
-        let (link, life) = (self.links.len(), self.primaries[primary].life);
+        let primary = if self.should_inject(20) { self.rng.below(self.primaries.len()) } else { self.checker.leader };
+        let link = self.links.len();
+        let incarnation = self.primaries[primary].incarnation;
         self.links.push(Link {
             site,
             primary,
-            life,
-            up: 0,
-            down: 0,
-            is_cut: false,
+            incarnation,
+            last_request_at: 0,
+            last_answer_at: 0,
+            drops_requests: false,
             is_welcomed: false,
             is_closed: false,
         });
-        self.sites[site].link = Some(link);
-        self.sites[site].heard = self.now;
-        self.send_up(link, Event::Connected(Connection(link as u64)));
+        self.edges[site].link = Some(link);
+        self.edges[site].last_message_at = self.now;
+        self.send_to_primary(link, Event::Connected(Connection(link as u64)));
     }
 
-    /// The edge closes its connection. What it has sent may still arrive.
-    pub(crate) fn hang_up(&mut self, site: usize) {
-        let Some(link) = self.sites[site].link.take() else { return };
-        self.note(format_args!("edge {site} hangs up"));
-        self.links[link].is_cut = self.dice.percent(25);
-        self.sites[site].edge.disconnected();
-        let pause = self.dice.within(1..40);
+    /// The edge closes its connection. Its earlier requests may still arrive.
+    pub(crate) fn disconnect(&mut self, site: usize) {
+        let Some(link) = self.edges[site].link.take() else { return };
+        self.trace_event(format_args!("edge {site} disconnects"));
+        self.links[link].drops_requests = self.rng.percent(25);
+        self.edges[site].edge.disconnected();
+        let pause = self.rng.within(1..40);
         self.after(pause, move |world| {
             world.connect(site);
             Ok(())
         });
     }
 
-    /// What the edge sends from now on arrives late, and it soon closes the connection.
+    /// Delays the edge's further requests. The edge soon closes the connection.
     pub(crate) fn stall(&mut self, site: usize) {
-        let Some(link) = self.sites[site].link else { return };
+        let Some(link) = self.edges[site].link else { return };
         self.count("stalls");
-        let longest = self.dice.pick(&[300, 1000, 2500]);
-        self.links[link].up = self.links[link].up.max(self.now + self.dice.within(50..longest));
-        let patience = self.dice.within(20..300);
-        self.after(patience, move |world| {
-            if world.sites[site].link == Some(link) {
-                world.hang_up(site);
+        let longest = self.rng.pick(&[300, 1000, 2500]);
+        self.links[link].last_request_at =
+            self.links[link].last_request_at.max(self.now + self.rng.within(50..longest));
+        let timeout = self.rng.within(20..300);
+        self.after(timeout, move |world| {
+            if world.edges[site].link == Some(link) {
+                world.disconnect(site);
             }
             Ok(())
         });
     }
 
     pub(crate) fn request(&mut self, site: usize, request: Request) {
-        self.note(format_args!("edge {site} sends {request:?}"));
-        if let Some(link) = self.sites[site].link {
-            self.send_up(link, Event::Request(Connection(link as u64), request));
+        self.trace_event(format_args!("edge {site} sends {request:?}"));
+        if let Some(link) = self.edges[site].link {
+            self.send_to_primary(link, Event::Request(Connection(link as u64), request));
         }
     }
 
     fn arrival(&mut self, link: usize) -> Time {
-        let distance = self.sites[self.links[link].site].distance;
-        self.now + distance + self.dice.within(0..distance + 1)
+        let latency = self.edges[self.links[link].site].latency;
+        self.now + latency + self.rng.within(0..latency + 1)
     }
 
-    fn send_up(&mut self, link: usize, event: Event) {
-        self.links[link].up = self.arrival(link).max(self.links[link].up);
-        self.after(self.links[link].up - self.now, move |world| {
-            let Link { primary, life, is_cut, is_closed, .. } = world.links[link];
-            if !world.primaries[primary].is_alive(life) {
+    fn send_to_primary(&mut self, link: usize, event: Event) {
+        self.links[link].last_request_at = self.arrival(link).max(self.links[link].last_request_at);
+        self.after(self.links[link].last_request_at - self.now, move |world| {
+            let Link { primary, incarnation, drops_requests, is_closed, .. } = world.links[link];
+            if !world.primaries[primary].is_alive(incarnation) {
                 world.close(link);
-            } else if !is_cut && !is_closed {
-                let event = world.forge_event(primary, event);
-                return world.send_event(primary, life, event);
+            } else if !drops_requests && !is_closed {
+                let event = world.tamper_with_event(primary, event);
+                return world.send_event(primary, incarnation, event);
             }
             Ok(())
         });
     }
 
     /// `None` is the connection's end.
-    fn send_down(&mut self, link: usize, answer: Option<Answer>) {
+    fn send_to_edge(&mut self, link: usize, answer: Option<Answer>) {
         let site = self.links[link].site;
-        if self.links[link].is_closed || self.sites[site].link != Some(link) {
+        if self.links[link].is_closed || self.edges[site].link != Some(link) {
             return;
         }
-        self.links[link].down = self.arrival(link).max(self.links[link].down);
-        self.after(self.links[link].down - self.now, move |world| {
-            match (world.sites[site].link == Some(link), answer) {
+        self.links[link].last_answer_at = self.arrival(link).max(self.links[link].last_answer_at);
+        self.after(self.links[link].last_answer_at - self.now, move |world| {
+            match (world.edges[site].link == Some(link), answer) {
                 (true, Some(answer)) => return world.deliver(site, answer),
-                (true, None) => world.hang_up(site),
+                (true, None) => world.disconnect(site),
                 (false, _) => {}
             }
             Ok(())
@@ -113,20 +115,20 @@ impl World {
 
     pub(crate) fn answer(&mut self, link: usize, answer: Answer) {
         self.links[link].is_welcomed |= matches!(answer, Answer::Welcome(_));
-        self.send_down(link, Some(answer));
+        self.send_to_edge(link, Some(answer));
     }
 
     pub(crate) fn answer_all(&mut self, primary: usize, answer: &Answer) {
-        for site in 0..self.sites.len() {
-            let is_its = |link: &usize| self.links[*link].primary == primary && self.links[*link].is_welcomed;
-            if let Some(link) = self.sites[site].link.filter(is_its) {
-                self.send_down(link, Some(answer.clone()));
+        for site in 0..self.edges.len() {
+            let is_connected = |link: &usize| self.links[*link].primary == primary && self.links[*link].is_welcomed;
+            if let Some(link) = self.edges[site].link.filter(is_connected) {
+                self.send_to_edge(link, Some(answer.clone()));
             }
         }
     }
 
     pub(crate) fn close(&mut self, link: usize) {
-        self.send_down(link, None);
+        self.send_to_edge(link, None);
         self.links[link].is_closed = true;
     }
 

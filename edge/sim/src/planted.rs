@@ -17,7 +17,7 @@ pub enum Planted {
     /// An alarm is not deleted in the commit of its function.
     AlarmTwice,
     /// A reply is found only by the exact bytes of its request.
-    OtherBytes,
+    ReencodedRetry,
     /// A kept reply goes to any caller.
     OtherCaller,
     /// The log does not record that a call has found a key expired.
@@ -32,7 +32,7 @@ impl Planted {
             Self::UnlockedRange,
             Self::ExpiredRead,
             Self::AlarmTwice,
-            Self::OtherBytes,
+            Self::ReencodedRetry,
             Self::OtherCaller,
             Self::UnloggedExpiry,
         ];

@@ -7,45 +7,45 @@ use flexlog_testkit::simulation::Dice;
 use crate::Planted;
 use crate::world::World;
 
-/// What a request means, however it is encoded.
+/// The content of a request, independent of its encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Meaning {
+pub(crate) struct RequestContent {
     pub(crate) idempotency_key: Option<usize>,
     caller: &'static str,
     form_field: &'static str,
 }
 
-impl Meaning {
+impl RequestContent {
     pub(crate) fn new(idempotency_key: Option<usize>) -> Self {
         Self { idempotency_key, caller: "ann", form_field: "1" }
     }
 
     /// Usually the same; otherwise another caller or another body under the same key.
-    pub(crate) fn draw_retry(self, dice: &mut Dice) -> Self {
-        dice.pick(&[self, self, self, self, Self { caller: "bob", ..self }, Self { form_field: "2", ..self }])
+    pub(crate) fn generate_retry(self, rng: &mut Dice) -> Self {
+        rng.pick(&[self, self, self, self, Self { caller: "bob", ..self }, Self { form_field: "2", ..self }])
     }
 }
 
 impl World {
     /// Encodes a request, with a new trace id and often a new boundary. Some come from an edge of format 1.
-    pub(crate) fn input(&mut self, meaning: Meaning) -> Input {
-        let boundary = self.dice.pick(&["p", "q"]);
+    pub(crate) fn input(&mut self, content: RequestContent) -> Input {
+        let boundary = self.rng.pick(&["p", "q"]);
         let content_type = format!("multipart/form-data; boundary={boundary}");
-        let body = format!("--{boundary}\r\n\r\n{}\r\n--{boundary}--", meaning.form_field);
-        let key = meaning.idempotency_key.map(|key| key.to_string());
-        let trace = self.dice.number().to_string();
+        let body = format!("--{boundary}\r\n\r\n{}\r\n--{boundary}--", content.form_field);
+        let key = content.idempotency_key.map(|key| key.to_string());
+        let trace = self.rng.number().to_string();
         let mut request = HttpRequest::default();
         request.headers.push(("traceparent", &trace));
         if let Some(key) = &key {
             request.body = body.as_bytes();
             request.headers.extend([(IDEMPOTENCY_KEY, key.as_str()), ("content-type", &content_type)]);
-            if !self.forgery.has(Planted::OtherCaller) {
-                request.headers.push(("authorization", meaning.caller));
+            if !self.injector.has(Planted::OtherCaller) {
+                request.headers.push(("authorization", content.caller));
             }
         }
         let Some(input) = request.input("function", key.as_deref().map(str::as_bytes)) else {
             unreachable!("the request is small")
         };
-        if self.dice.percent(self.setup.old_edges) { http::without_origin(&input) } else { input }
+        if self.rng.percent(self.setup.old_edges) { http::without_origin(&input) } else { input }
     }
 }

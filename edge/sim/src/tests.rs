@@ -14,19 +14,25 @@ use flexlog_edge::system::{CODE, Code, SystemCall};
 use flexlog_edge::{CallId, Edge, Exec, Input, Key, Keys, Place, Reply, Value, Versioned, Versions};
 
 use crate::function::{KEYS, Program};
-use crate::requests::Meaning;
-use crate::scenario::{Plot, Setup};
+use crate::requests::RequestContent;
+use crate::scenario::{Scenario, Setup};
 use crate::world::World;
-use crate::{Bug, Planted, play, run};
+use crate::{Bug, Planted, run, run_scenario};
 
 /// `first` is the first seed that finds it by `invariant`. A change of the cores or the simulator moves that, so later
 /// ones are tried too.
-fn finds_in(bug: impl Into<Planted>, first: u64, invariant: &str, adjust: fn(&mut Setup), plot: Plot) {
+fn assert_bug_is_found(
+    bug: impl Into<Planted>,
+    first: u64,
+    invariant: &str,
+    adjust: fn(&mut Setup),
+    scenario: Scenario,
+) {
     let bug = bug.into();
     let violation = |seed, bug| {
         let mut world = World::new(seed, false);
         adjust(&mut world.setup);
-        play(world, plot, bug).violation
+        run_scenario(world, scenario, bug).violation
     };
     let finds =
         |seed: &u64| violation(*seed, Some(bug)).is_some_and(|found| found.starts_with(&format!("{invariant}:")));
@@ -39,7 +45,7 @@ macro_rules! found_by_seed {
     ($($name:ident: $bug:expr, $first:literal, $invariant:literal;)*) => {$(
         #[test]
         fn $name() {
-            finds_in($bug, $first, $invariant, |_| {}, World::storm);
+            assert_bug_is_found($bug, $first, $invariant, |_| {}, World::run_with_faults);
         }
     )*};
 }
@@ -48,50 +54,54 @@ found_by_seed! {
     torn_read: Bug::TornRead, 831, "N6";
     read_then_write: Bug::ReadThenWrite, 0, "N4";
     unread_key: Bug::UnreadKey, 0, "N6";
-    reborn_key: Bug::RebornKey, 8, "N1";
-    never_healed: Bug::NeverHealed, 0, "healing";
+    recreated_key: Bug::RebornKey, 8, "N1";
+    stale_cache_entry: Bug::NeverHealed, 0, "stale cache";
     guessed_version: Bug::GuessedVersion, 11, "N1";
     deposed_reader: Bug::DeposedReader, 1366, "N1";
     late_done: Bug::LateDone, 0, "N2";
-    moved_input: Bug::MovedInput, 25, "N6";
-    other_key: Bug::OtherKey, 1, "N1";
+    changed_input: Bug::MovedInput, 25, "N6";
+    unlocked_write: Bug::OtherKey, 1, "N1";
     write_skew: Bug::WriteSkew, 6, "N1";
-    twice_in_list: Bug::TwiceInList, 2, "N2";
+    queued_twice: Bug::TwiceInList, 2, "N2";
     late_copy: Bug::LateCopy, 111, "N3";
-    forgotten_name: Bug::ForgottenName, 0, "N2";
+    forgotten_commit: Bug::ForgottenName, 0, "N2";
     refused_twice: Bug::RefusedTwice, 342, "N3";
     retry_runs_again: Bug::RetryRunsAgain, 10, "N2";
-    early_service: Bug::EarlyService, 0, "N4";
-    second_intent: Bug::SecondIntent, 1, "N1";
+    unlocked_intents: Bug::EarlyService, 0, "N4";
+    repeated_batch: Bug::SecondIntent, 1, "N1";
     trimmed_input: Bug::TrimmedInput, 2158, "N3";
     early_trim: Bug::EarlyTrim, 0, "N7";
     gap: Bug::Gap, 54, "N2";
     moved_version: Bug::MovedVersion, 4, "N1";
     two_homes: Bug::TwoHomes, 11, "N7";
-    slow_finish: Bug::SlowFinish, 27, "N6";
+    finish_overflows_stack: Bug::SlowFinish, 27, "N6";
     new_code: Bug::NewCode, 348, "N6";
     full_domain: Bug::FullDomain, 85, "N6";
     phantom: Planted::Phantom, 1, "N1";
     unlocked_range: Planted::UnlockedRange, 0, "N1";
     expired_read: Planted::ExpiredRead, 2, "N1";
     alarm_twice: Planted::AlarmTwice, 4, "N9";
-    other_bytes: Planted::OtherBytes, 33, "N2";
+    reencoded_retry: Planted::ReencodedRetry, 33, "N2";
     other_caller: Planted::OtherCaller, 0, "N11";
 }
 
-/// A leader is cut off while it finishes an intent, and is back just when its successor has finished it too.
+/// A leader is partitioned from the log while it finishes an intent, and reconnects just when its successor has
+/// finished it too.
 #[test]
 fn same_bytes() {
-    let adjust = |setup: &mut Setup| (setup.primary.intent_timeout, setup.work) = (Duration::from_millis(1), 2);
-    finds_in(Bug::SameBytes, 3, "N7", adjust, |world| {
+    let adjust = |setup: &mut Setup| {
+        setup.primary.intent_timeout = Duration::from_millis(1);
+        setup.work = 2;
+    };
+    assert_bug_is_found(Bug::SameBytes, 3, "N7", adjust, |world| {
         world.read_all(0)?;
-        world.call_function(0, Meaning::new(None), Program::declaring_a_write());
-        world.wait(1000, |world| !world.judge.has_no_intents())?;
-        let leader = world.judge.leader;
-        world.primaries[leader].cut_until = u64::MAX;
+        world.call_function(0, RequestContent::new(None), Program::declaring_a_write());
+        world.wait(1000, |world| !world.checker.has_no_intents())?;
+        let leader = world.checker.leader;
+        world.primaries[leader].partitioned_until = u64::MAX;
         world.restart_edge(0);
-        world.wait(5000, |world| world.judge.has_no_intents())?;
-        world.primaries[leader].cut_until = 0;
+        world.wait(5000, |world| world.checker.has_no_intents())?;
+        world.primaries[leader].partitioned_until = 0;
         Ok(())
     });
 }
@@ -103,12 +113,15 @@ fn mixed_snapshot() {
         let before = world.counts.get(what).copied();
         world.wait(2000, |world| world.counts.get(what).copied() > before)
     }
-    let adjust = |setup: &mut Setup| (setup.primary.checkpoint_bytes, setup.primary.part_bytes) = (0, 100);
-    finds_in(Bug::MixedSnapshot, 0, "N3", adjust, |world| {
+    let adjust = |setup: &mut Setup| {
+        setup.primary.checkpoint_bytes = 0;
+        setup.primary.part_bytes = 100;
+    };
+    assert_bug_is_found(Bug::MixedSnapshot, 0, "N3", adjust, |world| {
         world.plan_calls();
         next(world, "checkpoints")?;
         next(world, "parts")?;
-        let leader = world.judge.leader;
+        let leader = world.checker.leader;
         world.freeze(leader, 10_000);
         next(world, "checkpoints")?;
         next(world, "parts")?;
@@ -118,9 +131,9 @@ fn mixed_snapshot() {
 }
 
 /// Every key has the largest value.
-struct Large;
+struct LargeValues;
 
-impl Source for Large {
+impl Source for LargeValues {
     fn get(&mut self, key: &Key) -> Option<Versioned> {
         let value = if **key == *CODE { to_bytes(&Code::of(b"", 1)) } else { vec![0; VALUE_BYTES] };
         Some(Versioned::written(Some(value.into()), Place(1)))
@@ -133,11 +146,11 @@ impl Source for Large {
 
 /// The answer to a stale call has all that the primary's run has read.
 #[test]
-fn endless_answer() {
+fn oversized_answer() {
     let fits = |bug| {
         flexlog_planted::plant(bug);
         let input = Input { function: "all".into(), once: None, time: Duration::ZERO, bytes: Value::default() };
-        let outcome = execute(Large, &input, |mut run, _| {
+        let outcome = execute(LargeValues, &input, |mut run, _| {
             let read = (0..40).try_for_each(|key| run.get(&key.to_string()).map(drop));
             (run, read.map(|()| Reply::new(200, Value::default())))
         });
@@ -159,7 +172,7 @@ fn a_at(version: u64) -> Vec<(Key, Versioned)> {
 }
 
 /// Sends a call whose run has this outcome.
-fn ask(edge: &mut Edge, id: u128, outcome: Outcome) -> Exec {
+fn send_call(edge: &mut Edge, id: u128, outcome: Outcome) -> Exec {
     edge.begin(Duration::ZERO, CallId(id), SystemCall::Get(key_a()).input());
     edge.ended(CallId(id), outcome);
     let Some(Output::Send(Request::Call(call))) = edge.outputs().pop() else { panic!("no call is sent") };
@@ -170,7 +183,7 @@ fn ask(edge: &mut Edge, id: u128, outcome: Outcome) -> Exec {
 fn edge_with_a(version: u64) -> Edge {
     let mut edge = Edge::new(edge::Config::default());
     edge.received(Answer::Welcome(Lineage { terms: vec![FIRST], place: Place(1) }));
-    let exec = ask(&mut edge, 1, Outcome::incomplete());
+    let exec = send_call(&mut edge, 1, Outcome::incomplete());
     let verdict = Verdict::Ran { reply: Reply::new(200, Value::default()), fresh: a_at(version) };
     edge.received(Answer::Verdict { exec, copy: 1, place: Place(version), verdict });
     edge
@@ -179,7 +192,7 @@ fn edge_with_a(version: u64) -> Edge {
 #[test]
 fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_places_that_it_knows() {
     let keeps = |mut edge: Edge, successor_begins| {
-        ask(&mut edge, 2, Outcome::incomplete());
+        send_call(&mut edge, 2, Outcome::incomplete());
         edge.disconnected();
         let terms = vec![FIRST, (Term(2), Place(successor_begins))];
         edge.received(Answer::Welcome(Lineage { terms, place: Place(20) }));
@@ -190,8 +203,8 @@ fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_places_that_it_kn
         edge.received(Answer::Written(Place(version), a_at(version)));
         edge
     };
-    for heard_of in [edge_with_a, pushed_to] {
-        assert_eq!((keeps(heard_of(9), 10), keeps(heard_of(9), 9)), ((true, true), (false, false)));
+    for edge_at in [edge_with_a, pushed_to] {
+        assert_eq!((keeps(edge_at(9), 10), keeps(edge_at(9), 9)), ((true, true), (false, false)));
     }
 }
 
@@ -199,8 +212,9 @@ fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_places_that_it_kn
 fn an_edges_own_write_does_not_replace_a_later_one() {
     let cached_after = |own| {
         let mut edge = edge_with_a(9);
-        let (writes, end) = ([(key_a(), Some(Value::default()))].into(), Ok(Reply::new(200, Value::default())));
-        let exec = ask(&mut edge, 2, Outcome { writes, end, ..Outcome::incomplete() });
+        let writes = [(key_a(), Some(Value::default()))].into();
+        let end = Ok(Reply::new(200, Value::default()));
+        let exec = send_call(&mut edge, 2, Outcome { writes, end, ..Outcome::incomplete() });
         edge.received(Answer::Verdict { exec, copy: 1, place: Place(10), verdict: Verdict::Valid(Place(own)) });
         edge.cached(&key_a()).unwrap().version
     };
@@ -213,19 +227,20 @@ fn a_pushed_write_keeps_another_edges_run_valid() {
         let mut world = World::new(0, false);
         let setup = &mut world.setup;
         setup.primary = primary::Config { push_bytes, domain_bytes: 1 << 20, ..setup.primary.clone() };
-        (setup.edge.cache_bytes, setup.lost_pushes) = (1 << 20, 0);
-        let plot: Plot = |world| {
+        setup.edge.cache_bytes = 1 << 20;
+        setup.lost_pushes = 0;
+        let scenario: Scenario = |world| {
             world.read_all(1)?;
             let put = SystemCall::Put(key_a(), Some(b"new".to_vec().into()));
             world.call_system(0, put.input(), None);
             world.wait(1000, |_| false)?;
             world.read_all(1)?.then_some(()).ok_or_else(|| "stale".to_owned())
         };
-        play(world, plot, None).violation
+        run_scenario(world, scenario, None).violation
     };
     assert_eq!(stays_valid(1000), None);
-    for too_little in [0, 3] {
-        assert!(stays_valid(too_little).is_some_and(|violation| violation.contains("stale")));
+    for too_small in [0, 3] {
+        assert!(stays_valid(too_small).is_some_and(|violation| violation.contains("stale")));
     }
 }
 
@@ -239,19 +254,20 @@ fn a_push_adds_no_key_to_a_cache() {
 #[test]
 fn old_replies_are_deleted_although_their_deletion_exceeds_the_bound_on_calls() {
     let mut world = World::new(0, false);
-    let (call_bytes, once_lifetime) = (2000, Duration::from_secs(4));
+    let call_bytes = 2000;
+    let once_lifetime = Duration::from_secs(4);
     world.setup.primary = primary::Config { call_bytes, once_lifetime, domain_bytes: 1 << 20, ..world.setup.primary };
-    let plot: Plot = |world| {
+    let scenario: Scenario = |world| {
         for key in 0..40 {
-            let call = world.call_function(0, Meaning::new(Some(key)), Program::default());
+            let call = world.call_function(0, RequestContent::new(Some(key)), Program::default());
             world.wait(1000, |world| world.calls[call].end.is_some())?;
         }
-        // Meanwhile all of them get old.
+        // All replies expire while no primary runs.
         (0..world.primaries.len()).for_each(|at| world.kill(at));
         world.wait(5000, |_| false)?;
         (0..world.primaries.len()).try_for_each(|at| world.start(at))
     };
-    assert_eq!(play(world, plot, None).violation, None);
+    assert_eq!(run_scenario(world, scenario, None).violation, None);
 }
 
 #[test]
@@ -262,6 +278,6 @@ fn seeds_pass() {
 }
 
 #[test]
-fn a_seed_always_does_the_same() {
+fn a_seed_is_deterministic() {
     assert_eq!(run(1, None, true), run(1, None, true));
 }

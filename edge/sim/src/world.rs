@@ -6,9 +6,9 @@ use std::fmt::Arguments;
 use flexlog_edge::CallId;
 use flexlog_testkit::simulation::{Dice, Due, Scheduler};
 
-use crate::edges::{Site, UserCall};
-use crate::forgery::Forgery;
-use crate::judge::Judge;
+use crate::checker::Checker;
+use crate::edges::{EdgeNode, UserCall};
+use crate::injector::Injector;
 use crate::log::Log;
 use crate::network::Link;
 use crate::primaries::Primary;
@@ -18,21 +18,21 @@ use crate::{Checked, Time};
 type Action = Box<dyn FnOnce(&mut World) -> Checked>;
 
 pub(crate) struct World {
-    pub(crate) dice: Dice,
+    pub(crate) rng: Dice,
     pub(crate) setup: Setup,
     pub(crate) now: Time,
-    /// No faults are injected.
-    pub(crate) is_calm: bool,
+    /// Whether fault injection is turned off.
+    pub(crate) is_fault_free: bool,
     pub(crate) log: Log,
     pub(crate) primaries: Vec<Primary>,
-    pub(crate) sites: Vec<Site>,
+    pub(crate) edges: Vec<EdgeNode>,
     pub(crate) links: Vec<Link>,
-    /// By their `CallId`.
+    /// The users' calls, indexed by their `CallId`.
     pub(crate) calls: Vec<UserCall>,
     /// The calls that leaders have made themselves.
-    pub(crate) own_calls: BTreeMap<CallId, UserCall>,
-    pub(crate) judge: Judge,
-    pub(crate) forgery: Forgery,
+    pub(crate) internal_calls: BTreeMap<CallId, UserCall>,
+    pub(crate) checker: Checker,
+    pub(crate) injector: Injector,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     pub(crate) trace: Option<Vec<String>>,
     actions: Scheduler<Action>,
@@ -40,23 +40,23 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
-        let mut dice = Dice::new(seed);
-        let setup = Setup::draw(&mut dice);
+        let mut rng = Dice::new(seed);
+        let setup = Setup::generate(&mut rng);
         Self {
             now: 0,
-            is_calm: true,
+            is_fault_free: true,
             log: Log::default(),
             primaries: (0..setup.primaries).map(|_| Primary::default()).collect(),
-            sites: (0..3).map(|_| Site::new(&setup, &mut dice)).collect(),
+            edges: (0..3).map(|_| EdgeNode::new(&setup, &mut rng)).collect(),
             links: Vec::new(),
             calls: Vec::new(),
-            own_calls: BTreeMap::new(),
-            judge: Judge::new(&setup.primary),
-            forgery: Forgery::default(),
+            internal_calls: BTreeMap::new(),
+            checker: Checker::new(&setup.primary),
+            injector: Injector::default(),
             counts: BTreeMap::new(),
             trace: is_traced.then(Vec::new),
             actions: Scheduler::default(),
-            dice,
+            rng,
             setup,
         }
     }
@@ -67,8 +67,8 @@ impl World {
     }
 
     /// Advances time until a condition holds, and returns whether it does.
-    pub(crate) fn wait(&mut self, at_most: Time, holds: impl Fn(&Self) -> bool) -> Checked<bool> {
-        let end = self.now + at_most;
+    pub(crate) fn wait(&mut self, timeout: Time, holds: impl Fn(&Self) -> bool) -> Checked<bool> {
+        let end = self.now + timeout;
         while !holds(self) {
             let Some(Due { at, event: action, .. }) = self.actions.pop_until(end) else {
                 self.now = end;
@@ -81,15 +81,15 @@ impl World {
     }
 
     /// Whether to inject a fault that has this probability.
-    pub(crate) fn fails(&mut self, percent: u64) -> bool {
-        !self.is_calm && self.dice.percent(percent)
+    pub(crate) fn should_inject(&mut self, percent: u64) -> bool {
+        !self.is_fault_free && self.rng.percent(percent)
     }
 
     pub(crate) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    pub(crate) fn note(&mut self, what: Arguments<'_>) {
+    pub(crate) fn trace_event(&mut self, what: Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{:6} {what}", self.now));
         }

@@ -70,7 +70,7 @@ fn wrong_method(allowed: &str) -> Reply {
     Reply::text(405, format!("use {allowed}")).with_header("allow", allowed)
 }
 
-/// Stands for real work: about 30 ms.
+/// Simulates real work: about 30 ms.
 fn slow_code(seed: u64) -> String {
     (0..std::hint::black_box(20_000_000)).fold(seed, |x, i| x.rotate_left(5) ^ i).to_string()
 }

@@ -21,10 +21,10 @@ pub(super) struct Cache {
     by_use: BTreeMap<u64, Key>,
     uses: u64,
     bytes: usize,
-    most_bytes: usize,
+    capacity: usize,
 }
 
-fn weight(key: &str, entry: &Versioned) -> usize {
+fn entry_size(key: &str, entry: &Versioned) -> usize {
     2 * ENTRY_BYTES + bytes_of(key, entry.value.as_ref())
 }
 
@@ -56,8 +56,8 @@ impl Cache {
         self.values.get(key).map(|(entry, _)| entry.version)
     }
 
-    /// Takes a pushed value, if the key is cached or lies in a listed range. Replacing a value is not a use of its key,
-    /// so other edges' writes keep nothing in the cache.
+    /// Stores a pushed value, if the key is cached or lies in a listed range. Replacing a value is not a use of its
+    /// key, so other edges' writes keep nothing in the cache.
     pub(super) fn refresh(&mut self, key: Key, entry: Versioned) {
         match self.values.get(&key) {
             Some((_, used)) => self.store(key, entry, *used),
@@ -72,7 +72,7 @@ impl Cache {
         ranges.rev().take(NEAREST_RANGES).filter_map(|(range, _)| Scan::from_key(range)).any(|scan| scan.contains(key))
     }
 
-    /// Takes a value or a page.
+    /// Stores a value or a page.
     pub(super) fn put(&mut self, key: Key, entry: Versioned) {
         if let Some(scan) = Scan::from_key(&key) {
             let page = entry.value.and_then(|page| listing::decode_page(&page));
@@ -99,7 +99,7 @@ impl Cache {
 
     fn store(&mut self, key: Key, entry: Versioned, used: u64) {
         let is_present = entry.value.is_some();
-        self.bytes += weight(&key, &entry);
+        self.bytes += entry_size(&key, &entry);
         let old = self.values.insert(key.clone(), (entry, used));
         let was_present = old.as_ref().is_some_and(|(old, _)| old.value.is_some());
         if is_present && !was_present {
@@ -108,16 +108,16 @@ impl Cache {
             self.present.remove(&key);
         }
         if let Some((old, old_use)) = old {
-            self.bytes -= weight(&key, &old);
+            self.bytes -= entry_size(&key, &old);
             self.by_use.remove(&old_use);
         }
         self.by_use.insert(used, key);
-        self.resize(self.most_bytes);
+        self.resize(self.capacity);
     }
 
-    pub(super) fn resize(&mut self, most_bytes: usize) {
-        self.most_bytes = most_bytes;
-        while self.bytes > most_bytes
+    pub(super) fn resize(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        while self.bytes > capacity
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.remove(&oldest);
@@ -125,14 +125,14 @@ impl Cache {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self { most_bytes: self.most_bytes, ..Self::default() };
+        *self = Self { capacity: self.capacity, ..Self::default() };
     }
 
     fn remove(&mut self, key: &str) {
         if let Some((entry, used)) = self.values.remove(key) {
             self.by_use.remove(&used);
             self.present.remove(key);
-            self.bytes -= weight(key, &entry);
+            self.bytes -= entry_size(key, &entry);
         }
     }
 }

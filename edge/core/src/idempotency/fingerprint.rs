@@ -182,9 +182,9 @@ impl Fields {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Fingerprint {
-    /// Of the routed host, the function, the arguments, the query and the body.
+    /// The digest of the routed host, the function, the arguments, the query and the body.
     request: Digest,
-    /// Of the values of each header that is not volatile.
+    /// The digest of the values of each header that is not volatile.
     headers: BTreeMap<String, Digest>,
 }
 
@@ -212,18 +212,18 @@ impl Fingerprint {
     }
 
     /// Checks that `retry` may have the reply to this request.
-    pub(super) fn admits(&self, retry: &Self) -> Result<(), String> {
-        const NEXT: &str = "The first call has run, and this one has not: repeat the first request to get its reply, \
+    pub(super) fn check_retry(&self, retry: &Self) -> Result<(), String> {
+        const ADVICE: &str = "The first call has run, and this one has not: repeat the first request to get its reply, \
                             or use a new key for a new call";
         let credentials = retry.headers.keys().filter(|name| kind(name) == HeaderKind::Credential);
         let mut compared = self.headers.keys().chain(credentials);
         if let Some(name) = compared.find(|name| self.headers.get(*name) != retry.headers.get(*name)) {
             return Err(format!(
-                "this Idempotency-Key was used by another caller: the header '{name}' differs. {NEXT}"
+                "this Idempotency-Key was used by another caller: the header '{name}' differs. {ADVICE}"
             ));
         }
         if self.request != retry.request {
-            return Err(format!("this Idempotency-Key was used with another host, path, query or body. {NEXT}"));
+            return Err(format!("this Idempotency-Key was used with another host, path, query or body. {ADVICE}"));
         }
         Ok(())
     }
@@ -239,7 +239,7 @@ fn multipart_boundary(content_type: &str) -> Option<&str> {
     Some(boundary.trim().trim_matches('"')).filter(|boundary| !boundary.is_empty())
 }
 
-/// Adds what lies between the delimiters. Clients draw a new boundary each time they send a form.
+/// Adds what lies between the delimiters. Clients generate a new boundary each time they send a form.
 fn add_multipart(fields: &mut Fields, body: &[u8], boundary: &str) {
     let delimiter = format!("--{boundary}");
     let mut part_start = 0;
@@ -269,9 +269,9 @@ mod tests {
     }
 
     /// Whether the retry is admitted if the header has changed, is gone, and is new.
-    fn admits_changes_of(name: &str) -> [bool; 3] {
+    fn accepts_changes_of(name: &str) -> [bool; 3] {
         let [one, two, none] = [&[(name, "1")][..], &[(name, "2")], &[]].map(|headers| of(headers, &[], ""));
-        [one.admits(&two), one.admits(&none), none.admits(&one)].map(|checked| checked.is_ok())
+        [one.check_retry(&two), one.check_retry(&none), none.check_retry(&one)].map(|checked| checked.is_ok())
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
                            x-forwarded-client-cert cf-access-jwt-assertion x-tenant-id proxy-authorization \
                            x-forwarded-login x-request-owner x-original-caller";
         for name in credentials.split(' ') {
-            assert_eq!(admits_changes_of(name), [false; 3], "{name}");
+            assert_eq!(accepts_changes_of(name), [false; 3], "{name}");
         }
         let volatile = "traceparent tracestate baggage x-b3-spanid sentry-trace x-amzn-trace-id date x-amz-date \
                         x-request-id x-correlation-id user-agent x-forwarded-for forwarded via x-real-ip cf-ray host \
@@ -288,9 +288,9 @@ mod tests {
                         x-envoy-attempt-count amz-sdk-request keep-alive idempotency-key x-attempt \
                         x-request-start x-queue-start x-timer server-timing x-proxy-id";
         for name in volatile.split(' ') {
-            assert_eq!(admits_changes_of(name), [true; 3], "{name}");
+            assert_eq!(accepts_changes_of(name), [true; 3], "{name}");
         }
-        assert_eq!(admits_changes_of("x-guest"), [false, false, true]);
+        assert_eq!(accepts_changes_of("x-guest"), [false, false, true]);
     }
 
     #[test]
@@ -300,14 +300,14 @@ mod tests {
         };
         let first = form("multipart/form-data; boundary=a", "a", "ann");
         let other_boundary = r#"Multipart/Form-Data; charset=utf-8; Boundary="--long=er""#;
-        assert_eq!(first.admits(&form(other_boundary, "--long=er", "ann")), Ok(()));
-        assert!(first.admits(&form(other_boundary, "--long=er", "bob")).unwrap_err().contains("query or body"));
+        assert_eq!(first.check_retry(&form(other_boundary, "--long=er", "ann")), Ok(()));
+        assert!(first.check_retry(&form(other_boundary, "--long=er", "bob")).unwrap_err().contains("query or body"));
     }
 
     #[test]
     fn only_the_order_of_a_repeated_parameter_matters() {
         let first = of(&[], &[("a", "1"), ("b", "2"), ("a", "3")], "");
-        assert_eq!(first.admits(&of(&[], &[("b", "2"), ("a", "1"), ("a", "3")], "")), Ok(()));
-        assert!(first.admits(&of(&[], &[("a", "3"), ("b", "2"), ("a", "1")], "")).is_err());
+        assert_eq!(first.check_retry(&of(&[], &[("b", "2"), ("a", "1"), ("a", "3")], "")), Ok(()));
+        assert!(first.check_retry(&of(&[], &[("a", "3"), ("b", "2"), ("a", "1")], "")).is_err());
     }
 }

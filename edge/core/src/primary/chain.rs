@@ -7,8 +7,8 @@ use super::host::{Appended, Encoded, Host, Last, LogError, Notice, Output};
 use crate::record::{self, Body, Number, Record, Term};
 use crate::state::State;
 
-/// The pause before a failed operation is retried.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+/// The delay before a failed operation is retried.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Records that commit together or not at all.
 #[derive(Debug)]
@@ -40,47 +40,47 @@ impl Batch {
         self.records.push(record);
     }
 
-    /// Whether any record still fits: the log takes 4096 at once, of 4 MiB together.
+    /// Whether any record still fits: the log accepts 4096 records in a batch, of 4 MiB in total.
     pub(super) fn has_space(&self) -> bool {
         self.records.len() < 4096 && self.bytes <= 2 << 20
     }
 
-    /// Its records with their numbers and lengths, once the last has this number.
+    /// The records with their numbers and encoded lengths, given the number of the last record.
     pub(super) fn numbered(self, last: Number) -> impl Iterator<Item = (Number, Record, usize)> {
         let first = (last.0 + 1).saturating_sub(self.records.len() as u64);
         let records = self.records.into_iter().zip(self.encoded);
         (first..).zip(records).map(|(number, (record, encoded))| (Number(number), record, encoded.bytes.len()))
     }
 
-    /// Appends it, and returns the number of its last record; `None` if another primary has appended since.
+    /// Appends the batch, and returns the number of its last record; `None` if another primary has appended since.
     pub(super) async fn append(&self, host: &impl Host) -> Option<Number> {
         // However often it is sent, the condition lets it commit once.
-        if let Appended::Upto(last) = persist(host, || host.append(&self.color, self.after, &self.encoded)).await {
+        if let Appended::Upto(last) = retry(host, || host.append(&self.color, self.after, &self.encoded)).await {
             return Some(last);
         }
         // An earlier attempt may have made the condition false. Only the term decides: a successor can append equal
         // bodies.
-        let (last, bytes) = persist(host, || host.last(&self.color, Last::Record)).await?;
+        let (last, bytes) = retry(host, || host.last(&self.color, Last::Record)).await?;
         let found: Record = record::decode(&bytes).ok()?;
         (found.term == self.term && found.place == self.place).then_some(last)
     }
 }
 
-/// Tries an operation until the log answers.
-pub(super) async fn persist<T, F: Future<Output = Result<T, LogError>>>(
+/// Retries an operation until the log answers.
+pub(super) async fn retry<T, F: Future<Output = Result<T, LogError>>>(
     host: &impl Host,
     operation: impl Fn() -> F,
 ) -> T {
     loop {
         match operation().await {
             Ok(answer) => return answer,
-            Err(error) => report_and_pause(host, error).await,
+            Err(error) => report_and_wait(host, error).await,
         }
     }
 }
 
-/// Reports a failure, and pauses.
-pub(super) async fn report_and_pause(host: &impl Host, trouble: impl std::fmt::Display) {
-    host.emit(Output::Notice(Notice::Trouble(trouble.to_string())));
-    host.sleep_until(host.now() + PAUSE).await;
+/// Reports a failure, and waits for the retry delay.
+pub(super) async fn report_and_wait(host: &impl Host, error: impl std::fmt::Display) {
+    host.emit(Output::Notice(Notice::Trouble(error.to_string())));
+    host.sleep_until(host.now() + RETRY_DELAY).await;
 }

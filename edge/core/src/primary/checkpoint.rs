@@ -1,4 +1,4 @@
-//! Writing and reading checkpoints, and trimming what they make obsolete.
+//! Writing and reading checkpoints, and trimming the records that they make obsolete.
 //!
 //! A state is a sequence of [`Item`]s, cut into [`Part`]s. Each part carries its snapshot's id and its own index, since
 //! parts of a deposed leader and parts that were sent twice may lie between them.
@@ -8,8 +8,8 @@ use std::ops::Bound;
 use flexlog_planted::planted_bug;
 use serde::{Deserialize, Serialize};
 
-use super::Trouble;
-use super::chain::persist;
+use super::LoadError;
+use super::chain::retry;
 use super::host::{Host, Last, LogError, Read};
 use crate::admin;
 use crate::call::Exec;
@@ -17,10 +17,10 @@ use crate::data::{Data, Key, Keys, Place, Value, Versioned};
 use crate::listing::Scan;
 use crate::record::{self, Checkpoint, FORMAT, FORMAT_2, FormatError, Home, Intent, Number};
 use crate::reserved::{ALARM, expiry_key};
-use crate::state::{Head, Kept, OpenIntent, State};
+use crate::state::{CommitSummary, Head, OpenIntent, State};
 use crate::system::Code;
 
-/// No item is larger than what this leaves of a record.
+/// The maximum size of a part. The rest of a record's capacity is enough for the largest item.
 pub(super) const PART_BYTES: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -35,7 +35,7 @@ struct Part {
 enum Item {
     Head(Head),
     Value(Key, Versioned),
-    Commit(Exec, Kept),
+    Commit(Exec, CommitSummary),
     /// Comes after all values.
     Intent(Intent, Place),
     /// The former value of a key that an intent needs, and that has changed since.
@@ -43,8 +43,9 @@ enum Item {
 }
 
 fn items(state: &State) -> impl Iterator<Item = Item> {
-    let values = state.data.above(Bound::Unbounded).map(|(key, held)| Item::Value(key.clone(), held.clone()));
-    let commits = state.order.iter().filter_map(|exec| Some(Item::Commit(*exec, state.commits.get(exec)?.clone())));
+    let values = state.data.above(Bound::Unbounded).map(|(key, entry)| Item::Value(key.clone(), entry.clone()));
+    let commits =
+        state.commit_order.iter().filter_map(|exec| Some(Item::Commit(*exec, state.commits.get(exec)?.clone())));
     let intents = state.intents.values().flat_map(|open| {
         let OpenIntent { intent, place, snapshot } = open;
         let needed = needed_keys(open, &state.data);
@@ -94,7 +95,7 @@ pub(super) async fn write(host: &impl Host, state: State, part_bytes: usize) -> 
         }
         let part = Part { snapshot, nth: checkpoint.parts, items: bytes.into() };
         let part = Value::from(record::encode_as(format, &part));
-        let number = persist(host, || host.put(&color, part.clone())).await;
+        let number = retry(host, || host.put(&color, part.clone())).await;
         if checkpoint.parts == 0 {
             checkpoint.first = number;
         }
@@ -104,17 +105,17 @@ pub(super) async fn write(host: &impl Host, state: State, part_bytes: usize) -> 
 }
 
 /// Reads the state of a checkpoint into an empty one of its home.
-pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut State) -> Result<(), Trouble> {
+pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut State) -> Result<(), LoadError> {
     let color = state.head.home.state_color();
     let mut from = checkpoint.first;
     let mut next = 0;
     while next < checkpoint.parts {
         let records = match host.read(&color, from).await? {
             Read::Records(records) if !records.is_empty() => records,
-            Read::Records(_) | Read::Trimmed(_) => return Err(Trouble::Gone(color)),
+            Read::Records(_) | Read::Trimmed(_) => return Err(LoadError::Gone(color)),
         };
         for (number, bytes) in records {
-            let unreadable = |why| Trouble::Unreadable(color.clone(), why);
+            let unreadable = |why| LoadError::Unreadable(color.clone(), why);
             let part: Part = record::decode(&bytes).map_err(unreadable)?;
             if part.nth == next && part.snapshot == checkpoint.snapshot {
                 load_items(state, &part.items).map_err(|_| unreadable(FormatError::Foreign))?;
@@ -132,14 +133,14 @@ fn load_items(state: &mut State, mut items: &[u8]) -> postcard::Result<()> {
         (item, items) = postcard::take_from_bytes(items)?;
         match item {
             Item::Head(head) => state.head = head,
-            Item::Value(key, held) => state.data.set(key, held),
-            Item::Commit(exec, kept) => state.keep(exec, kept),
+            Item::Value(key, entry) => state.data.set(key, entry),
+            Item::Commit(exec, summary) => state.retain_commit(exec, summary),
             Item::Intent(intent, place) => {
                 state.intents.insert(intent.exec, OpenIntent { intent, place, snapshot: state.data.clone() });
             }
-            Item::Before(exec, key, held) => {
+            Item::Before(exec, key, entry) => {
                 if let Some(open) = state.intents.get_mut(&exec) {
-                    open.snapshot.set(key, held);
+                    open.snapshot.set(key, entry);
                 }
             }
         }
@@ -149,9 +150,9 @@ fn load_items(state: &mut State, mut items: &[u8]) -> postcard::Result<()> {
 
 /// Trims what the last checkpoint of a home makes obsolete, and all of earlier homes except their `Moved`.
 pub(super) async fn trim(host: &impl Host, home: Home, former: Vec<(Home, Number)>) {
-    persist(host, || trim_home(host, &home)).await;
+    retry(host, || trim_home(host, &home)).await;
     for (home, moved) in &former {
-        persist(host, || trim_former(host, home, *moved)).await;
+        retry(host, || trim_former(host, home, *moved)).await;
     }
 }
 

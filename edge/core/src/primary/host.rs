@@ -34,7 +34,7 @@ pub trait Host {
     /// Whether [`Host::read`] would find no record and no trim.
     fn ends_before(&self, color: &str, from: Number) -> impl Future<Output = Result<bool, LogError>>;
 
-    /// Forgets all records up to and including a number.
+    /// Removes all records up to and including a number.
     fn trim(&self, color: &str, upto: Number) -> impl Future<Output = Result<(), LogError>>;
 
     /// The time on a monotonic clock.
@@ -49,7 +49,7 @@ pub trait Host {
     /// 128 random bits.
     fn random(&self) -> u128;
 
-    /// The next event. Loses none when dropped.
+    /// The next event. Dropping the future loses no event.
     fn event(&self) -> impl Future<Output = Event>;
 
     /// Carries out an output, without waiting.
@@ -65,19 +65,19 @@ pub trait Host {
     }
 }
 
-/// A record as the log takes it.
+/// A record that is encoded for the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encoded {
-    /// Its bytes.
+    /// The payload.
     pub bytes: Value,
     /// Whether [`Last::Checkpoint`] finds it.
     pub is_checkpoint: bool,
 }
 
-/// Which last record is wanted.
+/// The kind of record that [`Host::last`] looks up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Last {
-    /// The last of any kind.
+    /// The last record of any kind.
     Record,
     /// The last checkpoint.
     Checkpoint,
@@ -86,9 +86,9 @@ pub enum Last {
 /// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Appended {
-    /// The last of its records has this number.
+    /// The batch has committed, and its last record has this number.
     Upto(Number),
-    /// Its condition was false.
+    /// The append's condition was false.
     Conflict,
 }
 
@@ -101,7 +101,7 @@ pub enum Read {
     Trimmed(Number),
 }
 
-/// An operation has no answer. It may have taken effect, or may still.
+/// The log has not answered an operation. It may have taken effect, or may still do so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LogError(pub String);
@@ -138,12 +138,12 @@ pub enum Event {
     Move(Home),
 }
 
-/// What the driver must do.
+/// An action for the driver.
 #[derive(Debug)]
 pub enum Output {
-    /// Send this.
+    /// Send this answer on one connection.
     Send(Connection, Answer),
-    /// Send this to all edges that were welcomed.
+    /// Send this answer to all edges that were welcomed.
     Broadcast(Answer),
     /// End a connection: this primary does not lead.
     Close(Connection),
@@ -155,50 +155,51 @@ pub enum Output {
     Cancel(RunId),
     /// The current status.
     Status(Status),
-    /// For logs and metrics.
+    /// An event for logs and metrics.
     Notice(Notice),
 }
 
 /// A run that a primary asks for.
 #[derive(Debug, Clone)]
 pub struct Job {
-    /// Its id.
+    /// The run's id.
     pub id: RunId,
-    /// The call.
+    /// The call's input.
     pub input: Input,
-    /// What it reads. The data includes the module.
+    /// The data that the run reads, including the module.
     pub snapshot: Snapshot,
-    /// It finishes an intent, so it must succeed wherever an edge's run does: it has twice the fuel and stack.
+    /// Whether the run finishes an intent. It must then succeed wherever an edge's run does, so it has twice the fuel
+    /// and stack.
     pub is_finish: bool,
 }
 
 /// A domain's status, as one primary sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Whether this primary leads it.
+    /// Whether this primary leads the domain.
     pub is_leading: bool,
     /// The address in the last `Lead`.
     pub leader: Option<String>,
-    /// Its color and site.
+    /// The domain's color and site.
     pub home: Home,
-    /// The place of its last record.
+    /// The place of the domain's last record.
     pub place: Place,
     /// The deployed code.
     pub code: Option<Code>,
-    /// The keys that have a value.
+    /// The number of keys that have a value.
     pub keys: u64,
-    /// Their size in memory.
+    /// The size of the data in memory, in bytes.
     pub bytes: u64,
-    /// Open intents.
+    /// The number of open intents.
     pub intents: u64,
-    /// Calls in the leader's queue.
+    /// The number of calls in the leader's queue.
     pub calls: u64,
 }
 
 /// An event for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
-    /// Something has failed. The text says what to do.
+    /// An operation has failed. The text names the next step.
     Trouble(String),
     /// An intent has ended by its edge's `Done`.
     Done,

@@ -1,9 +1,9 @@
 //! The leader's state machine. Its state changes, locks are released and answers are sent only once the log has
 //! acknowledged.
 //!
-//! It has one [`Question`] to the log in flight: a batch, or a read that shows that nobody else has appended. Either is
-//! a *proof* that it still led when the question was asked. An answer that appends nothing waits for a question that
-//! was asked after its call arrived.
+//! It has one [`LogRequest`] to the log in flight: a batch, or a read that shows that nobody else has appended. Either
+//! is a *proof* that it still led when the request was sent. An answer that appends nothing waits for a request that
+//! was sent after its call arrived.
 
 mod alarms;
 mod calls;
@@ -20,7 +20,7 @@ use self::intents::Open;
 use super::chain::Batch;
 use super::host::{Connection, Event, Job, Notice, Output, RunId};
 use super::locks::Locks;
-use super::{Config, Upkeep, status};
+use super::{Config, Maintenance, status};
 use crate::alarm;
 use crate::call::{CallId, Exec, Input};
 use crate::data::{Data, Keys, Place, Versions};
@@ -32,18 +32,18 @@ use crate::state::State;
 use crate::system::CODE;
 use crate::view::View;
 
-/// The log is taken as unreachable when a question has had no answer for this long.
+/// The log is considered unreachable when a request has had no response for this long.
 const LOG_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A request to the log.
-pub(super) enum Question {
+pub(super) enum LogRequest {
     Append(Batch),
     EndsBefore(String, Number),
 }
 
 /// The recipient of a call's answer.
 #[derive(Debug, Clone, Copy)]
-struct Asker {
+struct Requester {
     connection: Connection,
     copy: u32,
 }
@@ -59,11 +59,11 @@ enum Unproven {
 #[derive(Debug)]
 struct ReadVerdict {
     exec: Exec,
-    asker: Asker,
+    requester: Requester,
     verdict: Verdict,
     /// The bytes that the call adds to the load.
     bytes: usize,
-    /// How many expiry marks must be in the log first.
+    /// The number of expiry marks that must be in the log first.
     marks: u64,
 }
 
@@ -71,9 +71,9 @@ struct ReadVerdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Checkpointing {
     Idle,
-    /// One is being written, or its record is in flight.
+    /// A checkpoint is being written, or its record is in flight.
     Begun,
-    /// One has committed, and what it makes obsolete may not be trimmed yet.
+    /// A checkpoint has committed, and the records that it makes obsolete may not be trimmed yet.
     Committed,
 }
 
@@ -91,33 +91,33 @@ pub(super) struct Leader<'a> {
     locks: Locks,
     calls: BTreeMap<Exec, Entry>,
     intents: BTreeMap<Exec, Open>,
-    /// When the leader finishes each intent itself, the earliest first.
+    /// The times at which the leader finishes intents itself, the earliest first.
     deadlines: VecDeque<(Duration, Exec)>,
     load: Load,
-    /// Decided, and not sent to the log yet.
+    /// The records that are decided, and not sent to the log yet.
     queue: VecDeque<Body>,
-    /// Questions are counted. The last that was asked, and the last that was answered.
-    asked: u64,
-    proven: u64,
-    /// When the last question was asked.
-    asked_at: Duration,
-    /// By the question that proves them.
+    /// The sequence numbers of the last log request that was sent, and of the last that has proven leadership.
+    last_sent: u64,
+    last_proven: u64,
+    /// The time at which the last log request was sent.
+    last_sent_at: Duration,
+    /// The answers that wait for a proof, by the sequence number of the log request that provides it.
     unproven: BTreeMap<u64, Vec<Unproven>>,
     checkpointing: Checkpointing,
     expiry: Expiry,
     alarms: Alarms,
     has_invited_takeover: bool,
-    /// The number of its own runs and calls so far.
-    count: u128,
-    /// As of the last tick.
+    /// The number of ids generated for runs and internal calls.
+    generated_ids: u128,
+    /// The monotonic time of the last tick.
     now: Duration,
-    /// In milliseconds since 1970. It never decreases, so a key that has expired stays absent.
+    /// The date in milliseconds since 1970. It never decreases, so a key that has expired stays absent.
     date: u64,
-    next_beat: Duration,
-    /// Whether a batch has gone out since the last beat was due.
+    next_heartbeat: Duration,
+    /// Whether a batch was sent since the last heartbeat was due.
     has_appended: bool,
     next_alive: Duration,
-    /// The bytes that may be pushed until the next beat.
+    /// The bytes that may be pushed until the next heartbeat.
     push_budget: usize,
     outputs: Vec<Output>,
 }
@@ -134,19 +134,19 @@ impl<'a> Leader<'a> {
             deadlines: VecDeque::new(),
             load: Load::default(),
             queue: VecDeque::new(),
-            asked: 0,
-            proven: 0,
-            asked_at: now,
+            last_sent: 0,
+            last_proven: 0,
+            last_sent_at: now,
             unproven: BTreeMap::new(),
             // Its predecessor may not have trimmed.
             checkpointing: Checkpointing::Committed,
             expiry: Expiry::default(),
             alarms: Alarms::default(),
             has_invited_takeover: false,
-            count: 0,
+            generated_ids: 0,
             now,
             date: 0,
-            next_beat: now + config.beat,
+            next_heartbeat: now + config.beat,
             has_appended: false,
             next_alive: now,
             push_budget: config.push_bytes,
@@ -173,7 +173,7 @@ impl<'a> Leader<'a> {
         self.date = self.date.max(millis(date));
     }
 
-    /// Lets a standby take over without waiting for a silence.
+    /// Lets a standby take over without waiting for its timeout.
     pub(super) fn invite_takeover(&mut self) {
         if !std::mem::replace(&mut self.has_invited_takeover, true) {
             self.queue.push_back(Body::Lead(String::new()));
@@ -184,14 +184,16 @@ impl<'a> Leader<'a> {
         self.outputs.drain(..)
     }
 
-    pub(super) fn take(&mut self, event: Event) {
+    pub(super) fn on_event(&mut self, event: Event) {
         match event {
-            Event::Connected(connection) => self.after_proof(self.asked + 1, Unproven::Welcome(connection)),
-            Event::Request(connection, Request::Call(call)) => self.called(Some(connection), call),
-            Event::Request(connection, Request::Done { exec, writes }) => self.done(connection, exec, writes),
-            Event::Request(connection, Request::Finish { exec, copy }) => self.finish(exec, Asker { connection, copy }),
-            Event::Ran(id, outcome) if self.intents.contains_key(&id.exec) => self.finished(id, &outcome),
-            Event::Ran(id, outcome) => self.ran(id, outcome),
+            Event::Connected(connection) => self.after_proof(self.last_sent + 1, Unproven::Welcome(connection)),
+            Event::Request(connection, Request::Call(call)) => self.on_call(Some(connection), call),
+            Event::Request(connection, Request::Done { exec, writes }) => self.on_done(connection, exec, writes),
+            Event::Request(connection, Request::Finish { exec, copy }) => {
+                self.on_finish(exec, Requester { connection, copy })
+            }
+            Event::Ran(id, outcome) if self.intents.contains_key(&id.exec) => self.on_intent_run_ended(id, &outcome),
+            Event::Ran(id, outcome) => self.on_run_ended(id, outcome),
             Event::Move(to) => self.queue.push_back(Body::Moved(to)),
         }
         self.start_calls();
@@ -200,7 +202,7 @@ impl<'a> Leader<'a> {
     pub(super) fn wake_at(&self) -> Duration {
         let intent = self.deadlines.front().map(|(deadline, _)| *deadline);
         let log = self.log_deadline().filter(|deadline| *deadline > self.now);
-        [intent, log, self.next_alarm()].into_iter().flatten().fold(self.next_beat, Duration::min)
+        [intent, log, self.next_alarm()].into_iter().flatten().fold(self.next_heartbeat, Duration::min)
     }
 
     pub(super) fn tick(&mut self, now: Duration) {
@@ -208,16 +210,16 @@ impl<'a> Leader<'a> {
         while let Some((_, exec)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
             self.run_intent(exec);
         }
-        let is_beat = now >= self.next_beat;
-        if is_beat {
-            self.next_beat = now + self.config.beat;
+        let is_heartbeat = now >= self.next_heartbeat;
+        if is_heartbeat {
+            self.next_heartbeat = now + self.config.beat;
             self.push_budget = self.config.push_bytes;
             if !std::mem::take(&mut self.has_appended) && self.queue.is_empty() {
                 self.queue.push_back(Body::Beat);
             }
         }
-        self.expire(is_beat);
-        self.fire_alarms(is_beat);
+        self.expire(is_heartbeat);
+        self.fire_alarms(is_heartbeat);
         self.start_calls();
         if self.log_deadline().is_some_and(|deadline| deadline <= now) {
             self.refuse_unproven();
@@ -225,7 +227,7 @@ impl<'a> Leader<'a> {
     }
 
     fn log_deadline(&self) -> Option<Duration> {
-        (self.asked > self.proven).then(|| self.asked_at + LOG_TIMEOUT)
+        (self.last_sent > self.last_proven).then(|| self.last_sent_at + LOG_TIMEOUT)
     }
 
     /// Refuses the calls that wait only for a proof. They wrote nothing, and their users can be told so if the log
@@ -237,23 +239,26 @@ impl<'a> Leader<'a> {
         let mut connections = BTreeSet::new();
         for answer in refused {
             if let Unproven::Verdict(read) = answer {
-                debug_assert!(read.asker.copy <= 1, "later copies always get a commit");
-                connections.insert(read.asker.connection);
+                debug_assert!(read.requester.copy <= 1, "later copies always get a commit");
+                connections.insert(read.requester.connection);
                 self.release(Unproven::Verdict(ReadVerdict { verdict: Verdict::Old, marks: 0, ..read }));
             }
         }
         self.outputs.extend(connections.into_iter().map(Output::Close));
     }
 
-    /// What to ask the log, once the previous question has its answer.
-    pub(super) fn question(&mut self) -> Option<Question> {
+    /// The next request to the log. Call it only after the previous request has completed.
+    pub(super) fn next_log_request(&mut self) -> Option<LogRequest> {
         if self.queue.is_empty() && self.unproven.is_empty() {
             return None;
         }
-        self.asked += 1;
-        self.asked_at = self.now;
+        self.last_sent += 1;
+        self.last_sent_at = self.now;
         if self.queue.is_empty() {
-            return Some(Question::EndsBefore(self.state.head.home.color.clone(), Number::after(self.state.head.last)));
+            return Some(LogRequest::EndsBefore(
+                self.state.head.home.color.clone(),
+                Number::after(self.state.head.last),
+            ));
         }
         let mut batch = Batch::new(&self.state, self.term);
         while let Some(body) = self.queue.pop_front_if(|_| batch.has_space()) {
@@ -264,15 +269,17 @@ impl<'a> Leader<'a> {
                 break;
             }
         }
-        Some(Question::Append(batch))
+        Some(LogRequest::Append(batch))
     }
 
-    /// The question has shown that it leads, and has appended these. Returns whether it still leads.
-    pub(super) fn proven(&mut self, now: Duration, records: impl Iterator<Item = (Number, Record, usize)>) -> bool {
-        self.proven = self.asked;
+    /// Handles a proof of leadership, and applies the records that its request appended. Returns whether this primary
+    /// still leads.
+    pub(super) fn on_proof(&mut self, now: Duration, records: impl Iterator<Item = (Number, Record, usize)>) -> bool {
+        self.last_proven = self.last_sent;
         let mut written = Keys::new();
         for (number, record, bytes) in records {
-            let (place, body) = (record.place, &record.body);
+            let place = record.place;
+            let body = &record.body;
             let (intent, commit) = match body {
                 Body::Intent(intent) => (Some(intent.exec), None),
                 Body::Commit(commit) if commit.expiry_mark().is_some() => {
@@ -291,13 +298,13 @@ impl<'a> Leader<'a> {
             }
             self.state.apply(number, record, bytes);
             match (intent, commit) {
-                (Some(exec), _) => self.intended(now, exec, place),
-                (_, Some(exec)) if self.intents.contains_key(&exec) => self.closed(exec),
-                (_, Some(exec)) => self.committed(exec, place),
+                (Some(exec), _) => self.on_intent_logged(now, exec, place),
+                (_, Some(exec)) if self.intents.contains_key(&exec) => self.on_intent_committed(exec),
+                (_, Some(exec)) => self.on_committed(exec, place),
                 (None, None) => {}
             }
         }
-        while let Some(due) = self.unproven.first_entry().filter(|due| *due.key() <= self.proven) {
+        while let Some(due) = self.unproven.first_entry().filter(|due| *due.key() <= self.last_proven) {
             due.remove().into_iter().for_each(|answer| self.release(answer));
         }
         if written.contains(CODE) {
@@ -324,23 +331,23 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// The next piece of background work, once the previous one has ended.
-    pub(super) fn upkeep(&mut self) -> Option<Upkeep> {
+    /// The next background task, once the previous one has ended.
+    pub(super) fn maintenance(&mut self) -> Option<Maintenance> {
         let head = &self.state.head;
         match self.checkpointing {
             Checkpointing::Committed => {
                 self.checkpointing = Checkpointing::Idle;
-                Some(Upkeep::Trim(head.home.clone(), head.former.clone()))
+                Some(Maintenance::Trim(head.home.clone(), head.former.clone()))
             }
             Checkpointing::Idle if head.log_bytes > self.config.checkpoint_bytes.max(self.state.data.bytes()) => {
                 self.checkpointing = Checkpointing::Begun;
-                Some(Upkeep::Checkpoint(Box::new(self.state.clone())))
+                Some(Maintenance::Checkpoint(Box::new(self.state.clone())))
             }
             Checkpointing::Idle | Checkpointing::Begun => None,
         }
     }
 
-    pub(super) fn upkeep_done(&mut self, written: Option<Checkpoint>) {
+    pub(super) fn on_maintenance_done(&mut self, written: Option<Checkpoint>) {
         self.queue.extend(written.map(Body::Checkpoint));
     }
 
@@ -353,11 +360,11 @@ impl<'a> Leader<'a> {
         }
     }
 
-    fn after_proof(&mut self, question: u64, answer: Unproven) {
-        if question <= self.proven {
+    fn after_proof(&mut self, request_number: u64, answer: Unproven) {
+        if request_number <= self.last_proven {
             self.release(answer);
         } else {
-            self.unproven.entry(question).or_default().push(answer);
+            self.unproven.entry(request_number).or_default().push(answer);
         }
     }
 
@@ -370,22 +377,22 @@ impl<'a> Leader<'a> {
                 self.outputs.push(Output::Send(connection, Answer::Welcome(self.state.lineage())));
             }
             Unproven::Verdict(read) if read.marks > self.expiry.committed_marks => {
-                self.after_proof(self.proven + 1, Unproven::Verdict(read));
+                self.after_proof(self.last_proven + 1, Unproven::Verdict(read));
             }
-            Unproven::Verdict(ReadVerdict { exec, asker, verdict, bytes, .. }) => {
-                self.unload(bytes);
-                self.answer(exec, Some(asker), verdict);
+            Unproven::Verdict(ReadVerdict { exec, requester, verdict, bytes, .. }) => {
+                self.release_load(bytes);
+                self.answer(exec, Some(requester), verdict);
             }
         }
     }
 
-    fn unload(&mut self, bytes: usize) {
+    fn release_load(&mut self, bytes: usize) {
         self.load.calls -= 1;
         self.load.bytes -= bytes;
     }
 
-    fn answer(&mut self, exec: Exec, asker: Option<Asker>, verdict: Verdict) {
-        if let Some(Asker { connection, copy }) = asker {
+    fn answer(&mut self, exec: Exec, requester: Option<Requester>, verdict: Verdict) {
+        if let Some(Requester { connection, copy }) = requester {
             let place = self.state.place();
             self.outputs.push(Output::Send(connection, Answer::Verdict { exec, copy, place, verdict }));
         }
@@ -395,21 +402,21 @@ impl<'a> Leader<'a> {
         self.outputs.push(Output::Notice(notice));
     }
 
-    /// A number that no other leader has either.
-    fn unique(&mut self) -> u128 {
-        self.count += 1;
-        self.term.0.wrapping_add(self.count)
+    /// An id that is unique among all leaders.
+    fn next_unique_id(&mut self) -> u128 {
+        self.generated_ids += 1;
+        self.term.0.wrapping_add(self.generated_ids)
     }
 
-    /// Queues a call of the leader's own, which is expected to write `keys`.
-    fn call_itself(&mut self, input: Input, keys: Keys) -> Exec {
-        let exec = Exec { place: self.state.place(), id: CallId(self.unique()) };
-        self.called(None, Call { exec, copy: 1, input, reads: Versions::new(), then: Then::Unknown(keys) });
+    /// Queues an internal call, which is expected to write `keys`.
+    fn submit_internal_call(&mut self, input: Input, keys: Keys) -> Exec {
+        let exec = Exec { place: self.state.place(), id: CallId(self.next_unique_id()) };
+        self.on_call(None, Call { exec, copy: 1, input, reads: Versions::new(), then: Then::Unknown(keys) });
         exec
     }
 
     fn start_run(&mut self, exec: Exec, input: Input, snapshot: Snapshot, is_finish: bool) -> RunId {
-        let id = RunId { exec, nth: self.unique() };
+        let id = RunId { exec, nth: self.next_unique_id() };
         self.outputs.push(Output::Run(Job { id, input, snapshot, is_finish }));
         id
     }

@@ -22,8 +22,8 @@ pub(super) struct Claim {
     /// Includes the keys of scans.
     pub(super) reads: Keys,
     pub(super) writes: Keys,
-    /// It may write any key.
-    pub(super) is_all: bool,
+    /// Whether the call may write any key.
+    pub(super) is_global: bool,
 }
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(super) struct Locks {
     /// The ranges of the calls that have not started yet.
     scans: BTreeMap<Ticket, Vec<Scan>>,
     /// The calls that claim all keys.
-    for_all: BTreeSet<Ticket>,
+    global_claims: BTreeSet<Ticket>,
     /// The calls that may be able to start.
     woken: BTreeSet<Ticket>,
     held: OrdSet<Key>,
@@ -61,8 +61,8 @@ fn overlaps(scans: &[Scan], writes: &Keys) -> bool {
 }
 
 impl Locks {
-    /// Puts a call at the end. Returns the holders that it waits for.
-    pub(super) fn join(&mut self, exec: Exec, claim: Claim) -> Vec<Exec> {
+    /// Appends a call to the queue. Returns the lock holders that it waits for.
+    pub(super) fn enqueue(&mut self, exec: Exec, claim: Claim) -> Vec<Exec> {
         planted_bug!(ReadThenWrite => let claim = Claim { writes: &claim.writes - &claim.reads, ..claim });
         let ticket = self.next;
         self.next += 1;
@@ -70,7 +70,7 @@ impl Locks {
         if !scans.is_empty() {
             self.scans.insert(ticket, scans);
         }
-        let blocking: Vec<&Ticket> = if claim.is_all {
+        let blocking: Vec<&Ticket> = if claim.is_global {
             self.entries.keys().collect()
         } else {
             self.queues_of(ticket, &claim).filter_map(|queue| queue.writers.first()).collect()
@@ -83,8 +83,8 @@ impl Locks {
         for key in &claim.writes {
             self.queues.entry(key.clone()).or_default().writers.insert(ticket);
         }
-        if claim.is_all {
-            self.for_all.insert(ticket);
+        if claim.is_global {
+            self.global_claims.insert(ticket);
         }
         self.tickets.insert(exec, ticket);
         self.entries.insert(ticket, Entry { exec, claim, is_started: false, waiters: Vec::new() });
@@ -92,14 +92,14 @@ impl Locks {
         holders
     }
 
-    /// Starts the first call that waits for nobody, and returns the keys that others hold at this moment.
+    /// Starts the first call that is not blocked, and returns the keys that others hold at this moment.
     pub(super) fn start_next(&mut self) -> Option<(Exec, OrdSet<Key>)> {
         loop {
             let ticket = self.woken.pop_first()?;
             if !self.entries.contains_key(&ticket) {
                 continue;
             }
-            // Each waits for the nearest one, so that a long queue is not searched whenever its first leaves.
+            // Each call waits for its nearest conflict, so that a long queue is not searched whenever its head leaves.
             if let Some(before) = self.nearest_conflict(ticket).and_then(|before| self.entries.get_mut(&before)) {
                 before.waiters.push(ticket);
                 continue;
@@ -109,7 +109,8 @@ impl Locks {
             entry.is_started = true;
             self.held.extend(entry.claim.writes.iter().cloned());
             self.woken.extend(entry.waiters.drain(..));
-            let (exec, reads) = (entry.exec, std::mem::take(&mut entry.claim.reads));
+            let exec = entry.exec;
+            let reads = std::mem::take(&mut entry.claim.reads);
             self.scans.remove(&ticket);
             self.dequeue(&reads, ticket, |queue| &mut queue.readers);
             return Some((exec, others));
@@ -117,7 +118,7 @@ impl Locks {
     }
 
     /// Removes a call from the queue.
-    pub(super) fn leave(&mut self, exec: Exec) {
+    pub(super) fn remove(&mut self, exec: Exec) {
         let Some(ticket) = self.tickets.remove(&exec) else { return };
         let Some(Entry { claim, is_started, waiters, .. }) = self.entries.remove(&ticket) else { return };
         self.dequeue(&claim.reads, ticket, |queue| &mut queue.readers);
@@ -125,7 +126,7 @@ impl Locks {
         for key in claim.writes.iter().filter(|_| is_started) {
             self.held.remove(key);
         }
-        self.for_all.remove(&ticket);
+        self.global_claims.remove(&ticket);
         self.scans.remove(&ticket);
         self.woken.extend(waiters);
     }
@@ -137,8 +138,8 @@ impl Locks {
             return false;
         };
         let mut queues = entry.claim.writes.iter().filter_map(|key| self.queues.get(key));
-        self.for_all.last() > Some(ticket)
-            || (entry.claim.is_all && self.entries.len() > 1)
+        self.global_claims.last() > Some(ticket)
+            || (entry.claim.is_global && self.entries.len() > 1)
             || queues.any(|queue| !queue.readers.is_empty() || queue.writers.len() > 1)
             || self.scans.values().any(|scans| overlaps(scans, &entry.claim.writes))
     }
@@ -152,12 +153,12 @@ impl Locks {
 
     fn nearest_conflict(&self, ticket: Ticket) -> Option<Ticket> {
         let claim = &self.entries.get(&ticket)?.claim;
-        if claim.is_all {
+        if claim.is_global {
             return self.entries.range(..ticket).next_back().map(|(before, _)| *before);
         }
         let writers = self.queues_of(ticket, claim).map(|queue| &queue.writers);
         let readers = claim.writes.iter().filter_map(|key| self.queues.get(key)).map(|queue| &queue.readers);
-        let all = writers.chain(readers).chain([&self.for_all]);
+        let all = writers.chain(readers).chain([&self.global_claims]);
         let nearest = all.filter_map(|tickets| tickets.range(..ticket).next_back()).max().copied();
         if claim.writes.is_empty() {
             return nearest;

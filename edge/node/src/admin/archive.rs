@@ -25,7 +25,7 @@ const LINE_BYTES: u64 = 8 << 20;
 struct Header {
     format: String,
     version: u64,
-    /// Only for people.
+    /// Informational; an import ignores it.
     #[serde(default)]
     domain: String,
 }

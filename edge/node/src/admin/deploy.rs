@@ -9,7 +9,7 @@ use flexlog_edge::system::{CODE, Code, SystemCall};
 
 use super::session::Session;
 use crate::edge::Primaries;
-use crate::net::{Ask, Deployed, FromPrimary, ToPrimary};
+use crate::net::{AdminRequest, Deployed, FromPrimary, ToPrimary};
 use crate::{Result, wasm};
 
 /// A module that has passed [`wasm::check`].
@@ -28,7 +28,7 @@ impl ModuleFile {
         Ok(Self { bytes, functions })
     }
 
-    /// Creates the domain if necessary. Returns a line that says what is live.
+    /// Creates the domain if necessary. Returns a line of output that names the live module.
     pub(crate) async fn deploy(
         &self,
         primaries: Primaries,
@@ -36,7 +36,7 @@ impl ModuleFile {
         fuel: u64,
         owner: Option<String>,
     ) -> Result<String> {
-        primaries.ask(&Ask::Create { domain: domain.to_owned(), owner }).await?;
+        primaries.admin_request(&AdminRequest::Create { domain: domain.to_owned(), owner }).await?;
         let session = Session::for_deployment(primaries, domain);
         for step in SystemCall::deployment(&self.bytes, fuel) {
             session.call(step.input()).await?;
@@ -51,7 +51,7 @@ pub(super) async fn history(primaries: &Primaries) -> Result<BTreeMap<String, Ve
     primaries.transport.request(&primaries.addresses, &ToPrimary::Deployments, accept).await
 }
 
-/// Returns a line that says what is live.
+/// Returns a line of output that names the live module.
 pub(super) async fn roll_back(primaries: Primaries, domain: &str, to: Option<String>) -> Result<String> {
     let session = Session::open(primaries.clone(), domain).await?;
     let live = session.call(SystemCall::Get(CODE.into()).input()).await;

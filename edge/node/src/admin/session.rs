@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::edge::{Link, Primaries};
-use crate::net::{Ask, Report, no_such_domain};
+use crate::net::{AdminRequest, Report, no_such_domain};
 
 /// A deployment waits for its compilation, and perhaps for others before it. The primary bounds each of them.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -29,7 +29,7 @@ impl Drop for Session {
 impl Session {
     /// Fails if the domain does not exist.
     pub(super) async fn open(primaries: Primaries, domain: &str) -> Result<Self> {
-        find(primaries.ask(&Ask::Report).await?, domain)?;
+        find(primaries.admin_request(&AdminRequest::Report).await?, domain)?;
         Ok(Self::start(primaries, domain, Config::default().call_timeout))
     }
 
@@ -54,7 +54,9 @@ impl Session {
             _ if self.link.is_deleted() => no_such_domain(&self.domain),
             End::Busy => "the primary is busy, and nothing was written: try again".to_owned(),
             End::NoLeader => self.why_no_leader(),
-            End::Unknown => "the primary has not answered, and it may have been done: do it again".to_owned(),
+            End::Unknown => {
+                "the primary has not answered, and the command may have taken effect: run it again".to_owned()
+            }
         };
         Err(format!("{}: {why}", self.domain))
     }
@@ -72,7 +74,7 @@ impl Session {
     }
 
     fn why_no_leader(&self) -> String {
-        self.link.trouble().unwrap_or_else(|| "no primary leads it: see `flexlog-edge status`".to_owned())
+        self.link.last_error().unwrap_or_else(|| "no primary leads it: see `flexlog-edge status`".to_owned())
     }
 
     /// Completes once there has been no leader for as long as an ordinary call may take.

@@ -6,11 +6,11 @@ use serde_json::json;
 use super::archive::millis;
 use super::{deploy, timestamp};
 use crate::edge::Primaries;
-use crate::net::{Ask, Deployed, DomainReport};
+use crate::net::{AdminRequest, Deployed, DomainReport};
 use crate::{Result, say};
 
 pub(super) async fn print(primaries: &Primaries, as_json: bool) -> Result {
-    let domains = primaries.ask(&Ask::Report).await?.domains;
+    let domains = primaries.admin_request(&AdminRequest::Report).await?.domains;
     // An older primary keeps no history.
     let history = deploy::history(primaries).await.ok();
     for domain in &domains {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::archive::{Item, Reader, Writer};
 use super::session::Session;
 use crate::edge::Primaries;
-use crate::net::{Ask, ExportPart, Frame, FromPrimary, Selection, ToPrimary, entry_bytes, explain_refusal};
+use crate::net::{AdminRequest, ExportPart, Frame, FromPrimary, Selection, ToPrimary, entry_bytes, explain_refusal};
 use crate::{Result, wasm};
 
 /// The time for finding a leader, and for each of its messages. The first waits for the calls in flight.
@@ -184,7 +184,7 @@ pub(super) async fn import(
         parts = SystemCall::deployment(module, *fuel);
         parts.retain(|step| matches!(step, SystemCall::Part { .. }));
     }
-    primaries.ask(&Ask::Create { domain: domain.to_owned(), owner }).await?;
+    primaries.admin_request(&AdminRequest::Create { domain: domain.to_owned(), owner }).await?;
     let session = Session::for_deployment(primaries, domain);
     if *session.call(AdminCall::BeginImport(export.id()).input()).await? == *b"done" {
         return Ok(format!("{domain} has imported this export already, and is unchanged"));

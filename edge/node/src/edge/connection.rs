@@ -6,12 +6,12 @@ use flexlog_edge::message::Answer;
 use flexlog_protocol::net::Receiver;
 
 use super::Link;
-use crate::net::{Ask, Frame, FromPrimary, Report, ToPrimary, Transport};
+use crate::net::{AdminRequest, Frame, FromPrimary, Report, ToPrimary, Transport};
 use crate::outbox::{Outbox, outbox};
 
 /// A leader sends a heartbeat every 300 ms. After this long without a byte the edge looks for another.
-const SILENCE: Duration = Duration::from_millis(1500);
-const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// The primaries, and how to reach them.
 #[derive(Clone)]
@@ -23,12 +23,12 @@ pub(crate) struct Primaries {
 }
 
 impl Primaries {
-    pub(crate) async fn ask(&self, ask: &Ask) -> Result<Report, String> {
-        self.transport.ask(&self.addresses, ask).await
+    pub(crate) async fn admin_request(&self, admin_request: &AdminRequest) -> Result<Report, String> {
+        self.transport.admin_request(&self.addresses, admin_request).await
     }
 }
 
-/// Why a connection has ended.
+/// The reason why a connection has ended.
 enum Ended {
     /// The primary does not lead, and may name the one that does.
     Redirected(Option<String>),
@@ -43,7 +43,7 @@ enum Ended {
 
 /// Reconnects until the link is closed or the domain is deleted.
 pub(super) async fn maintain(link: &Link, primaries: &Primaries) {
-    // The others still name a leader that has just fallen silent, and each attempt would cost a timeout.
+    // Standbys still redirect to a leader that has just stopped responding, and each attempt would cost a timeout.
     let mut lost = None;
     let mut unreachable_in_a_row = 0;
     for listed in primaries.addresses.iter().cycle() {
@@ -76,7 +76,7 @@ pub(super) async fn maintain(link: &Link, primaries: &Primaries) {
                 Ended::Closed => return link.stop(),
             }
         }
-        tokio::time::sleep(RECONNECT_PAUSE).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -116,7 +116,7 @@ async fn receive(receiver: &mut dyn Receiver<Frame<FromPrimary>>, answers: Outbo
     let mut frames = Vec::new();
     loop {
         let before = receiver.received_bytes();
-        match tokio::time::timeout(SILENCE, receiver.recv(&mut frames)).await {
+        match tokio::time::timeout(HEARTBEAT_TIMEOUT, receiver.recv(&mut frames)).await {
             Ok(Ok(true)) => {}
             Ok(Ok(false)) => return Ended::Lost(format!("the primary at {address} has closed the connection")),
             Ok(Err(error)) => return Ended::Lost(error.to_string()),

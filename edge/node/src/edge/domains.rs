@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Link, Node, Primaries};
-use crate::net::Ask;
+use crate::net::AdminRequest;
 use crate::wasm::Functions;
 
 /// A readiness check reuses an answer of the primaries for this long.
@@ -61,7 +61,8 @@ impl Domains {
         let Node { options, engine, metrics, .. } = &*self.node;
         let functions = Functions::new(domain, engine.clone(), &options.runs, metrics.clone());
         let link = Link::for_edge(domain, self.primaries.clone(), functions, metrics.clone());
-        let (domains, watched) = (self.clone(), link.clone());
+        let domains = self.clone();
+        let watched = link.clone();
         tokio::spawn(async move {
             watched.deleted().await;
             domains.forget(&watched);
@@ -93,7 +94,7 @@ impl Domains {
             and see `flexlog-edge status`";
         let mut links: Vec<_> = self.links.lock().values().cloned().collect();
         // A new link's first attempt to connect is not a failure.
-        links.retain(|link| link.is_connected() || link.trouble().is_some());
+        links.retain(|link| link.is_connected() || link.last_error().is_some());
         if links.iter().any(|link| link.is_connected()) {
             return None;
         }
@@ -116,7 +117,7 @@ impl Domains {
     }
 
     /// Updates the names, unless a report was requested within `max_age`. All callers that wait here share the next
-    /// request, so that invented names cannot flood a primary.
+    /// request, so that requests for unknown names cannot flood a primary.
     async fn refresh(&self, max_age: Duration) -> Result<(), String> {
         let called = Instant::now();
         let mut last = self.last_refresh.lock().await;
@@ -124,7 +125,7 @@ impl Domains {
             return outcome.clone();
         }
         let requested = Instant::now();
-        let outcome = self.primaries.ask(&Ask::Report).await.map(|report| {
+        let outcome = self.primaries.admin_request(&AdminRequest::Report).await.map(|report| {
             *self.names.lock() = report.domains.into_iter().map(|domain| domain.name).collect();
         });
         if let Err(why) = &outcome

@@ -130,7 +130,8 @@ impl Frontend {
                 ("unknown", Err(Reply::error(504, why)))
             }
         };
-        let (metrics, function) = (&self.node.metrics, link.label(function));
+        let metrics = &self.node.metrics;
+        let function = link.label(function);
         metrics.calls.with_label_values(&[domain.as_str(), function, end]).inc();
         metrics.call_seconds.with_label_values(&[domain.as_str(), function]).observe(started.elapsed().as_secs_f64());
         answer

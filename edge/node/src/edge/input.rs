@@ -33,7 +33,7 @@ fn decode_parameter(text: &str) -> String {
     percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
-/// The time and the seed are drawn here, once, so that every run has the same.
+/// The time and the seed are chosen here, once, so that every run sees the same values.
 pub(super) fn input(head: &Parts, client: SocketAddr, target: &Target<'_>, body: &[u8]) -> Result<Input, Reply> {
     let args = target.args.iter().map(|arg| decode(arg)).collect::<Result<Vec<_>, _>>()?;
     let idempotency_key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);

@@ -38,7 +38,7 @@ pub(crate) struct Link {
     inner: Mutex<Inner>,
 }
 
-/// What an edge needs to run calls itself.
+/// The resources with which an edge runs calls itself.
 struct Local {
     functions: Arc<Functions>,
     metrics: Arc<Metrics>,
@@ -61,8 +61,8 @@ struct Inner {
     outbox: Option<Outbox<ToPrimary>>,
     /// The primary of the current or last connection.
     address: String,
-    /// Why there is no leader.
-    trouble: Option<String>,
+    /// The reason why there is no leader.
+    last_error: Option<String>,
     /// Whether one of the listed primaries accepted its last connection, as leader or not.
     reaches_primary: bool,
 }
@@ -97,7 +97,7 @@ impl Link {
             callers: BTreeMap::new(),
             outbox: None,
             address: String::new(),
-            trouble: None,
+            last_error: None,
             reaches_primary: false,
         };
         let link = Arc::new(Self {
@@ -130,7 +130,7 @@ impl Link {
             biased;
             () = self.reaches(Phase::Stopped) => {}
             _ = self.supervisor.keep_running(connect, disconnect) => {}
-            _ = self.supervisor.keep_running(|| self.keep_time(), || {}) => {}
+            _ = self.supervisor.keep_running(|| self.run_ticker(), || {}) => {}
         }
         self.reset(&mut self.inner.lock());
     }
@@ -190,8 +190,8 @@ impl Link {
         inner.edge.is_connected().then(|| inner.address.clone())
     }
 
-    pub(crate) fn trouble(&self) -> Option<String> {
-        self.inner.lock().trouble.clone()
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.inner.lock().last_error.clone()
     }
 
     pub(super) fn reaches_primary(&self) -> bool {
@@ -216,7 +216,8 @@ impl Link {
     /// Calls a function of the domain's module. The call continues if this future is dropped.
     pub(super) async fn call(self: &Arc<Self>, input: Input) -> End {
         let Some(Local { functions, .. }) = &self.local else { return self.call_primary(input).await };
-        let (id, cancel) = (CallId(rand::random()), Cancel::default());
+        let id = CallId(rand::random());
+        let cancel = Cancel::default();
         let (has_begun, answer) = self.begin(id, &input, Some(cancel.clone()));
         let function = input.function.clone();
         if has_begun {
@@ -233,7 +234,7 @@ impl Link {
         end
     }
 
-    /// Has the primary run a call.
+    /// Sends a call to the primary, without a run at the edge.
     pub(crate) async fn call_primary(&self, input: Input) -> End {
         let id = CallId(rand::random());
         let (_, answer) = self.begin(id, &input, None);
@@ -273,7 +274,8 @@ impl Link {
             return;
         }
         let Ok(fetching) = self.fetching.clone().try_lock_owned() else { return };
-        let (link, modules) = (self.clone(), functions.modules.clone());
+        let link = self.clone();
+        let modules = functions.modules.clone();
         tokio::spawn(async move {
             let requests = code.parts().map(|key| link.call_primary(SystemCall::Get(key).input()));
             let ends = futures::future::join_all(requests).await;
@@ -295,11 +297,11 @@ impl Link {
         if let Some(local) = &self.local
             && answers.iter().any(|answer| matches!(answer, Answer::Differs(_)))
         {
-            local.functions.differs(None);
+            local.functions.report_mismatch(None);
         }
         self.with(|inner| {
             answers.into_iter().for_each(|answer| inner.edge.received(answer));
-            if inner.edge.is_connected() && inner.trouble.take().is_some() && self.local.is_some() {
+            if inner.edge.is_connected() && inner.last_error.take().is_some() && self.local.is_some() {
                 tracing::info!(domain = self.domain, "connected to a leader");
             }
         });
@@ -309,14 +311,14 @@ impl Link {
         self.with(|inner| {
             inner.edge.disconnected();
             inner.outbox = None;
-            if inner.trouble.is_none() && self.local.is_some() {
+            if inner.last_error.is_none() && self.local.is_some() {
                 tracing::warn!(domain = self.domain, "no leader: {why}");
             }
-            inner.trouble = Some(why);
+            inner.last_error = Some(why);
         });
     }
 
-    async fn keep_time(&self) {
+    async fn run_ticker(&self) {
         loop {
             tokio::time::sleep(TICK).await;
             let (is_connected, bytes) = self.with(|Inner { edge, .. }| {
@@ -335,7 +337,7 @@ impl Link {
         let inner = &mut *self.inner.lock();
         let result = self.supervisor.catch(|| {
             let result = step(inner);
-            self.carry_out(inner);
+            self.handle_outputs(inner);
             result
         });
         result.unwrap_or_else(|| {
@@ -345,7 +347,7 @@ impl Link {
         })
     }
 
-    fn carry_out(&self, inner: &mut Inner) {
+    fn handle_outputs(&self, inner: &mut Inner) {
         for output in inner.edge.outputs() {
             match output {
                 Output::Send(request) => {

@@ -30,7 +30,7 @@ pub(super) struct RouteArgs {
 
 #[derive(Clone)]
 struct Route {
-    /// As written, for messages.
+    /// The pattern as it was written, for messages.
     pattern: String,
     /// In lower case: a name, `*.` and a name, or empty for any host.
     host: String,
@@ -112,7 +112,7 @@ fn read(file: &Path) -> Result<Vec<Route>, String> {
     routes.map(|(number, line)| Route::parse(line).map_err(|why| format!("{name}, line {number}: {why}"))).collect()
 }
 
-/// What a request calls.
+/// The function that a request calls, and its arguments.
 pub(super) struct Target<'a> {
     pub(super) domain: String,
     pub(super) function: String,

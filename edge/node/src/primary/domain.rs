@@ -18,15 +18,15 @@ use super::peer::Peer;
 use super::registry::Registry;
 use super::{Node, host, poll_until};
 use crate::metrics::Metrics;
-use crate::net::{Accepted, Deployed, DomainReport, Frame, FromPrimary, ToPrimary};
+use crate::net::{AcceptedConnection, Deployed, DomainReport, Frame, FromPrimary, ToPrimary};
 use crate::outbox::{self, Drain};
 use crate::panics::{self, Supervisor};
 use crate::wasm::{Cancel, Compilation, Functions, Task};
 
-/// The events that may wait for the protocol. Beyond that, connections are not read.
-const EVENTS: usize = 256;
+/// The capacity of the protocol's event queue. Beyond that, connections are not read.
+const EVENT_QUEUE_CAPACITY: usize = 256;
 /// A recurring error is logged once per this interval, and is reported as a problem for a little longer.
-const TROUBLE_INTERVAL: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a warning waits for the log to say whether its domain was deleted.
 const DELETION_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest that a call can take.
@@ -54,7 +54,7 @@ struct Shared {
     last_connection: u64,
     runs: BTreeMap<RunId, Cancel>,
     status: Option<Status>,
-    trouble: Option<(Instant, String)>,
+    last_error: Option<(Instant, String)>,
 }
 
 impl Shared {
@@ -84,7 +84,7 @@ impl Domain {
         name: &str,
         first_home: Home,
     ) -> Result<Arc<Self>, String> {
-        let (events, receiver) = mpsc::channel(EVENTS);
+        let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let domain = Arc::new(Self {
             name: name.to_owned(),
             node: node.clone(),
@@ -96,14 +96,15 @@ impl Domain {
             catalog: Mutex::default(),
             shared: Mutex::default(),
         });
-        let (runtime, own) = (tokio::runtime::Handle::current(), domain.clone());
+        let runtime = tokio::runtime::Handle::current();
+        let own = domain.clone();
         let thread = std::thread::Builder::new().name("domain".to_owned());
         let spawned = thread.spawn(move || runtime.block_on(host::run(own, first_home, receiver)));
         spawned.map_err(|error| format!("cannot start a thread for '{name}': {error}. Raise the limit on threads"))?;
         Ok(domain)
     }
 
-    /// Ends its thread and its connections.
+    /// Ends the domain's thread and its connections.
     pub(super) fn mark_deleted(&self) {
         self.deletion.notify_one();
     }
@@ -122,9 +123,9 @@ impl Domain {
     }
 
     fn problem(&self) -> Option<String> {
-        let trouble = self.shared.lock().trouble.clone();
-        if let Some((_, what)) = trouble.filter(|(since, _)| since.elapsed() < TROUBLE_INTERVAL * 3 / 2) {
-            return Some(what);
+        let last_error = self.shared.lock().last_error.clone();
+        if let Some((_, message)) = last_error.filter(|(since, _)| since.elapsed() < WARNING_INTERVAL * 3 / 2) {
+            return Some(message);
         }
         if self.catalog.lock().is_importing {
             return Some("an import is not finished: if it has stopped, run `flexlog-edge import` again".to_owned());
@@ -141,7 +142,7 @@ impl Domain {
         self.functions.modules.peek(&live)
     }
 
-    /// Whether waiting longer would not help its first call.
+    /// Whether the domain is loaded and its module compiled, or it has a problem that waiting would not solve.
     pub(super) fn is_prepared(&self) -> bool {
         let is_loaded = self.shared.lock().status.is_some();
         let is_compiled = self.live_module().is_none_or(|module| module.result().is_some());
@@ -209,12 +210,12 @@ impl Domain {
     }
 
     /// Serves an edge or a command until one side ends the connection, and returns the last message for it.
-    pub(super) async fn serve(&self, connection: &mut Accepted) -> FromPrimary {
+    pub(super) async fn serve(&self, connection: &mut AcceptedConnection) -> FromPrimary {
         self.supervisor.catch_async(self.exchange(connection)).await;
         self.redirect()
     }
 
-    async fn exchange(&self, connection: &mut Accepted) {
+    async fn exchange(&self, connection: &mut AcceptedConnection) {
         let Some(mut peer) = self.register() else { return };
         let id = peer.id;
         let receive = async {
@@ -280,8 +281,8 @@ impl Domain {
         _ = self.events.send(Event::Request(id, request)).await;
     }
 
-    /// Dates a system call, and holds back a deployment until its module is compiled. The protocol has not seen the
-    /// call yet, so it delays no other.
+    /// Timestamps a system call, and holds back a deployment until its module is compiled. The protocol has not seen
+    /// the call yet, so it delays no other.
     async fn prepare_system_call(&self, input: &mut Input) -> Result<(), Verdict> {
         let compilation = catalog::deployed_by(input).and_then(|code| {
             let catalog = self.catalog.lock();
@@ -323,7 +324,7 @@ impl Domain {
 
     /// Ends all connections and runs, and forgets the status.
     pub(super) fn reset(self: &Arc<Self>) {
-        self.carry_out(Output::Deposed);
+        self.handle_output(Output::Deposed);
         self.shared.lock().status = None;
         *self.catalog.lock() = Catalog::default();
         self.node.metrics.leading.with_label_values(&[&self.name]).set(0);
@@ -331,11 +332,11 @@ impl Domain {
 
     pub(super) fn reset_after_panic(self: &Arc<Self>) {
         self.reset();
-        let what = "it was restarted after a panic: see the primary's log, and report this bug";
-        self.shared.lock().trouble = Some((Instant::now(), what.to_owned()));
+        let message = "it was restarted after a panic: see the primary's log, and report this bug";
+        self.shared.lock().last_error = Some((Instant::now(), message.to_owned()));
     }
 
-    pub(super) fn carry_out(self: &Arc<Self>, output: Output) {
+    pub(super) fn handle_output(self: &Arc<Self>, output: Output) {
         let metrics = &self.node.metrics;
         let mut shared = self.shared.lock();
         match output {
@@ -357,14 +358,14 @@ impl Domain {
                 self.record_status(shared.is_leading(), &status);
                 shared.status = Some(status);
             }
-            Output::Notice(Notice::Trouble(what)) => {
+            Output::Notice(Notice::Trouble(message)) => {
                 metrics.event(&self.name, "trouble");
-                if shared.trouble.as_ref().is_none_or(|(since, _)| since.elapsed() >= TROUBLE_INTERVAL) {
-                    tokio::spawn(self.clone().warn_unless_deleted(what.clone()));
-                    shared.trouble = Some((Instant::now(), what));
+                if shared.last_error.as_ref().is_none_or(|(since, _)| since.elapsed() >= WARNING_INTERVAL) {
+                    tokio::spawn(self.clone().warn_unless_deleted(message.clone()));
+                    shared.last_error = Some((Instant::now(), message));
                 }
             }
-            Output::Notice(Notice::Differs(_)) => self.functions.differs(None),
+            Output::Notice(Notice::Differs(_)) => self.functions.report_mismatch(None),
             Output::Notice(Notice::Done) => metrics.event(&self.name, "intent_done"),
             Output::Notice(Notice::Finished) => metrics.event(&self.name, "intent_finished"),
             Output::Notice(Notice::Again) => metrics.event(&self.name, "rejoined"),
@@ -390,7 +391,8 @@ impl Domain {
             }
         }
         let cancel = shared.runs.entry(id).or_default().clone();
-        let (domain, function) = (self.clone(), input.function.clone());
+        let domain = self.clone();
+        let function = input.function.clone();
         let task = Task { input, data: Some(snapshot.data.clone()), source: Box::new(snapshot), is_finish, cancel };
         self.functions.spawn(task, move |outcome, lines| {
             if domain.shared.lock().runs.remove(&id).is_some() && outcome.reply().is_some() {

@@ -6,7 +6,7 @@ use flexlog_edge::admin::{self, Entry};
 use flexlog_edge::system::Code;
 
 use super::domain::Domain;
-use crate::net::{Accepted, ExportPart, Frame, FromPrimary, Selection, entry_bytes};
+use crate::net::{AcceptedConnection, ExportPart, Frame, FromPrimary, Selection, entry_bytes};
 
 const PART_BYTES: usize = 512 << 10;
 /// A command that reads nothing for this long loses its snapshot, which may hold as much memory as the domain.
@@ -16,10 +16,10 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) async fn send(
     domain: &Domain,
     selection: Selection,
-    connection: &mut Accepted,
+    connection: &mut AcceptedConnection,
 ) -> Result<FromPrimary, String> {
     let Ok(_permit) = domain.node.exports.try_acquire() else {
-        return Err(format!("{} exports are running: try again when one has ended", super::EXPORTS));
+        return Err(format!("{} exports are running: try again when one has ended", super::MAX_EXPORTS));
     };
     let Some(data) = domain.snapshot().await else { return Ok(domain.redirect()) };
     if selection == Selection::Everything {
@@ -48,7 +48,7 @@ pub(super) async fn send(
     Ok(FromPrimary::Export(ExportPart::End))
 }
 
-async fn send_part(connection: &mut Accepted, part: ExportPart) -> Result<(), String> {
+async fn send_part(connection: &mut AcceptedConnection, part: ExportPart) -> Result<(), String> {
     let mut frames = vec![Frame(FromPrimary::Export(part))];
     match tokio::time::timeout(SEND_TIMEOUT, connection.sender.send(&mut frames)).await {
         Ok(sent) => sent.map_err(|error| error.to_string()),

@@ -95,7 +95,7 @@ impl Host for DomainHost {
     }
 
     fn emit(&self, output: Output) {
-        self.domain.carry_out(output);
+        self.domain.handle_output(output);
     }
 
     fn observe(&self, data: &Data) {

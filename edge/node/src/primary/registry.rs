@@ -19,8 +19,8 @@ use crate::net::{Report, no_such_domain};
 use crate::panics::Supervisor;
 
 const COLOR: &str = "edge.domains";
-/// Each takes a thread on every primary.
-const DOMAINS: usize = 256;
+/// The maximum number of domains. Each takes a thread on every primary.
+const MAX_DOMAINS: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The length of the random part of a home's color.
@@ -195,9 +195,10 @@ impl Registry {
         if domains.iter().any(|domain| domain.name == name) {
             return Ok(());
         }
-        if domains.len() >= DOMAINS {
+        if domains.len() >= MAX_DOMAINS {
             return Err(format!(
-                "a log has at most {DOMAINS} domains: remove one with `flexlog-edge delete-domain`, or use another log"
+                "a log has at most {MAX_DOMAINS} domains: remove one with `flexlog-edge delete-domain`, or use \
+                 another log"
             ));
         }
         let home = self.new_home(name, self.node.options.site.clone(), owner).await?;
@@ -209,13 +210,13 @@ impl Registry {
         let domain = self.domains.lock().get(name).cloned().ok_or_else(|| no_such_domain(name))?;
         // The listing also finds the homes of moves that failed. It cannot have those of a later domain of this name,
         // since the append would then fail.
-        let mut own = self.list_homes(name).await?;
-        own.extend(domain.report().status.map(|status| status.home.color));
-        if own.is_empty() {
+        let mut homes = self.list_homes(name).await?;
+        homes.extend(domain.report().status.map(|status| status.home.color));
+        if homes.is_empty() {
             // Its colors were deleted by hand, and the batch needs a record.
-            own.insert(format!("edge.{name}.{:0SUFFIX_DIGITS$}", 0));
+            homes.insert(format!("edge.{name}.{:0SUFFIX_DIGITS$}", 0));
         }
-        if !self.retire(name, own, tag, last).await? {
+        if !self.retire(name, homes, tag, last).await? {
             return Err(format!("'{name}' was created or deleted meanwhile: see `flexlog-edge status`"));
         }
         let retired = self.retire_late_homes(name).await;
@@ -240,8 +241,8 @@ impl Registry {
         Ok(listed.iter().filter_map(|color| home_color(name, &color.name)).collect())
     }
 
-    /// Appends a deletion record for each home, and deletes their colors. Returns `false`, and does nothing, if the name
-    /// has a later record than `last`.
+    /// Appends a deletion record for each home, and deletes their colors. Returns `false`, and does nothing, if the
+    /// name has a later record than `last`.
     async fn retire(
         &self,
         name: &str,

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::export;
 use super::registry::Registry;
-use crate::net::{Accepted, Ask, Frame, FromPrimary, Incoming, ToPrimary, UNREADABLE, no_such_domain};
+use crate::net::{
+    AcceptedConnection, AdminRequest, Frame, FromPrimary, Incoming, ToPrimary, UNREADABLE, no_such_domain,
+};
 
 /// The time for a connection's first message, and for its last.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -12,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
-    let mut connection: Accepted = match incoming.greet().await {
+    let mut connection: AcceptedConnection = match incoming.handshake().await {
         Ok(connection) => connection,
         Err(error) => return tracing::debug!("{error}"),
     };
@@ -35,7 +37,11 @@ pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
 }
 
 /// Returns the connection's last messages.
-async fn respond(registry: &Registry, first: ToPrimary, connection: &mut Accepted) -> Result<Vec<FromPrimary>, String> {
+async fn respond(
+    registry: &Registry,
+    first: ToPrimary,
+    connection: &mut AcceptedConnection,
+) -> Result<Vec<FromPrimary>, String> {
     let last = match first {
         ToPrimary::Open(name) => {
             if let Some(domain) = registry.find(&name).await? {
@@ -47,12 +53,12 @@ async fn respond(registry: &Registry, first: ToPrimary, connection: &mut Accepte
             }
             return Ok(vec![FromPrimary::Report(registry.report()), FromPrimary::Refused(no_such_domain(&name))]);
         }
-        ToPrimary::Ask(ask) => {
-            match ask {
-                Ask::Report => _ = tokio::time::timeout(REFRESH_TIMEOUT, registry.refresh()).await,
-                Ask::Create { domain, owner } => registry.create(&domain, owner).await?,
-                Ask::Move { domain, site, owner } => registry.relocate(&domain, site, owner).await?,
-                Ask::Delete { domain } => registry.delete(&domain).await?,
+        ToPrimary::AdminRequest(admin_request) => {
+            match admin_request {
+                AdminRequest::Report => _ = tokio::time::timeout(REFRESH_TIMEOUT, registry.refresh()).await,
+                AdminRequest::Create { domain, owner } => registry.create(&domain, owner).await?,
+                AdminRequest::Move { domain, site, owner } => registry.relocate(&domain, site, owner).await?,
+                AdminRequest::Delete { domain } => registry.delete(&domain).await?,
             }
             FromPrimary::Report(registry.report())
         }

@@ -90,7 +90,8 @@ impl Compiler {
     ) -> Result<wasmtime::Module, String> {
         let is_shared = Arc::strong_count(self) > 1;
         let _permit = self.children.acquire().await;
-        let (source, limits) = (blake3::hash(&module), self.limits);
+        let source = blake3::hash(&module);
+        let limits = self.limits;
         let latest = self.latest.lock().clone().filter(|latest| latest.source == source && latest.layout == layout);
         let artifact = match latest {
             Some(artifact) => artifact,

@@ -25,7 +25,7 @@ pub(super) const BUILD_ADVICE: &str = "build it with `cargo build --release --ta
 /// The address space that the pool must leave for the rest of the process.
 const SPARE_ADDRESS_BYTES: u64 = 1 << 30;
 
-/// How accesses outside a run's memory are caught. Results and fuel are the same in both.
+/// The memory layout, which decides how out-of-bounds accesses are caught. Results and fuel do not depend on it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Layout {
     /// Each run reserves every address that it can form, so accesses need no check.
@@ -43,7 +43,7 @@ impl Layout {
         }
     }
 
-    /// The address space that so many runs and their threads need.
+    /// The address space that this many runs and their threads need.
     fn address_bytes(self, runs: usize) -> u64 {
         let (memory, guard) = self.reservation();
         runs as u64 * (memory + guard + THREAD_STACK_BYTES as u64) + SPARE_ADDRESS_BYTES

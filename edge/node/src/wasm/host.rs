@@ -11,7 +11,7 @@ use wasmtime::{Caller, Extern, ExternType, InstancePre, Linker, ResourceLimiter,
 use super::engine::{EXPORT, MEMORY_BYTES, Module, TABLE_ELEMENTS, one_line};
 use super::{Cancel, abi};
 
-/// The most that a run may log.
+/// The limits on a run's log output.
 const LOG_BYTES: usize = 16 << 10;
 const LOG_LINES: usize = 100;
 /// The start of the line that a Rust module logs when it panics, and how much of that line is retained.
@@ -49,7 +49,7 @@ pub(super) struct Context {
     /// The bytes that `take` copies.
     found: Value,
     reply: Option<Reply>,
-    /// Why an import or a limit has ended the run.
+    /// The reason, if an import or a limit has ended the run.
     stop: Option<Stop>,
     lines: Vec<String>,
     logged: usize,
@@ -124,7 +124,7 @@ fn import<T>(
     work(memory, context).map_err(|stop| context.stop(stop))
 }
 
-type Of<'a> = Caller<'a, Context>;
+type HostCaller<'a> = Caller<'a, Context>;
 
 pub(super) fn linker(engine: &wasmtime::Engine, allow_pause: bool) -> wasmtime::Result<Linker<Context>> {
     let mut linker = Linker::new(engine);
@@ -142,10 +142,10 @@ pub(super) fn linker(engine: &wasmtime::Engine, allow_pause: bool) -> wasmtime::
 
 /// The imports for the request, the reply and the log.
 fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
-    linker.func_wrap("edge1", "input", |mut caller: Of<'_>| {
+    linker.func_wrap("edge1", "input", |mut caller: HostCaller<'_>| {
         import(&mut caller, 0, |_, context| Ok(context.find(Some(context.input.clone()))))
     })?;
-    linker.func_wrap("edge1", "target", |mut caller: Of<'_>| {
+    linker.func_wrap("edge1", "target", |mut caller: HostCaller<'_>| {
         let length = caller.data().origin.as_ref().map_or(0, |origin| origin.len());
         import(&mut caller, length as u64, |_, context| {
             let unknown =
@@ -154,19 +154,19 @@ fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
             Ok(context.find(Some(target)))
         })
     })?;
-    linker.func_wrap("edge1", "client", |mut caller: Of<'_>| {
+    linker.func_wrap("edge1", "client", |mut caller: HostCaller<'_>| {
         import(&mut caller, 0, |_, context| {
             let client = context.origin()?.client.map(|client| client.as_bytes().into());
             Ok(context.find(client))
         })
     })?;
-    linker.func_wrap("edge1", "take", |mut caller: Of<'_>, at: u32| {
+    linker.func_wrap("edge1", "take", |mut caller: HostCaller<'_>, at: u32| {
         let length = caller.data().found.len();
         import(&mut caller, length as u64, |memory, context| {
             span(memory, at, length).map(|span| span.copy_from_slice(&context.found))
         })
     })?;
-    linker.func_wrap("edge1", "reply", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "reply", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| {
             if length as usize > 2 * REPLY_BYTES {
                 return Err(Stop::trap(format_args!("replied with more than {REPLY_BYTES} bytes: reply in pages")));
@@ -177,7 +177,7 @@ fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
             Ok(())
         })
     })?;
-    linker.func_wrap("edge1", "log", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "log", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| {
             span(memory, at, length as usize).map(|line| context.log(line))
         })
@@ -187,13 +187,13 @@ fn link_call(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
 
 /// The imports for keys and their values.
 fn link_values(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
-    linker.func_wrap("edge1", "get", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "get", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| {
             let value = context.run.get(&key(memory, at, length)?)?;
             Ok(context.find(value))
         })
     })?;
-    linker.func_wrap("edge1", "list", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "list", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         let found = import(&mut caller, LIST_FUEL + u64::from(length), |memory, context| {
             let listing = abi::listing(span(memory, at, length as usize)?);
             let page = context.run.list(&listing.ok_or_else(|| Stop::trap("gave list a malformed listing"))?)?;
@@ -202,7 +202,7 @@ fn link_values(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
         // The page's size is known only now, and it was copied several times.
         import(&mut caller, 4 * u64::from(found.unsigned_abs()), |_, _| Ok(found))
     })?;
-    linker.func_wrap("edge1", "will_write", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "will_write", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| {
             let list = &*span(memory, at, length as usize)?;
             let keys = Some(list).filter(|list| list.len() <= 4 * KEYS * KEY_BYTES);
@@ -210,13 +210,17 @@ fn link_values(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
             context.run.will_write(keys.ok_or_else(|| Stop::trap("gave will_write too many keys, or no list"))?)
         })
     })?;
-    linker.func_wrap("edge1", "put", |mut caller: Of<'_>, key_at: u32, key_length: u32, at: u32, length: u32| {
-        import(&mut caller, u64::from(key_length) + u64::from(length), |memory, context| {
-            let value = Value::from(&*span(memory, at, length as usize)?);
-            context.run.put(&key(memory, key_at, key_length)?, Some(value))
-        })
-    })?;
-    let put_for = |mut caller: Of<'_>, key_at: u32, key_length: u32, at: u32, length: u32, millis: u64| {
+    linker.func_wrap(
+        "edge1",
+        "put",
+        |mut caller: HostCaller<'_>, key_at: u32, key_length: u32, at: u32, length: u32| {
+            import(&mut caller, u64::from(key_length) + u64::from(length), |memory, context| {
+                let value = Value::from(&*span(memory, at, length as usize)?);
+                context.run.put(&key(memory, key_at, key_length)?, Some(value))
+            })
+        },
+    )?;
+    let put_for = |mut caller: HostCaller<'_>, key_at: u32, key_length: u32, at: u32, length: u32, millis: u64| {
         import(&mut caller, u64::from(key_length) + u64::from(length), |memory, context| {
             let value = Value::from(&*span(memory, at, length as usize)?);
             let expires = context.time.saturating_add(Duration::from_millis(millis));
@@ -224,14 +228,14 @@ fn link_values(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
         })
     };
     linker.func_wrap("edge1", "put_for", put_for)?;
-    linker.func_wrap("edge1", "delete", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "delete", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| context.run.put(&key(memory, at, length)?, None))
     })?;
     Ok(())
 }
 
 fn link_alarms(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
-    linker.func_wrap("edge1", "set_alarm", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "set_alarm", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| {
             let alarm = abi::new_alarm(span(memory, at, length as usize)?);
             let (name, alarm) = alarm.ok_or_else(|| Stop::trap("gave set_alarm a malformed alarm"))?;
@@ -239,7 +243,7 @@ fn link_alarms(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
             alarm_export(&context.module, &alarm.function).map(drop)
         })
     })?;
-    linker.func_wrap("edge1", "get_alarm", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "get_alarm", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         let found = import(&mut caller, length.into(), |memory, context| {
             let name = key(memory, at, length)?;
             let alarm = context.run.alarm(&name)?;
@@ -247,7 +251,7 @@ fn link_alarms(linker: &mut Linker<Context>) -> wasmtime::Result<()> {
         })?;
         import(&mut caller, found.unsigned_abs().into(), |_, _| Ok(found))
     })?;
-    linker.func_wrap("edge1", "cancel_alarm", |mut caller: Of<'_>, at: u32, length: u32| {
+    linker.func_wrap("edge1", "cancel_alarm", |mut caller: HostCaller<'_>, at: u32, length: u32| {
         import(&mut caller, length.into(), |memory, context| context.run.set_alarm(&key(memory, at, length)?, None))
     })?;
     Ok(())
@@ -265,7 +269,7 @@ fn alarm_export(module: &wasmtime::Module, function: &str) -> Result<String, Sto
     }
 }
 
-/// Which export a call runs, and what it is given.
+/// The export that a call runs, and its input.
 struct Entry {
     export: String,
     input: Value,
@@ -340,7 +344,7 @@ pub(super) fn call(
     let panic = if run.firing().is_some() { panic } else { None };
     let end = match called {
         Ok(()) => reply.ok_or_else(|| Stop::trap("ended without a reply")),
-        Err(error) => Err(stop.unwrap_or_else(|| stop_of(&error, panic.as_deref()))),
+        Err(error) => Err(stop.unwrap_or_else(|| stop_reason(&error, panic.as_deref()))),
     };
     if let Err(Stop::Failed(reply)) = &end {
         lines.push(String::from_utf8_lossy(&reply.body).trim_end().to_owned());
@@ -348,7 +352,7 @@ pub(super) fn call(
     Ended { run, end, lines, fuel: used }
 }
 
-fn stop_of(error: &wasmtime::Error, panic: Option<&str>) -> Stop {
+fn stop_reason(error: &wasmtime::Error, panic: Option<&str>) -> Stop {
     match error.downcast_ref() {
         Some(Trap::OutOfFuel) => Stop::trap("ran out of fuel: do less in one call, or deploy with more --fuel"),
         Some(Trap::StackOverflow) => Stop::trap("ran out of stack: recurse less deeply"),

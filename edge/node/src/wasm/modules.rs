@@ -12,7 +12,7 @@ use super::engine::{Engine, Module};
 use crate::metrics::Metrics;
 use crate::panics::Supervisor;
 
-/// The modules that a domain keeps. Open intents and rollbacks need earlier ones.
+/// The number of compiled modules that a domain caches. Open intents and rollbacks need earlier ones.
 const CAPACITY: usize = 4;
 /// A failure may be transient. It is remembered for this time, or for ten times its duration if that is longer.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -81,15 +81,15 @@ pub(crate) struct Modules {
     metrics: Arc<Metrics>,
     cache: Mutex<Cache>,
     /// A domain compiles one module at a time, so that it cannot occupy all of the node's compilers.
-    turn: tokio::sync::Mutex<()>,
+    compile_lock: tokio::sync::Mutex<()>,
     /// Calls wait for the live module, so it does not queue behind the others.
-    live_turn: tokio::sync::Mutex<()>,
+    live_compile_lock: tokio::sync::Mutex<()>,
 }
 
 impl Modules {
     pub(super) fn new(domain: &str, engine: Arc<Engine>, metrics: Arc<Metrics>) -> Arc<Self> {
-        let (cache, turn, live_turn) = Default::default();
-        Arc::new(Self { domain: domain.to_owned(), engine, metrics, cache, turn, live_turn })
+        let (cache, compile_lock, live_compile_lock) = Default::default();
+        Arc::new(Self { domain: domain.to_owned(), engine, metrics, cache, compile_lock, live_compile_lock })
     }
 
     /// The compilation of a module, unless it must be started.
@@ -124,12 +124,13 @@ impl Modules {
         let bytes = read()?;
         let (sender, receiver) = watch::channel(None);
         cache.insert(code, Compilation(receiver.clone()));
-        let (this, code) = (self.clone(), *code);
+        let this = self.clone();
+        let code = *code;
         let is_live = cache.live == Some(code.hash);
         tokio::spawn(async move {
-            let turn = if is_live { &this.live_turn } else { &this.turn };
-            let _turn = tokio::select! {
-                turn = turn.lock() => turn,
+            let compile_lock = if is_live { &this.live_compile_lock } else { &this.compile_lock };
+            let _guard = tokio::select! {
+                compile_lock = compile_lock.lock() => compile_lock,
                 // It was evicted, and nobody waits for it.
                 () = sender.closed() => return,
             };
@@ -143,7 +144,9 @@ impl Modules {
         let supervisor = Supervisor::new(&self.domain, Some(self.metrics.clone()));
         let result = supervisor.catch_async(self.engine.compile(bytes)).await;
         let result = result.unwrap_or_else(|| Err("was not compiled because of a bug: see the node's log".to_owned()));
-        let (domain, module, elapsed) = (&self.domain, code.name(), started.elapsed());
+        let domain = &self.domain;
+        let module = code.name();
+        let elapsed = started.elapsed();
         match &result {
             Ok(_) => tracing::info!(domain, module, ?elapsed, "compiled a module"),
             Err(why) => tracing::warn!(domain, module, "the module {why}"),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::rig::{Response, request};
+use crate::fixture::{Response, request};
 
 /// The committed module, or a rebuilt one.
 pub fn module() -> String {
@@ -17,7 +17,7 @@ pub fn send(edge: &str, line: &str, headers: &str, body: &str) -> Response {
 
 #[track_caller]
 pub fn json(response: &Response) -> Value {
-    response.is(200, "");
+    response.assert_matches(200, "");
     serde_json::from_str(&response.body).unwrap()
 }
 

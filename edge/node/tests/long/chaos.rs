@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::rig::{APPS, Process, Rig, deploy, edge, request, run, until};
+use crate::fixture::{APPS, Fixture, Process, deploy, edge, request, run, until};
 
 const KEYS: u32 = 12;
 const USERS: u64 = 9;
@@ -36,16 +36,16 @@ struct Receipt {
 struct World {
     edges: Mutex<Vec<String>>,
     clock: AtomicU64,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
     speculated: AtomicU64,
 }
 
-/// What a user knows of a call.
+/// A call, as its user has observed it.
 struct Attempt {
     name: String,
     called: u64,
     answer: Option<(u64, String)>,
-    /// No answer has ruled out that it commits.
+    /// Whether the call may commit although no reply has arrived.
     is_in_doubt: bool,
 }
 
@@ -54,31 +54,32 @@ impl World {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// With an idempotency key it is tried up to three times, at any edge.
+    /// Makes a call. One with an idempotency key is sent three times, to random edges.
     fn call(&self, name: String, (read, write): (&[String], &[String]), rng: &mut StdRng) -> Attempt {
         let body = json!({ "name": name, "read": read, "write": write, "declare": rng.random_bool(0.6) }).to_string();
         let has_key = rng.random_bool(0.3);
         let headers = if has_key { format!("idempotency-key: the key of the call {name}\r\n") } else { String::new() };
-        let mut tried = Attempt { name, called: self.now(), answer: None, is_in_doubt: false };
+        let mut attempted = Attempt { name, called: self.now(), answer: None, is_in_doubt: false };
         for _ in 0..if has_key { 3 } else { 1 } {
             let edge = self.edges.lock()[rng.random_range(0..3)].clone();
             match request(&edge, "POST /d/step", &headers, body.as_bytes()) {
                 Some(response) if response.status == 200 => {
                     self.speculated.fetch_add(response.is_speculative().into(), Ordering::Relaxed);
-                    let (_, first) = tried.answer.get_or_insert_with(|| (self.now(), response.body.clone()));
-                    assert_eq!(*first, response.body, "a retry of {} has another reply", tried.name);
+                    let (_, first) = attempted.answer.get_or_insert_with(|| (self.now(), response.body.clone()));
+                    assert_eq!(*first, response.body, "a retry of {} has another reply", attempted.name);
                 }
                 Some(response) if response.status == 503 => {}
                 Some(response) if response.status != 504 => panic!("{response:?}"),
-                _ => tried.is_in_doubt = true,
+                _ => attempted.is_in_doubt = true,
             }
         }
-        tried
+        attempted
     }
 
     fn user(&self, user: u64, seed: u64) -> Vec<Attempt> {
-        let (mut rng, mut calls) = (StdRng::seed_from_u64(seed ^ (user << 48)), Vec::new());
-        while !self.is_over.load(Ordering::SeqCst) {
+        let mut rng = StdRng::seed_from_u64(seed ^ (user << 48));
+        let mut calls = Vec::new();
+        while !self.is_stopped.load(Ordering::SeqCst) {
             let first = rng.random_range(0..KEYS);
             let keys: Vec<_> =
                 (0..rng.random_range(1..=3)).map(|index| format!("k{}", (first + 5 * index) % KEYS)).collect();
@@ -93,7 +94,7 @@ impl World {
     fn ticket_user(&self, user: u64, seed: u64) -> Vec<(String, Option<u16>)> {
         let mut rng = StdRng::seed_from_u64(!seed ^ (user << 48));
         let mut calls = Vec::new();
-        while !self.is_over.load(Ordering::SeqCst) {
+        while !self.is_stopped.load(Ordering::SeqCst) {
             let name = format!("{user}-{:06}", calls.len());
             let edge = self.edges.lock()[rng.random_range(0..3)].clone();
             let response = request(&edge, &format!("POST /{}/take", tickets::DOMAIN), "", name.as_bytes());
@@ -109,22 +110,25 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn calls_are_linearizable_whatever_dies() {
-    let (seconds, seed) = (setting("FLEXLOG_CHAOS_SECONDS", 8), setting("FLEXLOG_CHAOS_SEED", 1));
+fn calls_are_linearizable_under_faults() {
+    let seconds = setting("FLEXLOG_CHAOS_SECONDS", 8);
+    let seed = setting("FLEXLOG_CHAOS_SEED", 1);
     println!("FLEXLOG_CHAOS_SEED={seed}");
-    let (mut rig, mut rng, world) = (Rig::new(), StdRng::seed_from_u64(seed), World::default());
+    let mut fixture = Fixture::new();
+    let mut rng = StdRng::seed_from_u64(seed);
+    let world = World::default();
     let settings = ["--allow-pause", "--checkpoint-kib", "64"];
     // An address of its own for each, so that no other socket takes the port while it is down.
     let [high, low] = (std::process::id() as u16).to_be_bytes();
     let mut primaries: Vec<_> =
-        (1..=2).map(|index| rig.primary_at(&format!("127.{high}.{low}.{index}:0"), &settings)).collect();
+        (1..=2).map(|index| fixture.primary_at(&format!("127.{high}.{low}.{index}:0"), &settings)).collect();
     let addresses: Vec<_> = primaries.iter().map(|primary| primary.address().to_owned()).collect();
     let all = addresses.join(",");
     deploy(&all, "d", APPS, &["--allow-pause"]).unwrap();
-    deploy(&all, tickets::DOMAIN, rig.file("tickets.wasm", &tickets::module()), &[]).unwrap();
+    deploy(&all, tickets::DOMAIN, fixture.file("tickets.wasm", &tickets::module()), &[]).unwrap();
     let new_edge = |index: usize| edge(&all, &["--allow-pause", "--rtt", ["2ms", "20ms", "70ms"][index]]);
     let mut edges: Vec<Process> = (0..3).map(new_edge).collect();
-    edges.iter().for_each(|edge| edge.warm("/d/value/k0").is(404, ""));
+    edges.iter().for_each(|edge| edge.warm("/d/value/k0").assert_matches(404, ""));
     *world.edges.lock() = edges.iter().map(|edge| edge.address().to_owned()).collect();
 
     let mut faults = BTreeMap::<_, u32>::new();
@@ -137,18 +141,19 @@ fn calls_are_linearizable_whatever_dies() {
         ticket_calls.push((name, Some(status)));
         (status == 200).then_some(())
     });
-    let mut tried: Vec<Attempt> = std::thread::scope(|scope| {
+    let mut attempted: Vec<Attempt> = std::thread::scope(|scope| {
         let world = &world;
         let users: Vec<_> = (0..USERS).map(|user| scope.spawn(move || world.user(user, seed))).collect();
         let ticket_users: Vec<_> =
             (0..TICKET_USERS).map(|user| scope.spawn(move || world.ticket_user(user, seed))).collect();
-        let over = Over(&world.is_over);
+        let stop_users = StopOnDrop(&world.is_stopped);
         let mut start = Instant::now();
         while start.elapsed().as_secs() < seconds {
             sleep(Duration::from_millis(rng.random_range(500..2500)));
-            edges.iter_mut().chain(&mut primaries).for_each(Process::assert_runs);
-            let (primary, index, millis) =
-                (rng.random_range(0..2), rng.random_range(0..3), rng.random_range(100..2500));
+            edges.iter_mut().chain(&mut primaries).for_each(Process::assert_running);
+            let primary = rng.random_range(0..2);
+            let index = rng.random_range(0..3);
+            let millis = rng.random_range(100..2500);
             let freeze = |process: &Process| {
                 process.signal(Signal::STOP);
                 sleep(Duration::from_millis(millis));
@@ -167,7 +172,7 @@ fn calls_are_linearizable_whatever_dies() {
                     assert!(signal == Signal::KILL || status.success(), "{status}: {log}");
                     sleep(Duration::from_millis(millis));
                     // The faults go on while it compiles.
-                    primaries.insert(primary, rig.launch_primary(&addresses[primary], &settings));
+                    primaries.insert(primary, fixture.launch_primary(&addresses[primary], &settings));
                     fault
                 }
                 4..6 => {
@@ -191,8 +196,8 @@ fn calls_are_linearizable_whatever_dies() {
                     "edge frozen"
                 }
                 9 => {
-                    rig.log.take().unwrap().stop();
-                    rig.start_log();
+                    fixture.log.take().unwrap().stop();
+                    fixture.start_log();
                     "log restarted"
                 }
                 10 => run(&["move", "d", "--to", &addresses[primary], "--primary", &all])
@@ -204,7 +209,7 @@ fn calls_are_linearizable_whatever_dies() {
             }
             *faults.entry(fault).or_default() += 1;
         }
-        drop(over);
+        drop(stop_users);
         ticket_calls.extend(ticket_users.into_iter().flat_map(|user| user.join().unwrap()));
         users.into_iter().flat_map(|user| user.join().unwrap()).collect()
     });
@@ -218,26 +223,28 @@ fn calls_are_linearizable_whatever_dies() {
         serde_json::from_str::<serde_json::Value>(status.lines().next()?).unwrap()["keys"].as_u64()
     };
     until("the primaries agree", || (keys_at(&addresses[0])? == keys_at(&addresses[1])?).then_some(()));
-    edges.iter_mut().chain(&mut primaries).for_each(Process::assert_runs);
+    edges.iter_mut().chain(&mut primaries).for_each(Process::assert_running);
     primaries.iter_mut().for_each(|primary| primary.wait_until_ready());
     let differs: f64 = primaries.iter().map(|primary| primary.metric("differs")).sum();
     // The check uses what a new primary finds in the log. No copy of a call outlives the old ones.
     drop((edges, primaries));
-    let primary = rig.primary(&settings);
+    let primary = fixture.primary(&settings);
     let last = edge(primary.address(), &["--allow-pause"]);
     *world.edges.lock() = vec![last.address().to_owned(); 3];
     let keys: Vec<_> = (0..KEYS).map(|key| format!("k{key}")).collect();
     let read_all =
         || Some(world.call(format!("end-{}", world.now()), (&keys, &[]), &mut rng)).filter(|end| end.answer.is_some());
-    tried.push(until("all keys are read", read_all));
-    let (count, mut in_doubt) = (tried.len(), 0);
+    attempted.push(until("all keys are read", read_all));
+    let count = attempted.len();
+    let mut in_doubt = 0;
     let committed = |Attempt { name, called, answer, is_in_doubt }| {
         let (returned, receipt) = match answer {
             Some((returned, receipt)) => (Some(returned), receipt),
             None => {
                 in_doubt += u32::from(is_in_doubt);
-                let look = || Some(last.post(&format!("/d/value/receipt/{name}"))).filter(|found| found.status < 500);
-                let found = Some(until("a receipt is read", look)).filter(|found| found.status == 200)?;
+                let read_receipt =
+                    || Some(last.post(&format!("/d/value/receipt/{name}"))).filter(|found| found.status < 500);
+                let found = Some(until("a receipt is read", read_receipt)).filter(|found| found.status == 200)?;
                 assert!(is_in_doubt, "{name} has committed, and its user was told that nothing was written");
                 (None, found.body)
             }
@@ -245,7 +252,7 @@ fn calls_are_linearizable_whatever_dies() {
         let Receipt { reads, writes } = serde_json::from_str(&receipt).unwrap();
         Some(Call { name, called, returned, reads, writes })
     };
-    let calls: Vec<Call> = tried.into_iter().filter_map(committed).collect();
+    let calls: Vec<Call> = attempted.into_iter().filter_map(committed).collect();
     let speculated = world.speculated.load(Ordering::Relaxed);
     println!(
         "{count} calls, {} committed, {speculated} valid at an edge, {in_doubt} in doubt; {faults:?}",
@@ -256,10 +263,10 @@ fn calls_are_linearizable_whatever_dies() {
     assert!(differs == 0.0 && speculated > 0 && calls.iter().any(|call| !call.writes.is_empty()));
 }
 
-/// Ends the users, even if injecting a fault panics.
-struct Over<'a>(&'a AtomicBool);
+/// Stops the users when it is dropped, even if injecting a fault panics.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }

@@ -6,9 +6,9 @@ use std::process::Command;
 use flexlog_testkit::program;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::rig::{ANY, Process, Rig, deploy, edge, greeter, run, until};
+use crate::fixture::{ANY, Fixture, Process, deploy, edge, greeter, run, until};
 
-/// So many branches take several seconds and much memory to compile.
+/// This many branches take several seconds and much memory to compile.
 const BRANCHES: usize = if cfg!(debug_assertions) { 5_000 } else { 150_000 };
 
 /// A compiler process of this node that is running now.
@@ -25,67 +25,69 @@ fn compiler_of(node: &Process) -> Option<Pid> {
 
 #[test]
 fn calls_and_other_domains_go_on_while_a_module_is_compiled() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    rig.deploy_greeter(at, "d", "old");
-    let file = rig.file("slow.wasm", &greeter("new", BRANCHES));
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    fixture.deploy_greeter(at, "d", "old");
+    let file = fixture.file("slow.wasm", &greeter("new", BRANCHES));
     let mut deployment = Process::launch(&["deploy", "d", file.to_str().unwrap(), "--primary", at]);
     let compiler = until("the primary compiles", || compiler_of(&primary));
     kill_process(compiler, Signal::STOP).unwrap();
 
-    edge.post("/d/hello").is(200, "old");
+    edge.post("/d/hello").assert_matches(200, "old");
     run(&["put", "d", "key", "value", "--primary", at]).unwrap();
-    rig.deploy_greeter(at, "e", "other");
-    edge.post("/e/hello").is(200, "other");
+    fixture.deploy_greeter(at, "e", "other");
+    edge.post("/e/hello").assert_matches(200, "other");
     assert!(deployment.is_running());
 
     // As if the machine had run out of memory.
     kill_process(compiler, Signal::KILL).unwrap();
     let (status, error) = deployment.wait();
     assert!(!status.success() && error.contains("It was not deployed"), "{error}");
-    edge.post("/d/hello").is(200, "old");
+    edge.post("/d/hello").assert_matches(200, "old");
 }
 
 #[test]
 fn a_module_beyond_the_limits_is_refused_and_the_old_one_stays() {
     for (option, limit) in [("--compile-seconds", "1"), ("--compile-mib", "8")] {
-        let rig = Rig::new();
-        let primary = rig.primary(&[option, limit]);
-        let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-        rig.deploy_greeter(at, "d", "old");
-        let error = deploy(at, "d", rig.file("slow.wasm", &greeter("new", BRANCHES)), &[]).unwrap_err();
+        let fixture = Fixture::new();
+        let primary = fixture.primary(&[option, limit]);
+        let at = primary.address();
+        let edge = edge(at, &[]);
+        fixture.deploy_greeter(at, "d", "old");
+        let error = deploy(at, "d", fixture.file("slow.wasm", &greeter("new", BRANCHES)), &[]).unwrap_err();
         assert!(error.contains(option) && error.contains("It was not deployed"), "{error}");
-        edge.post("/d/hello").is(200, "old");
-        rig.deploy_greeter(at, "d", "next");
-        edge.post("/d/hello").is(200, "next");
+        edge.post("/d/hello").assert_matches(200, "old");
+        fixture.deploy_greeter(at, "d", "next");
+        edge.post("/d/hello").assert_matches(200, "next");
     }
 }
 
 #[test]
 fn standbys_and_restarted_primaries_compile_before_any_call() {
-    let rig = Rig::new();
-    let leader = rig.primary(&[]);
-    rig.deploy_greeter(leader.address(), "d", "one");
+    let fixture = Fixture::new();
+    let leader = fixture.primary(&[]);
+    fixture.deploy_greeter(leader.address(), "d", "one");
     assert_eq!(leader.events("compiled"), 1.0);
-    let standby = rig.primary(&["--site", "far"]);
+    let standby = fixture.primary(&["--site", "far"]);
     assert_eq!(standby.events("compiled"), 1.0);
     let both = [leader.address(), standby.address()].join(",");
-    rig.deploy_greeter(&both, "d", "two");
+    fixture.deploy_greeter(&both, "d", "two");
     until("the standby has compiled it", || standby.events("compiled") == 2.0);
 
-    until("it moves", || run(&["move", "d", "--to", standby.address(), "--primary", &both]));
+    until("the domain moves", || run(&["move", "d", "--to", standby.address(), "--primary", &both]));
     drop(leader);
     let edge = edge(standby.address(), &[]);
-    until("it serves", || edge.post("/d/hello").body == "two");
+    until("the domain serves calls", || edge.post("/d/hello").body == "two");
     assert_eq!(standby.events("compiled"), 2.0);
 
     drop(standby);
-    let restarted = rig.primary(&[]);
+    let restarted = fixture.primary(&[]);
     assert_eq!(restarted.events("compiled"), 1.0);
 }
 
-/// The node, with its address space limited to so many GiB.
+/// The node, with its address space limited to `gib` GiB.
 fn limited(gib: u64, args: &[&str]) -> Command {
     let mut command = Command::new("/bin/sh");
     command.env_clear().args(["-c", r#"ulimit -v "$0" && exec "$@""#, &(gib << 20).to_string()]);
@@ -102,18 +104,18 @@ fn address_gib(node: &Process) -> u64 {
 
 #[test]
 fn address_space_follows_the_runs_and_the_limit() {
-    let rig = Rig::new();
-    let primary = Process::of(limited(16, &["primary", "--log", &rig.address, "--listen", ANY]));
+    let fixture = Fixture::new();
+    let primary = Process::of(limited(16, &["primary", "--log", &fixture.address, "--listen", ANY]));
     let at = primary.address();
-    rig.deploy_greeter(at, "d", "hi");
+    fixture.deploy_greeter(at, "d", "hi");
     let args = ["edge", "--primary", at, "--listen", ANY];
     let few = Process::of(limited(512, &[&args[..], &["--runs", "4"]].concat()));
     let compact = Process::of(limited(16, &args));
     assert!((32..40).contains(&address_gib(&few)), "{} GiB", address_gib(&few));
     compact.await_log("check their memory accesses");
     for edge in [&few, &compact] {
-        edge.warm("/d/hello").is(200, "hi");
-        edge.warm("/d/outside").is(500, "out of bounds");
+        edge.warm("/d/hello").assert_matches(200, "hi");
+        edge.warm("/d/outside").assert_matches(500, "out of bounds");
     }
     let refused = limited(4, &args).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("Lower --runs"), "{refused:?}");

@@ -7,10 +7,10 @@
 mod board_client;
 mod chaos;
 mod compilation;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/fixture.rs"]
+mod fixture;
 mod lifecycle;
 mod modules;
 mod primaries;
-#[allow(dead_code, reason = "each tier uses a part")]
-#[path = "../common/rig.rs"]
-mod rig;
 mod timers;

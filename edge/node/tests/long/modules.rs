@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::net::TcpStream;
 
-use crate::rig::{Rig, deploy, edge, hotel, request, run, until};
+use crate::fixture::{Fixture, deploy, edge, hotel, request, run, until};
 
-/// A module whose function `hello` replies with `word`, and whose others each write the key `k` before they do harm.
-fn harmful(word: &str, padding: usize) -> Vec<u8> {
-    let harms = [
+/// A module whose function `hello` replies with `word`, and whose others each write the key `k` before they fail.
+fn failing_module(word: &str, padding: usize) -> Vec<u8> {
+    let failures = [
         ("spin", "(loop (br 0))"),
         (
             "fill",
@@ -19,7 +19,7 @@ fn harmful(word: &str, padding: usize) -> Vec<u8> {
         ("panic", "(call $log (i32.const 200) (i32.const 7)) unreachable"),
         ("divide", "(drop (i32.div_u (i32.const 1) (i32.const 0)))"),
         ("recurse", "(call $deep)"),
-        ("mute", ""),
+        ("no_reply", ""),
         ("outside", "(call $reply (i32.const -8) (i32.const 100))"),
         ("large", "(call $put (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 262145))"),
         ("system", "(drop (call $get (i32.const 1) (i32.const 5)))"),
@@ -27,7 +27,8 @@ fn harmful(word: &str, padding: usize) -> Vec<u8> {
         ("status", "(call $reply (i32.const 300) (i32.const 12))"),
     ];
     let put = "(call $put (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 1))";
-    let harms = harms.map(|(name, harm)| format!(r#"(func (export "edge1:{name}") {put} {harm})"#)).concat();
+    let failures =
+        failures.map(|(name, failure)| format!(r#"(func (export "edge1:{name}") {put} {failure})"#)).concat();
     let text = format!(
         r#"(module
             (import "edge1" "get" (func $get (param i32 i32) (result i32)))
@@ -42,19 +43,20 @@ fn harmful(word: &str, padding: usize) -> Vec<u8> {
             (data (i32.const 1000) "{}")
             (func $deep (call $deep))
             (func (export "edge1:hello") (call $reply (i32.const 100) (i32.const 15)))
-            {harms})"#,
+            {failures})"#,
         "x".repeat(padding)
     );
     wat::parse_str(text).unwrap()
 }
 
 #[test]
-fn a_function_that_fails_writes_nothing_and_harms_no_other() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    deploy(at, "d", rig.file("d.wasm", &harmful("one", 0)), &["--fuel", "100000000"]).unwrap();
-    edge.warm("/d/hello").is(200, "one");
+fn a_failing_function_writes_nothing_and_affects_no_other() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    deploy(at, "d", fixture.file("d.wasm", &failing_module("one", 0)), &["--fuel", "100000000"]).unwrap();
+    edge.warm("/d/hello").assert_matches(200, "one");
     for (function, why) in [
         ("spin", "ran out of fuel"),
         ("fill", "ran out of fuel"),
@@ -62,26 +64,26 @@ fn a_function_that_fails_writes_nothing_and_harms_no_other() {
         ("panic", "panicked"),
         ("divide", "divide by zero"),
         ("recurse", "ran out of stack"),
-        ("mute", "without a reply"),
+        ("no_reply", "without a reply"),
         ("outside", "outside its memory"),
         ("large", "into one value"),
         ("system", "begins with ~"),
         ("late", "after will_write"),
         ("status", "HTTP does not have"),
     ] {
-        edge.post(&format!("/d/{function}")).is(500, why);
-        edge.post("/d/hello").is(200, "one");
+        edge.post(&format!("/d/{function}")).assert_matches(500, why);
+        edge.post("/d/hello").assert_matches(200, "one");
     }
     assert!(run(&["get", "d", "k", "--primary", at]).unwrap_err().contains("has no value"));
     assert_eq!(primary.metric("intent_finished"), 1.0);
     edge.await_log(r#"function="panic" line="why\nnot""#);
 
     // A deployment is a write: the next call sees it. This module has three parts, which go with its history.
-    deploy(at, "d", rig.file("d.wasm", &harmful("two", 600_000)), &[]).unwrap();
-    edge.post("/d/hello").is(200, "two");
-    edge.warm("/d/hello").is(200, "two");
+    deploy(at, "d", fixture.file("d.wasm", &failing_module("two", 600_000)), &[]).unwrap();
+    edge.post("/d/hello").assert_matches(200, "two");
+    edge.warm("/d/hello").assert_matches(200, "two");
     for word in ["a", "b", "c", "d"] {
-        rig.deploy_greeter(at, "d", word);
+        fixture.deploy_greeter(at, "d", word);
         assert_eq!(edge.post("/d/hello").body, word);
     }
     until("the parts are gone", || (primary.metric("data_bytes") < 10_000.0).then_some(()));
@@ -89,7 +91,7 @@ fn a_function_that_fails_writes_nothing_and_harms_no_other() {
 
 #[test]
 fn an_invalid_or_nondeterministic_module_is_refused_before_anything_is_sent() {
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     let module = |inner: &str| wat::parse_str(format!(r#"(module {inner} (func (export "edge1:f")))"#)).unwrap();
     let memory = r#"(memory (export "memory") 1)"#;
     let relaxed = "(func (param v128) (result v128) (i32x4.relaxed_trunc_f32x4_s (local.get 0)))";
@@ -105,16 +107,16 @@ fn an_invalid_or_nondeterministic_module_is_refused_before_anything_is_sent() {
         (module(r#"(memory (export "memory") 1 1 shared)"#), "not deterministic"),
         (module(r#"(memory (export "memory") 1025)"#), "too large"),
     ] {
-        let said = deploy(&rig.address, "d", rig.file("d.wasm", &bytes), &[]).unwrap_err();
-        assert!(said.contains("d.wasm") && said.contains(why), "not '{why}': {said}");
+        let error = deploy(&fixture.address, "d", fixture.file("d.wasm", &bytes), &[]).unwrap_err();
+        assert!(error.contains("d.wasm") && error.contains(why), "not '{why}': {error}");
     }
-    let said = deploy(&rig.address, "d", rig.file("d.wasm", &module(memory)), &[]).unwrap_err();
-    assert!(said.contains("no connection to a primary"), "{said}");
+    let error = deploy(&fixture.address, "d", fixture.file("d.wasm", &module(memory)), &[]).unwrap_err();
+    assert!(error.contains("no connection to a primary"), "{error}");
 }
 
 #[test]
 fn dev_reports_a_function_whose_runs_differ() {
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     let module = wat::parse_str(
         r#"(module
             (import "edge1_bench" "chance" (func $chance (result i64)))
@@ -124,22 +126,23 @@ fn dev_reports_a_function_whose_runs_differ() {
             (func (export "edge1:roll") (i64.store (i32.const 12) (call $chance))
                 (call $reply (i32.const 0) (i32.const 20))))"#,
     );
-    let dev = rig.dev(&rig.file("dice.wasm", &module.unwrap()), &["--allow-pause"]);
-    dev.post("/dice/roll").is(200, "");
+    let dev = fixture.dev(&fixture.file("random.wasm", &module.unwrap()), &["--allow-pause"]);
+    dev.post("/random/roll").assert_matches(200, "");
     let is_report = |line: &str| line.contains("different results") && line.contains(r#"function="roll""#);
-    until("it is logged", || dev.log().lines().any(is_report).then_some(()));
+    until("the difference is logged", || dev.log().lines().any(is_report).then_some(()));
 }
 
 #[test]
-fn a_runaway_function_does_not_block_the_deployment_of_its_repair() {
-    let rig = Rig::new();
-    let primary = rig.primary(&["--runs", "1"]);
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    deploy(at, "d", rig.file("d.wasm", &harmful("one", 0)), &["--fuel", "20000000000"]).unwrap();
+fn a_runaway_function_does_not_block_a_deployment() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&["--runs", "1"]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    deploy(at, "d", fixture.file("d.wasm", &failing_module("one", 0)), &["--fuel", "20000000000"]).unwrap();
     let address = edge.address().to_owned();
     let user = std::thread::spawn(move || request(&address, "POST /d/spin", "", b""));
-    until("it runs", || (primary.metric("waiting_calls") == 1.0).then_some(()));
-    deploy(at, "d", rig.file("d.wasm", &harmful("two", 0)), &[]).unwrap();
+    until("the call runs", || (primary.metric("waiting_calls") == 1.0).then_some(()));
+    deploy(at, "d", fixture.file("d.wasm", &failing_module("two", 0)), &[]).unwrap();
     assert_eq!(primary.metric("runs_total"), 0.0);
     drop(edge);
     assert_eq!(user.join().unwrap(), None);
@@ -152,13 +155,14 @@ fn busy_domains_that_fill_the_pool_do_not_starve_another() {
         (import "edge1_bench" "pause" (func $pause (param i32)))
         (memory (export "memory") 1)
         (func (export "edge1:hold") (call $pause (i32.const 3600000))))"#;
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     // The pool has 12 slots.
-    let primary = rig.primary(&["--allow-pause", "--runs", "8"]);
+    let primary = fixture.primary(&["--allow-pause", "--runs", "8"]);
     // Without the import `pause` the edge passes these calls on.
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    let file = rig.file("hold.wasm", &wat::parse_str(text).unwrap());
-    deploy(at, "d", rig.file("d.wasm", &harmful("one", 0)), &[]).unwrap();
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    let file = fixture.file("hold.wasm", &wat::parse_str(text).unwrap());
+    deploy(at, "d", fixture.file("d.wasm", &failing_module("one", 0)), &[]).unwrap();
     let busy = ["a", "b"];
     for domain in busy {
         deploy(at, domain, &file, &["--allow-pause"]).unwrap();
@@ -174,10 +178,11 @@ fn busy_domains_that_fill_the_pool_do_not_starve_another() {
         }
         busy.iter().all(|domain| primary.metric(&format!(r#"waiting_calls{{domain="{domain}""#)) >= 8.0)
     });
-    let answer = |path| until("it is answered", || Some(edge.post(path)).filter(|response| response.status <= 500));
+    let answer =
+        |path| until("the call is answered", || Some(edge.post(path)).filter(|response| response.status <= 500));
     // The edge has not compiled the module yet, so the primary runs the first call.
     let first = answer("/d/grow");
-    first.is(500, "more than 64 MiB");
+    first.assert_matches(500, "more than 64 MiB");
     assert!(!first.is_speculative());
-    answer("/d/hello").is(200, "one");
+    answer("/d/hello").assert_matches(200, "one");
 }

@@ -1,17 +1,17 @@
-//! Alarms and expiring keys through a checkpoint and the death of their leader.
+//! Alarms and expiring keys through a checkpoint and a crash of their leader.
 
 use crate::board_client::{module, texts};
-use crate::rig::{Rig, deploy, edge, request, until};
+use crate::fixture::{Fixture, deploy, edge, request, until};
 
 const ALARMS: usize = 20;
 
 #[test]
 fn each_timer_fires_once_although_the_leader_is_killed() {
-    let rig = Rig::new();
+    let fixture = Fixture::new();
     let options = ["--checkpoint-kib", "1"];
     // No other test uses the log's host, so the port stays free for the successor.
-    let (host, _) = rig.address.rsplit_once(':').unwrap();
-    let leader = rig.primary_at(&format!("{host}:0"), &options);
+    let (host, _) = fixture.address.rsplit_once(':').unwrap();
+    let leader = fixture.primary_at(&format!("{host}:0"), &options);
     let address = leader.address().to_owned();
     deploy(&address, "board", module(), &[]).unwrap();
     let edge = edge(&address, &[]);
@@ -22,7 +22,7 @@ fn each_timer_fires_once_although_the_leader_is_killed() {
     };
     let get = |path| send("GET", path, "", b"");
     let post = |path: &str, body: &str| {
-        send("POST", path, &format!("idempotency-key: {path:->16}\r\n"), body.as_bytes()).is(200, "");
+        send("POST", path, &format!("idempotency-key: {path:->16}\r\n"), body.as_bytes()).assert_matches(200, "");
     };
 
     post("pin/t/kept?for_ms=3600000", "kept");
@@ -39,10 +39,10 @@ fn each_timer_fires_once_although_the_leader_is_killed() {
     }
     post("pin/t/expired?for_ms=1000", "expired");
     drop(leader);
-    let _successor = rig.primary_at(&address, &options);
+    let _successor = fixture.primary_at(&address, &options);
 
     let published = until("all alarms fire", || Some(texts(&get("notes/a"))).filter(|texts| texts.len() == ALARMS));
     assert_eq!(published, ["x"; ALARMS]);
     until("the key expires", || (texts(&get("notes/t")) == ["kept"]).then_some(()));
-    get("schedule/later/1").is(200, "pending");
+    get("schedule/later/1").assert_matches(200, "pending");
 }

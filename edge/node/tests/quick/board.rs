@@ -4,12 +4,12 @@
 use serde_json::json;
 
 use crate::board_client::{json, module, send, texts};
-use crate::rig::{Rig, deploy, edge, run, until};
+use crate::fixture::{Fixture, deploy, edge, run, until};
 
 #[test]
 fn the_board_works_at_two_edges() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
     deploy(primary.address(), "board", module(), &[]).unwrap();
     let edges = [(); 2].map(|()| edge(primary.address(), &[]));
     let [one, two] = [edges[0].address(), edges[1].address()];
@@ -17,14 +17,14 @@ fn the_board_works_at_two_edges() {
     expires_keys(one, primary.address());
     fires_alarms(one, two, primary.address());
     shows_the_request(one);
-    edges[1].warm("/board/notes/a").is(200, "");
+    edges[1].warm("/board/notes/a").assert_matches(200, "");
     crate::retries::check(one, two);
     assert_eq!(primary.metric("differs"), 0.0);
 }
 
 fn lists_in_pages(one: &str, two: &str) {
     for note in ["a/1", "a/2", "a/3", "b/1"] {
-        send(two, &format!("POST pin/{note}"), "", note).is(200, "");
+        send(two, &format!("POST pin/{note}"), "", note).assert_matches(200, "");
     }
     let validated = |line| {
         until("the edge's listing is valid", || Some(send(one, line, "", "")).filter(|page| page.is_speculative()))
@@ -35,14 +35,14 @@ fn lists_in_pages(one: &str, two: &str) {
     let last = validated("GET notes/a?limit=2&after=note/a/2");
     assert_eq!(json(&last), json!({ "notes": [["note/a/3", "a/3"]], "next": null }));
     // Each write at the other edge shows in the very next listing.
-    send(two, "POST pin/a/0", "", "a/0").is(200, "");
+    send(two, "POST pin/a/0", "", "a/0").assert_matches(200, "");
     assert_eq!(texts(&send(one, "GET notes/a?limit=2", "", "")), ["a/0", "a/1"]);
-    send(two, "DELETE pin/a/3", "", "").is(200, "");
+    send(two, "DELETE pin/a/3", "", "").assert_matches(200, "");
     assert_eq!(texts(&send(one, "GET notes/a?newest", "", "")), ["a/2", "a/1", "a/0"]);
 }
 
 fn expires_keys(edge: &str, primary: &str) {
-    let pin = |note, query| send(edge, &format!("POST pin/t/{note}{query}"), "", note).is(200, "");
+    let pin = |note, query| send(edge, &format!("POST pin/t/{note}{query}"), "", note).assert_matches(200, "");
     pin("long", "?for_ms=3600000");
     pin("renewed", "?for_ms=300");
     pin("renewed", "");
@@ -54,21 +54,22 @@ fn expires_keys(edge: &str, primary: &str) {
 }
 
 fn fires_alarms(one: &str, two: &str, primary: &str) {
-    let in_an_hour = |note| send(one, &format!("POST schedule/s/{note}?in_ms=3600000"), "", "late").is(200, "late");
+    let in_an_hour =
+        |note| send(one, &format!("POST schedule/s/{note}?in_ms=3600000"), "", "late").assert_matches(200, "late");
     ["cancelled", "pending", "replaced"].into_iter().for_each(in_an_hour);
-    send(two, "DELETE schedule/s/cancelled", "", "").is(200, "null");
-    send(two, "POST schedule/s/replaced?in_ms=50", "", "soon").is(200, "soon");
+    send(two, "DELETE schedule/s/cancelled", "", "").assert_matches(200, "null");
+    send(two, "POST schedule/s/replaced?in_ms=50", "", "soon").assert_matches(200, "soon");
     until("the alarm fires", || (texts(&send(one, "GET notes/s", "", "")) == ["soon"]).then_some(()));
-    send(one, "GET schedule/s/replaced", "", "").is(200, "null");
-    send(two, "GET schedule/s/pending", "", "").is(200, "late");
-    send(one, "POST publish", "", "").is(404, "no function 'publish'");
+    send(one, "GET schedule/s/replaced", "", "").assert_matches(200, "null");
+    send(two, "GET schedule/s/pending", "", "").assert_matches(200, "late");
+    send(one, "POST publish", "", "").assert_matches(404, "no function 'publish'");
 
     // The function panics until the note is repaired.
     let put = |value| run(&["put", "board", "note/f/1", value, "--primary", primary]).unwrap();
     put("not JSON");
     // The reply to a request does not reveal the panic's message.
-    send(one, "GET notes/f", "", "").is(500, "panicked: the node's log says why");
-    send(one, "POST schedule/f/1", "", "b").is(200, "");
+    send(one, "GET notes/f", "", "").assert_matches(500, "panicked: the node's log says why");
+    send(one, "POST schedule/f/1", "", "b").assert_matches(200, "");
     let failed = until("an attempt fails", || {
         Some(json(&send(two, "GET schedule/f/1", "", ""))).filter(|alarm| alarm["failures"] != 0)
     });

@@ -4,7 +4,7 @@ use flexlog_client::Client;
 use flexlog_testkit::outcome;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, command, edge, greeter, request, run, status, until};
+use crate::fixture::{Fixture, command, edge, greeter, request, run, status, until};
 
 /// Runs a command at a primary. Its words are separated by spaces.
 fn admin(primary: &str, words: &str) -> Result<String, String> {
@@ -29,18 +29,18 @@ fn content(export: &str) -> Vec<Value> {
     lines
 }
 
-fn colors(rig: &Rig) -> Vec<String> {
+fn colors(fixture: &Fixture) -> Vec<String> {
     let colors = tokio::runtime::Runtime::new()
         .unwrap()
-        .block_on(async { Client::connect(&rig.address).await.unwrap().colors().await.unwrap() });
+        .block_on(async { Client::connect(&fixture.address).await.unwrap().colors().await.unwrap() });
     colors.into_iter().map(|color| color.name).filter(|name| name.starts_with("edge.")).collect()
 }
 
 #[test]
 fn an_export_has_what_was_imported_and_list_pages_through_it() {
     const FUTURE_MS: u64 = 4_102_444_800_000;
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
     let at = primary.address();
     let keys: Vec<_> = (0..1100).map(|index| format!("k/{index:04}")).collect();
     let mut lines = vec![
@@ -74,15 +74,15 @@ fn an_export_has_what_was_imported_and_list_pages_through_it() {
 
 #[test]
 fn a_copy_runs_the_same_module_and_answers_retries_and_a_damaged_file_creates_nothing() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
     let at = primary.address();
     let edges = ["d", "copy"].map(|domain| edge(at, &["--route", &format!("/={domain}/echo")]));
     let key = "idempotency-key: 0f8fad5b-d9cb-469f-a165-70867728950e\r\n";
-    rig.deploy_greeter(at, "d", "hi");
+    fixture.deploy_greeter(at, "d", "hi");
     admin(at, "put d key value").unwrap();
     let first = request(edges[0].address(), "POST /", key, b"").unwrap();
-    let path = rig.folder.path().join("export").to_str().unwrap().to_owned();
+    let path = fixture.folder.path().join("export").to_str().unwrap().to_owned();
     run(&["export", "d", &path, "--primary", at]).unwrap();
     let file = std::fs::read_to_string(&path).unwrap();
 
@@ -100,10 +100,10 @@ fn a_copy_runs_the_same_module_and_answers_retries_and_a_damaged_file_creates_no
         let error = import(at, "copy", damaged).unwrap_err();
         assert!(error.contains(why), "not '{why}': {error}");
     }
-    edges[1].post("/copy/hello").is(404, "no such domain");
+    edges[1].post("/copy/hello").assert_matches(404, "no such domain");
 
     run(&["import", "copy", &path, "--primary", at]).unwrap();
-    edges[1].post("/copy/hello").is(200, "hi");
+    edges[1].post("/copy/hello").assert_matches(200, "hi");
     assert_eq!(admin(at, "get copy key").unwrap(), "value");
     // `echo` replies with a new random seed whenever it runs.
     assert_eq!(request(edges[1].address(), "POST /", key, b"").unwrap().body, first.body);
@@ -111,60 +111,62 @@ fn a_copy_runs_the_same_module_and_answers_retries_and_a_damaged_file_creates_no
 
 #[test]
 fn rollback_deploys_an_earlier_module_and_keeps_the_data() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    rig.deploy_greeter(at, "d", "one");
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    fixture.deploy_greeter(at, "d", "one");
     assert!(admin(at, "rollback d").unwrap_err().contains("no earlier module"));
-    rig.deploy_greeter(at, "d", "two");
-    rig.deploy_greeter(at, "d", "bad");
+    fixture.deploy_greeter(at, "d", "two");
+    fixture.deploy_greeter(at, "d", "bad");
     admin(at, "put d key value").unwrap();
-    edge.warm("/d/hello").is(200, "bad");
+    edge.warm("/d/hello").assert_matches(200, "bad");
     let deployments = status(at)["deployments"].as_array().unwrap().clone();
     let modules: Vec<_> = deployments.iter().map(|deployment| deployment["module"].as_str().unwrap()).collect();
     assert!(modules.len() == 3 && deployments[0]["time_ms"].is_u64(), "{deployments:?}");
     assert!(admin(at, "status").unwrap().contains(&format!("\n  earlier: module {}, deployed 2", modules[2])));
 
     assert_eq!(admin(at, "rollback d").unwrap(), format!("d runs module {}\n", modules[1]));
-    edge.post("/d/hello").is(200, "two");
+    edge.post("/d/hello").assert_matches(200, "two");
     assert!(admin(at, "rollback d --to xyz").unwrap_err().contains(modules[2]));
     admin(at, &format!("rollback d --to {}", &modules[2][..12])).unwrap();
-    edge.post("/d/hello").is(200, "one");
+    edge.post("/d/hello").assert_matches(200, "one");
     assert_eq!(admin(at, "get d key").unwrap(), "value");
 }
 
 #[test]
 fn a_deleted_domain_leaves_nothing_and_its_name_is_free() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
-    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-    rig.deploy_greeter(at, "d-2", "other");
-    let before = colors(&rig);
-    rig.deploy_greeter(at, "d", "old");
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
+    let at = primary.address();
+    let edge = edge(at, &[]);
+    fixture.deploy_greeter(at, "d-2", "other");
+    let before = colors(&fixture);
+    fixture.deploy_greeter(at, "d", "old");
     admin(at, "put d key value").unwrap();
-    until("it moves", || admin(at, &format!("move d --to {at}")));
-    edge.warm("/d/hello").is(200, "old");
+    until("the domain moves", || admin(at, &format!("move d --to {at}")));
+    edge.warm("/d/hello").assert_matches(200, "old");
 
     assert!(admin(at, "delete-domain d").unwrap_err().contains("add --yes"));
-    edge.post("/d/hello").is(200, "old");
+    edge.post("/d/hello").assert_matches(200, "old");
     admin(at, "delete-domain d --yes").unwrap();
-    assert_eq!(colors(&rig), before);
-    edge.post("/d/hello").is(404, "no such domain");
+    assert_eq!(colors(&fixture), before);
+    edge.post("/d/hello").assert_matches(404, "no such domain");
     assert_eq!(status(at)["domain"], "d-2");
     assert!(admin(at, "delete-domain d --yes").unwrap_err().contains("there is no domain 'd'"));
     until("its series are gone", || primary.metric(r#"domain="d""#) == 0.0);
 
-    rig.deploy_greeter(at, "d", "new");
-    edge.post("/d/hello").is(200, "new");
+    fixture.deploy_greeter(at, "d", "new");
+    edge.post("/d/hello").assert_matches(200, "new");
     assert!(admin(at, "get d key").unwrap_err().contains("has no value"));
-    edge.post("/d-2/hello").is(200, "other");
+    edge.post("/d-2/hello").assert_matches(200, "other");
 }
 
 #[test]
 fn deleting_a_domain_logs_no_warning() {
-    let rig = Rig::new();
-    let leader = rig.primary(&[]);
-    let standby = rig.primary(&["--site", "far"]);
+    let fixture = Fixture::new();
+    let leader = fixture.primary(&[]);
+    let standby = fixture.primary(&["--site", "far"]);
     let edge = edge(leader.address(), &[]);
     let nodes = [&leader, &standby, &edge];
     // On an overloaded machine timeouts cause real warnings, so one deletion without any is enough.
@@ -189,8 +191,8 @@ fn deleting_a_domain_logs_no_warning() {
 
 #[test]
 fn a_move_that_races_a_deletion_leaves_no_colors() {
-    let rig = Rig::new();
-    let primary = rig.primary(&[]);
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&[]);
     let at = primary.address();
     for round in 0..8 {
         let domain = format!("d{round}");
@@ -201,18 +203,18 @@ fn a_move_that_races_a_deletion_leaves_no_colors() {
             admin(at, &format!("delete-domain {domain} --yes")).unwrap();
         });
     }
-    until("only the list of domains is left", || colors(&rig) == ["edge.domains"]);
+    until("only the list of domains is left", || colors(&fixture) == ["edge.domains"]);
 }
 
 #[test]
 fn dev_deploys_a_changed_file_unless_it_is_invalid() {
-    let rig = Rig::new();
-    let dev = rig.dev(&rig.file("d.wasm", &greeter("one", 0)), &[]);
-    dev.post("/d/hello").is(200, "one");
+    let fixture = Fixture::new();
+    let dev = fixture.dev(&fixture.file("d.wasm", &greeter("one", 0)), &[]);
+    dev.post("/d/hello").assert_matches(200, "one");
     let next = greeter("two", 0);
-    rig.file("d.wasm", &next[..next.len() / 2]);
+    fixture.file("d.wasm", &next[..next.len() / 2]);
     dev.await_log("d keeps its module");
-    dev.post("/d/hello").is(200, "one");
-    std::fs::rename(rig.file("next", &next), rig.folder.path().join("d.wasm")).unwrap();
-    until("it is deployed", || dev.post("/d/hello").body == "two");
+    dev.post("/d/hello").assert_matches(200, "one");
+    std::fs::rename(fixture.file("next", &next), fixture.folder.path().join("d.wasm")).unwrap();
+    until("the module is deployed", || dev.post("/d/hello").body == "two");
 }

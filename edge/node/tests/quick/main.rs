@@ -7,8 +7,8 @@ mod board;
 mod board_client;
 mod calls;
 mod commands;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/fixture.rs"]
+mod fixture;
 mod http;
 mod retries;
-#[allow(dead_code, reason = "each tier uses a part")]
-#[path = "../common/rig.rs"]
-mod rig;

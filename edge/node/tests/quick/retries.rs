@@ -1,7 +1,7 @@
 //! Requests that repeat an idempotency key, at two edges.
 
 use crate::board_client::send;
-use crate::rig::Response;
+use crate::fixture::Response;
 
 /// The board replies with the call's random seed, so equal replies come from one run.
 fn pin(edge: &str, path: &str, key: &str, headers: &str, body: &str) -> Response {
@@ -12,7 +12,7 @@ fn pin(edge: &str, path: &str, key: &str, headers: &str, body: &str) -> Response
 pub fn check(one: &str, two: &str) {
     let ann = "authorization: ann\r\nx-guest: 1\r\n";
     let first = pin(one, "a/1?x=1&y=2", "plain", &format!("{ann}traceparent: 1\r\nx-attempt: 1\r\n"), "text");
-    first.is(200, "");
+    first.assert_matches(200, "");
     let retry =
         pin(two, "%61/1?y=2&x=%31", "plain", &format!("{ann}traceparent: 2\r\nx-attempt: 2\r\nx-new: 7\r\n"), "text");
     assert_eq!(retry.body, first.body);
@@ -25,13 +25,13 @@ pub fn check(one: &str, two: &str) {
         ("a/1?x=1&y=2", &format!("{ann}x-api-key: k\r\n"), "text", "'x-api-key' differs"),
         ("a/1?x=1&y=2", "", "text", "another caller"),
     ] {
-        pin(two, path, "plain", headers, body).is(422, why);
+        pin(two, path, "plain", headers, body).assert_matches(422, why);
     }
     let other_path = pin(two, "a/2", "plain", ann, "text");
     assert!(other_path.status == 200 && other_path.body != first.body, "{other_path:?}");
 
-    pin(one, "a/3", "token", "authorization: expired\r\n", "").is(401, "sign in again");
-    pin(two, "a/3", "token", "authorization: renewed\r\n", "").is(200, "");
+    pin(one, "a/3", "token", "authorization: expired\r\n", "").assert_matches(401, "sign in again");
+    pin(two, "a/3", "token", "authorization: renewed\r\n", "").assert_matches(200, "");
 
     let form = |edge, nth: usize| {
         let content_type = format!("content-type: multipart/form-data; boundary=b{nth}\r\n");

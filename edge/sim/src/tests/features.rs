@@ -13,10 +13,10 @@ use flexlog_edge::{Input, Reply, Value};
 
 use crate::function::{Program, Workload};
 use crate::log::{Operation, Response};
-use crate::requests::Meaning;
-use crate::scenario::Plot;
+use crate::requests::RequestContent;
+use crate::scenario::Scenario;
 use crate::world::World;
-use crate::{Checked, Planted, play};
+use crate::{Checked, Planted, run_scenario};
 
 /// A world whose limits are too high to be reached.
 fn world_with_high_limits() -> World {
@@ -30,13 +30,13 @@ fn world_with_high_limits() -> World {
     setup.primary.checkpoint_bytes = 1 << 30;
     setup.lost_pushes = 0;
     setup.workload = Workload { keys: 4, writers: 100, ..Workload::default() };
-    world.sites.iter_mut().for_each(|site| site.edge.resize_cache(1 << 20));
+    world.edges.iter_mut().for_each(|site| site.edge.resize_cache(1 << 20));
     world
 }
 
 /// Runs a scenario without faults or tight limits. Returns how often `event` happened.
-fn play_calmly(event: &str, plot: Plot) -> u64 {
-    let report = play(world_with_high_limits(), plot, None);
+fn run_without_faults(event: &str, scenario: Scenario) -> u64 {
+    let report = run_scenario(world_with_high_limits(), scenario, None);
     assert_eq!(report.violation, None);
     report.counts.get(event).copied().unwrap_or(0)
 }
@@ -50,7 +50,7 @@ impl World {
     }
 
     fn run_function(&mut self, program: Program) -> Checked<End> {
-        let call = self.call_function(0, Meaning::new(None), program);
+        let call = self.call_function(0, RequestContent::new(None), program);
         self.end_of(call)
     }
 
@@ -73,7 +73,7 @@ impl World {
 
 #[test]
 fn a_listed_range_stays_valid_at_its_edge_while_keys_come_and_go() {
-    play_calmly("", |world| {
+    run_without_faults("", |world| {
         let list = |world: &mut World| world.run_function(Program::listing(Listing::new("a", 10)));
         world.run_system(SystemCall::Put("a".into(), Some(b"1"[..].into())).input())?;
         assert!(matches!(list(world)?, End::Ran(_)));
@@ -90,7 +90,7 @@ fn a_listed_range_stays_valid_at_its_edge_while_keys_come_and_go() {
 /// While the intent is open, one key of its range expires and another is added.
 #[test]
 fn an_intent_is_finished_on_its_own_page_after_a_checkpoint() {
-    play_calmly("", |world| {
+    run_without_faults("", |world| {
         let restart = |world: &mut World| {
             (0..world.primaries.len()).for_each(|at| world.kill(at));
             world.start(0)?;
@@ -101,17 +101,17 @@ fn an_intent_is_finished_on_its_own_page_after_a_checkpoint() {
         restart(world)?;
         world.run_function(Program::putting_a_for(Duration::from_secs(2)))?;
         world.run_function(Program::listing(Listing::new("a", 10)))?;
-        let call = world.call_function(0, Meaning::new(None), Program::listing_and_declaring());
-        assert!(world.wait(1000, |world| !world.judge.has_no_intents())?);
+        let call = world.call_function(0, RequestContent::new(None), Program::listing_and_declaring());
+        assert!(world.wait(1000, |world| !world.checker.has_no_intents())?);
         world.restart_edge(0);
-        let before = world.judge.data().get("a");
+        let before = world.checker.data().get("a");
         world.run_system(SystemCall::Put("ab".into(), Some(Value::default())).input())?;
-        assert!(world.wait(3000, |world| world.judge.has_no_timers())?);
+        assert!(world.wait(3000, |world| world.checker.has_no_timers())?);
         let checkpoints = world.counts.get("checkpoints").copied().unwrap_or(0);
         assert!(world.wait(5000, |world| world.counts.get("checkpoints") > Some(&(checkpoints + 1)))?);
         assert!(world.calls[call].primary_runs.is_empty());
         restart(world)?;
-        assert!(world.wait(20_000, |world| world.judge.has_no_intents())?);
+        assert!(world.wait(20_000, |world| world.checker.has_no_intents())?);
         let mut reads = world.calls[call].primary_runs[0].reads.iter();
         let page = reads.find_map(|(key, page)| Scan::from_key(key).and(page.value.as_deref()));
         assert_eq!(page.and_then(listing::decode_page), Some(vec![("a".into(), before)]));
@@ -122,37 +122,37 @@ fn an_intent_is_finished_on_its_own_page_after_a_checkpoint() {
 /// An expired key stays absent at a successor whose clock is behind.
 #[test]
 fn unlogged_expiry() {
-    let plot: Plot = |world| {
+    let scenario: Scenario = |world| {
         let get = || SystemCall::Get("a".into()).input();
         world.run_function(Program::putting_a_for(Duration::from_secs(2)))?;
-        let expiry = world.judge.data().expiry("a").ok_or("the key does not expire")?.as_millis() as u64;
+        let expiry = world.checker.data().expiry("a").ok_or("the key does not expire")?.as_millis() as u64;
         // The call arrives after the expiry, and before the beat at which the leader would delete the key.
         world.wait(expiry - world.now - 1, |_| false)?;
         let call = world.call_system(1, get(), None);
         assert!(world.wait(1000, |world| world.calls[call].end.is_some())?);
         assert!(matches!(world.calls[call].end, Some((_, End::Ran(Reply { status: 404, .. })))));
         (0..world.primaries.len()).for_each(|at| world.kill(at));
-        assert!(world.judge.data().get("a").value.is_some(), "it is deleted already, so this test shows nothing");
+        assert!(world.checker.data().get("a").value.is_some(), "it is deleted already, so this test shows nothing");
         world.start(0)?;
         world.set_clock_lag(0, 3_600_000);
         world.wait(1500, |_| false)?;
-        let expected = if world.forgery.has(Planted::UnloggedExpiry) { 200 } else { 404 };
+        let expected = if world.injector.has(Planted::UnloggedExpiry) { 200 } else { 404 };
         assert_eq!(world.run_system(get())?.status, expected);
         world.set_clock_lag(0, 0);
         (1..world.primaries.len()).try_for_each(|at| world.start(at))
     };
-    assert_eq!(play(world_with_high_limits(), plot, None).violation, None);
-    let violation = play(world_with_high_limits(), plot, Some(Planted::UnloggedExpiry)).violation;
+    assert_eq!(run_scenario(world_with_high_limits(), scenario, None).violation, None);
+    let violation = run_scenario(world_with_high_limits(), scenario, Some(Planted::UnloggedExpiry)).violation;
     assert!(violation.as_ref().is_some_and(|violation| violation.starts_with("N1:")), "{violation:?}");
 }
 
 #[test]
 fn an_alarm_that_always_fails_is_reported_once_and_kept() {
-    let reports = play_calmly("alarms failed", |world| {
+    let reports = run_without_faults("alarms failed", |world| {
         world.run_function(Program::setting_an_alarm("x", u8::MAX))?;
-        assert!(!world.wait(60_000, |world| world.judge.has_no_timers())?, "the pauses double");
-        assert!(world.wait(10_000, |world| world.judge.has_no_timers())?);
-        let entries: Vec<_> = admin::entries(world.judge.data()).collect();
+        assert!(!world.wait(60_000, |world| world.checker.has_no_timers())?, "the retry delays must double");
+        assert!(world.wait(10_000, |world| world.checker.has_no_timers())?);
+        let entries: Vec<_> = admin::entries(world.checker.data()).collect();
         let [Entry::Alarm { failures: ALARM_ATTEMPTS, error: Some(error), .. }] = &entries[..] else {
             panic!("{entries:?}")
         };
@@ -164,8 +164,8 @@ fn an_alarm_that_always_fails_is_reported_once_and_kept() {
 
 #[test]
 fn only_records_with_new_features_have_format_2() {
-    play_calmly("", |world| {
-        let keyed = world.call_function(0, Meaning::new(Some(0)), Program::declaring_a_write());
+    run_without_faults("", |world| {
+        let keyed = world.call_function(0, RequestContent::new(Some(0)), Program::declaring_a_write());
         world.end_of(keyed)?;
         world.run_function(Program::declaring_a_write())?;
         assert!(world.record_formats().iter().all(|format| *format == FORMAT));
@@ -177,18 +177,18 @@ fn only_records_with_new_features_have_format_2() {
 
 #[test]
 fn the_last_four_modules_can_be_deployed_again() {
-    play_calmly("", |world| {
+    run_without_faults("", |world| {
         let codes = [1, 2, 3, 4, 5].map(|byte| Code::of(&[byte], 1));
         for (byte, code) in (1..).zip(codes) {
             let steps = SystemCall::deployment(&[byte], 1);
             world.run_system(steps[0].input())?;
-            assert_eq!(staged(world.judge.data()).map(|staged| staged.hash), Some(code.hash));
+            assert_eq!(staged(world.checker.data()).map(|staged| staged.hash), Some(code.hash));
             world.run_system(steps[1].input())?;
-            assert_eq!(staged(world.judge.data()), None);
+            assert_eq!(staged(world.checker.data()), None);
         }
         assert_eq!(world.run_system(SystemCall::Deploy(codes[0]).input())?.status, 409);
         assert_eq!(world.run_system(SystemCall::Deploy(codes[1]).input())?.status, 200);
-        let history: Vec<_> = deployments(world.judge.data()).iter().map(|deployment| deployment.code).collect();
+        let history: Vec<_> = deployments(world.checker.data()).iter().map(|deployment| deployment.code).collect();
         assert_eq!(history, [1, 4, 3, 2].map(|nth| codes[nth]));
         Ok(())
     });
@@ -196,8 +196,8 @@ fn the_last_four_modules_can_be_deployed_again() {
 
 #[test]
 fn nothing_runs_until_an_import_is_finished() {
-    let alarm_runs = play_calmly("alarm runs", |world| {
-        let code = Code::in_data(world.judge.data());
+    let alarm_runs = run_without_faults("alarm runs", |world| {
+        let code = Code::in_data(world.checker.data());
         let payload = Value::from(&[0][..]);
         let entries = vec![
             Entry::Value { key: "f".into(), value: payload.clone(), expires: Some(Duration::from_secs(4)) },
@@ -215,7 +215,7 @@ fn nothing_runs_until_an_import_is_finished() {
         assert_eq!(status(world, AdminCall::Import(2, entries.clone()))?, 409);
         assert_eq!(status(world, AdminCall::Import(1, entries.clone()))?, 200);
         assert!(matches!(world.run_function(Program::default())?, End::Ran(Reply { status: 503, .. })));
-        assert_eq!(admin::entries(world.judge.data()).collect::<Vec<_>>(), entries);
+        assert_eq!(admin::entries(world.checker.data()).collect::<Vec<_>>(), entries);
         assert_eq!(world.counts.get("alarm runs"), None);
         assert_eq!(status(world, AdminCall::FinishImport(1, code))?, 200);
         assert_eq!(*world.run_system(AdminCall::BeginImport(1).input())?.body, *b"done");

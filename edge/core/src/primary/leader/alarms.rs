@@ -1,4 +1,4 @@
-//! Making the calls of due alarms. The leader keeps no durable state for this: an alarm is due until its call commits.
+//! Fires due alarms. The leader keeps no durable state for this: an alarm is due until its call commits.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,24 +11,25 @@ use crate::call::Exec;
 use crate::data::{Key, Keys};
 use crate::primary::host::Notice;
 
-/// The most alarm calls in flight. They queue like users' calls, so a burst delays a user by at most this many runs.
-const IN_FLIGHT: usize = 16;
+/// The maximum number of alarm calls in flight. They queue like users' calls, so a burst delays a user by at most this
+/// many runs.
+const MAX_IN_FLIGHT: usize = 16;
 
 /// A pass through the due alarms. One whose call could not run stays due, and waits for the next pass.
 #[derive(Debug, Default)]
 pub(super) struct Alarms {
     /// The last entry of the schedule that this pass has reached.
     cursor: Option<(u64, Key)>,
-    /// Whether a beat has passed since the pass began.
+    /// Whether a heartbeat interval has ended since the pass began.
     may_restart: bool,
     in_flight: BTreeMap<Key, Exec>,
 }
 
 impl Leader<'_> {
-    pub(super) fn fire_alarms(&mut self, is_beat: bool) {
-        self.alarms.may_restart |= is_beat;
+    pub(super) fn fire_alarms(&mut self, is_heartbeat: bool) {
+        self.alarms.may_restart |= is_heartbeat;
         self.alarms.in_flight.retain(|_, exec| self.calls.contains_key(exec));
-        while self.alarms.in_flight.len() < IN_FLIGHT {
+        while self.alarms.in_flight.len() < MAX_IN_FLIGHT {
             let Some((due, key)) = self.next_due() else {
                 if !std::mem::take(&mut self.alarms.may_restart) {
                     return;
@@ -42,9 +43,9 @@ impl Leader<'_> {
             self.alarms.cursor = Some((due, key.clone()));
             if let Some(alarm) = self.stored_alarm(&key).filter(|_| !self.alarms.in_flight.contains_key(&key)) {
                 let mut seed = [0; 8];
-                blake3::Hasher::new().update(&self.unique().to_le_bytes()).finalize_xof().fill(&mut seed);
+                blake3::Hasher::new().update(&self.next_unique_id().to_le_bytes()).finalize_xof().fill(&mut seed);
                 let input = alarm.input(key.clone(), self.date, u64::from_le_bytes(seed));
-                let exec = self.call_itself(input, Keys::from([key.clone()]));
+                let exec = self.submit_internal_call(input, Keys::from([key.clone()]));
                 self.alarms.in_flight.insert(key, exec);
             }
         }
@@ -59,7 +60,7 @@ impl Leader<'_> {
         schedule.range((from, Bound::Unbounded)).next().filter(|(due, _)| *due <= self.date).cloned()
     }
 
-    /// When the next alarm becomes due, on the monotonic clock.
+    /// The time at which the next alarm becomes due, on the monotonic clock.
     pub(super) fn next_alarm(&self) -> Option<Duration> {
         let schedule = self.state.data.alarm_schedule();
         if schedule.is_empty() {

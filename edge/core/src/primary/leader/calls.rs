@@ -5,7 +5,7 @@ use std::time::Duration;
 use flexlog_planted::planted_bug;
 use imbl::OrdSet;
 
-use super::{Asker, Leader, ReadVerdict, Unproven};
+use super::{Leader, ReadVerdict, Requester, Unproven};
 use crate::admin::AdminCall;
 use crate::call::{Exec, Input, Reply};
 use crate::data::{Key, Place, Versions, Writes};
@@ -20,16 +20,16 @@ use crate::run::{Outcome, Snapshot, Stop};
 use crate::view::View;
 use crate::{deployment, idempotency};
 
-/// The runs after which a call claims all keys, so that the next one commits.
-const RUNS: u32 = 4;
+/// The number of runs after which a call claims all keys, so that the next one commits.
+const MAX_RUNS: u32 = 4;
 
 /// A call in the queue.
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// `None` for the leader's own.
-    pub(super) asker: Option<Asker>,
+    /// `None` for an internal call.
+    pub(super) requester: Option<Requester>,
     input: Input,
-    /// What the edge has read, and what follows if that is current.
+    /// The versions that the edge has read, and its run's effect if they are current.
     reads: Versions,
     then: Then,
     /// The last run of the primary.
@@ -39,9 +39,9 @@ pub(super) struct Entry {
     running: Option<(RunId, OrdSet<Key>)>,
     claim: Claim,
     since: Duration,
-    /// The first question to the log since it arrived.
+    /// The sequence number of the first log request after the call's arrival.
     proof: u64,
-    /// How many expiry marks must be in the log before it is answered.
+    /// The number of expiry marks that must be in the log before the call is answered.
     marks: u64,
     pub(super) bytes: usize,
 }
@@ -79,21 +79,21 @@ fn reads_locked(read: &str, locked: &OrdSet<Key>) -> bool {
 }
 
 impl Leader<'_> {
-    pub(super) fn called(&mut self, from: Option<Connection>, mut call: Call) {
+    pub(super) fn on_call(&mut self, from: Option<Connection>, mut call: Call) {
         let exec = call.exec;
-        let asker = from.map(|connection| Asker { connection, copy: call.copy });
+        let requester = from.map(|connection| Requester { connection, copy: call.copy });
         if let Some(entry) = self.calls.get_mut(&exec) {
-            if entry.asker.is_none_or(|known| known.copy < call.copy) {
-                entry.asker = asker;
+            if entry.requester.is_none_or(|known| known.copy < call.copy) {
+                entry.requester = requester;
             }
             return;
         }
         let bytes = call.bytes();
         let is_overloaded = self.load.calls >= self.config.calls || self.load.bytes + bytes > self.config.call_bytes;
-        let at_once = if let Some(open) = self.state.intents.get(&exec) {
+        let immediate = if let Some(open) = self.state.intents.get(&exec) {
             Verdict::Valid(open.place)
-        } else if let Some(kept) = self.state.commits.get(&exec) {
-            kept.verdict()
+        } else if let Some(summary) = self.state.commits.get(&exec) {
+            summary.verdict()
         } else if exec.place < self.state.head.forgotten {
             Verdict::Old
         } else if !call.is_within_limits() {
@@ -104,15 +104,15 @@ impl Leader<'_> {
         } else {
             upgrade_idempotency(&mut call);
             let Call { input, reads, then, .. } = call;
-            let is_all = AdminCall::is_snapshot(&input);
-            let claim = Claim { reads: reads.keys().cloned().collect(), writes: then.keys(), is_all };
+            let is_global = AdminCall::is_snapshot(&input);
+            let claim = Claim { reads: reads.keys().cloned().collect(), writes: then.keys(), is_global };
             self.load.calls += 1;
             self.load.bytes += bytes;
-            self.join(exec, claim.clone());
-            let proof = self.asked + 1;
+            self.enqueue(exec, claim.clone());
+            let proof = self.last_sent + 1;
             let since = self.now;
             let entry = Entry {
-                asker,
+                requester,
                 input,
                 reads,
                 then,
@@ -128,12 +128,12 @@ impl Leader<'_> {
             self.calls.insert(exec, entry);
             return;
         };
-        self.answer(exec, asker, at_once);
+        self.answer(exec, requester, immediate);
     }
 
     /// An intent that blocks the call is finished here, so that keys are locked for a run and not for a round trip.
-    fn join(&mut self, exec: Exec, claim: Claim) {
-        self.locks.join(exec, claim).into_iter().for_each(|holder| self.run_intent(holder));
+    fn enqueue(&mut self, exec: Exec, claim: Claim) {
+        self.locks.enqueue(exec, claim).into_iter().for_each(|holder| self.run_intent(holder));
     }
 
     pub(super) fn start_calls(&mut self) {
@@ -142,11 +142,12 @@ impl Leader<'_> {
         }
     }
 
-    /// The moment at which a call happens. Nobody else holds a key that it has claimed.
+    /// Admits a call; this is its linearization point. No other call holds a key that it has claimed.
     fn start(&mut self, exec: Exec, held_by_others: OrdSet<Key>) {
         let is_full = self.is_full();
         // The leader's own deletions do not reveal an expiry to any caller.
-        let is_deletion = self.calls.get(&exec).is_some_and(|entry| entry.asker.is_none() && entry.input.is_system());
+        let is_deletion =
+            self.calls.get(&exec).is_some_and(|entry| entry.requester.is_none() && entry.input.is_system());
         let marks = if is_deletion { 0 } else { self.mark_expired_keys() };
         let Some(entry) = self.calls.get_mut(&exec) else { return };
         entry.marks = marks;
@@ -175,12 +176,12 @@ impl Leader<'_> {
                 Then::Unknown(_) => {}
             }
         }
-        // Its user has gone, and a long queue of such runs would delay the deployment that fixes them.
+        // The user has timed out, and a long queue of such runs would delay the deployment that fixes them.
         if self.now >= entry.since + self.config.call_timeout {
             let late = Reply::refusal(503, "the call has waited too long, and nothing was written: try again");
             return self.commit_run(exec, Outcome { end: Err(Stop::Failed(late)), ..Outcome::incomplete() });
         }
-        let held = (!entry.claim.is_all).then(|| entry.claim.writes.clone());
+        let held = (!entry.claim.is_global).then(|| entry.claim.writes.clone());
         let input = entry.input.clone();
         let snapshot = Snapshot { data: view.data.clone(), date: view.date, held };
         let id = self.start_run(exec, input, snapshot, false);
@@ -191,15 +192,15 @@ impl Leader<'_> {
         self.state.data.bytes() >= self.config.domain_bytes
     }
 
-    pub(super) fn ran(&mut self, id: RunId, mut outcome: Outcome) {
+    pub(super) fn on_run_ended(&mut self, id: RunId, mut outcome: Outcome) {
         let exec = id.exec;
         let Some(entry) = self.calls.get_mut(&exec) else { return };
         let Some((_, held_by_others)) = entry.running.take_if(|(running, _)| *running == id) else { return };
         let claim = &mut entry.claim;
-        if claim.is_all && outcome.reply().is_none() {
+        if claim.is_global && outcome.reply().is_none() {
             outcome.end = Err(Stop::Failed(Reply::refusal(503, "the primary cannot run the function now: try again")));
         }
-        let holds_writes = claim.is_all || outcome.writes.keys().all(|key| claim.writes.contains(lock_key(key)));
+        let holds_writes = claim.is_global || outcome.writes.keys().all(|key| claim.writes.contains(lock_key(key)));
         planted_bug!(OtherKey => let holds_writes = true);
         let has_read_held = outcome.reads.keys().any(|read| reads_locked(read, &held_by_others));
         if outcome.reply().is_some() && holds_writes && !has_read_held {
@@ -208,15 +209,15 @@ impl Leader<'_> {
         entry.runs += 1;
         claim.reads.extend(outcome.reads.keys().cloned());
         claim.writes.extend(outcome.keys.iter().cloned());
-        claim.is_all = entry.runs >= RUNS;
+        claim.is_global = entry.runs >= MAX_RUNS;
         entry.outcome = Some(outcome);
         let claim = claim.clone();
-        self.locks.leave(exec);
-        self.join(exec, claim);
+        self.locks.remove(exec);
+        self.enqueue(exec, claim);
         self.notice(Notice::Again);
     }
 
-    /// Commits a run of the primary, if there is space for what it wrote.
+    /// Commits a run of the primary, if there is space for its writes.
     fn commit_run(&mut self, exec: Exec, mut outcome: Outcome) {
         let is_deployment = outcome.writes.keys().all(|key| deployment::is_deployment_key(key) || **key == *IMPORT);
         if self.is_full() && !is_deployment && self.state.data.grows_by(&outcome.writes) {
@@ -236,28 +237,28 @@ impl Leader<'_> {
     fn decide(&mut self, exec: Exec, writes: Writes) {
         let Some(entry) = self.calls.get(&exec) else { return };
         // An older copy may still arrive, and must find that the call is over.
-        let has_copies = entry.asker.is_some_and(|asker| asker.copy > 1);
+        let has_copies = entry.requester.is_some_and(|requester| requester.copy > 1);
         if has_copies || !writes.is_empty() {
             let reply = entry.outcome.as_ref().and_then(Outcome::reply).cloned();
             return self.queue.push_back(Body::Commit(Commit { exec, writes, reply }));
         }
         let Some(entry) = self.calls.remove(&exec) else { return };
-        self.locks.leave(exec);
-        match entry.asker {
-            Some(asker) => {
+        self.locks.remove(exec);
+        match entry.requester {
+            Some(requester) => {
                 let verdict = entry.verdict(Place::ABSENT, self.view());
-                let read = ReadVerdict { exec, asker, verdict, bytes: entry.bytes, marks: entry.marks };
+                let read = ReadVerdict { exec, requester, verdict, bytes: entry.bytes, marks: entry.marks };
                 self.after_proof(entry.proof, Unproven::Verdict(read));
             }
-            None => self.unload(entry.bytes),
+            None => self.release_load(entry.bytes),
         }
     }
 
-    /// The commit of a call without an intent is in the log.
-    pub(super) fn committed(&mut self, exec: Exec, place: Place) {
+    /// Answers a call without an intent, once its commit is in the log.
+    pub(super) fn on_committed(&mut self, exec: Exec, place: Place) {
         let Some(entry) = self.calls.remove(&exec) else { return };
-        self.locks.leave(exec);
-        self.unload(entry.bytes);
-        self.answer(exec, entry.asker, entry.verdict(place, self.view()));
+        self.locks.remove(exec);
+        self.release_load(entry.bytes);
+        self.answer(exec, entry.requester, entry.verdict(place, self.view()));
     }
 }

@@ -1,6 +1,6 @@
-//! Deleting expired keys and old kept replies, by calls of the leader's own. Reads do not depend on this: they never
-//! see an expired key. Before one is answered, the log has an expiry mark, so that the key stays expired at a successor
-//! whose clock is behind.
+//! Deletes expired keys and old stored replies, by internal calls of the leader. Reads do not depend on this: they
+//! never see an expired key. Before one is answered, the log has an expiry mark, so that the key stays expired at a
+//! successor whose clock is behind.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -16,19 +16,19 @@ use crate::record::{Body, Commit};
 use crate::reserved::DATE;
 use crate::system::{self, ONCE, SystemCall};
 
-/// The most replies that are examined in one step.
-const REPLIES_AT_ONCE: usize = 4096;
+/// The maximum number of replies that are examined in one step.
+const MAX_REPLIES_PER_STEP: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
-    /// The last reply that was examined. The walk through all replies is repeated for ever.
+    /// The last reply that was examined. The scan of all replies restarts whenever it ends.
     last_reply: Option<Key>,
     /// The calls in flight that delete replies, and keys.
     reply_call: Option<Exec>,
     key_call: Option<Exec>,
     /// The dates of the expiry marks that are not in the log yet, in order.
     pending_marks: VecDeque<u64>,
-    /// How many marks of this leader are in the log.
+    /// The number of this leader's marks that are in the log.
     pub(super) committed_marks: u64,
 }
 
@@ -45,7 +45,7 @@ impl Leader<'_> {
     pub(super) fn mark_expired_keys(&mut self) -> u64 {
         let covered = self.expiry.pending_marks.back().copied().unwrap_or(0);
         if self.state.data.expiring_between(covered, self.date).next().is_some() {
-            let exec = Exec { place: self.state.place(), id: CallId(self.unique()) };
+            let exec = Exec { place: self.state.place(), id: CallId(self.next_unique_id()) };
             let writes = Writes::from([(DATE.into(), Some(system::encode(&self.date)))]);
             // It must follow the intents that were admitted earlier, since they have seen these keys alive.
             self.queue.push_back(Body::Commit(Commit { exec, writes, reply: None }));
@@ -54,9 +54,10 @@ impl Leader<'_> {
         self.expiry.committed_marks + self.expiry.pending_marks.len() as u64
     }
 
-    /// Looks for work at each beat, and continues without a pause as long as it finds some.
-    pub(super) fn expire(&mut self, is_beat: bool) {
-        let is_due = |call: Option<Exec>, leader: &Self| call.map_or(is_beat, |exec| !leader.calls.contains_key(&exec));
+    /// Looks for work at each heartbeat, and continues without a pause as long as it finds some.
+    pub(super) fn expire(&mut self, is_heartbeat: bool) {
+        let is_due =
+            |call: Option<Exec>, leader: &Self| call.map_or(is_heartbeat, |exec| !leader.calls.contains_key(&exec));
         if is_due(self.expiry.reply_call, self) {
             self.expiry.reply_call = self.delete_old_replies();
         }
@@ -72,7 +73,7 @@ impl Leader<'_> {
             return None;
         }
         let input = AdminCall::DeleteExpired(keys.clone(), Duration::from_millis(self.date)).input();
-        Some(self.call_itself(input, keys.into_iter().collect()))
+        Some(self.submit_internal_call(input, keys.into_iter().collect()))
     }
 
     fn delete_old_replies(&mut self) -> Option<Exec> {
@@ -86,7 +87,7 @@ impl Leader<'_> {
                 old.push(key.clone());
                 bytes += value.len();
             }
-            if seen == REPLIES_AT_ONCE || old.len() == KEYS || bytes > READ_BYTES / 2 {
+            if seen == MAX_REPLIES_PER_STEP || old.len() == KEYS || bytes > READ_BYTES / 2 {
                 self.expiry.last_reply = Some(key.clone());
                 break;
             }
@@ -95,6 +96,6 @@ impl Leader<'_> {
             return None;
         }
         let keys = old.iter().cloned().collect();
-        Some(self.call_itself(SystemCall::Expire(old, before).input(), keys))
+        Some(self.submit_internal_call(SystemCall::Expire(old, before).input(), keys))
     }
 }

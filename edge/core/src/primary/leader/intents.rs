@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use flexlog_planted::planted_bug;
 
-use super::{Asker, Leader};
+use super::{Leader, Requester};
 use crate::call::{Exec, Reply};
 use crate::data::{Place, Writes, bytes_of_writes};
 use crate::limits::WRITE_BYTES_OF_CALL;
 use crate::message::{Answer, Verdict};
-use crate::primary::chain::PAUSE;
+use crate::primary::chain::RETRY_DELAY;
 use crate::primary::host::{Connection, Notice, Output, RunId};
 use crate::primary::locks::Claim;
 use crate::record::{Body, Commit};
@@ -22,7 +22,7 @@ use crate::state::{Digest, digest};
 pub(super) struct Open {
     stage: Stage,
     /// The edge that waits for the primary's run.
-    asker: Option<Asker>,
+    requester: Option<Requester>,
     /// The bytes that the intent adds to the load.
     bytes: usize,
 }
@@ -32,7 +32,7 @@ enum Stage {
     #[default]
     WithEdge,
     Running(RunId),
-    /// Its commit is in flight; with the digest of the writes, if they are the primary's.
+    /// The commit is in flight. Holds the digest of the writes if the primary's run produced them.
     Closing(Option<Digest>),
 }
 
@@ -40,8 +40,8 @@ impl Leader<'_> {
     /// Open intents come first in the queue, and lock their keys before any call is served.
     pub(super) fn inherit_intents(&mut self, now: Duration) {
         for (exec, open) in self.state.intents.clone() {
-            self.locks.join(exec, Claim { writes: open.intent.keys, ..Claim::default() });
-            planted_bug!(EarlyService => self.locks.leave(exec));
+            self.locks.enqueue(exec, Claim { writes: open.intent.keys, ..Claim::default() });
+            planted_bug!(EarlyService => self.locks.remove(exec));
             self.load.calls += 1;
             self.open(now, exec, 0);
         }
@@ -53,11 +53,11 @@ impl Leader<'_> {
         self.deadlines.push_back((now + self.config.intent_timeout, exec));
     }
 
-    /// A call's intent is in the log.
-    pub(super) fn intended(&mut self, now: Duration, exec: Exec, place: Place) {
+    /// Answers a call once its intent is in the log.
+    pub(super) fn on_intent_logged(&mut self, now: Duration, exec: Exec, place: Place) {
         let Some(entry) = self.calls.remove(&exec) else { return };
         self.open(now, exec, entry.bytes);
-        self.answer(exec, entry.asker, Verdict::Valid(place));
+        self.answer(exec, entry.requester, Verdict::Valid(place));
         if self.locks.is_awaited(exec) {
             self.run_intent(exec);
         }
@@ -73,7 +73,7 @@ impl Leader<'_> {
         self.intents.entry(exec).and_modify(|open| open.stage = Stage::Running(id));
     }
 
-    pub(super) fn done(&mut self, from: Connection, exec: Exec, writes: Writes) {
+    pub(super) fn on_done(&mut self, from: Connection, exec: Exec, writes: Writes) {
         let committed = match self.intents.get(&exec).map(|open| &open.stage) {
             Some(Stage::WithEdge | Stage::Running(_)) if self.may_write(exec, &writes) => {
                 self.notice(Notice::Done);
@@ -81,22 +81,22 @@ impl Leader<'_> {
             }
             Some(Stage::WithEdge | Stage::Running(_)) => {
                 self.run_intent(exec);
-                return self.differs(from, exec);
+                return self.report_mismatch(from, exec);
             }
             Some(Stage::Closing(digest)) => *digest,
             None => {
                 planted_bug!(LateDone => {
                     return self.queue.push_back(Body::Commit(Commit { exec, writes, reply: None }))
                 });
-                self.state.commits.get(&exec).and_then(|kept| kept.digest)
+                self.state.commits.get(&exec).and_then(|summary| summary.digest)
             }
         };
         if committed.is_some_and(|committed| committed != digest(&writes)) {
-            self.differs(from, exec);
+            self.report_mismatch(from, exec);
         }
     }
 
-    fn differs(&mut self, edge: Connection, exec: Exec) {
+    fn report_mismatch(&mut self, edge: Connection, exec: Exec) {
         self.notice(Notice::Differs(exec));
         self.outputs.push(Output::Send(edge, Answer::Differs(exec)));
     }
@@ -107,28 +107,28 @@ impl Leader<'_> {
             && bytes_of_writes(writes) <= WRITE_BYTES_OF_CALL
     }
 
-    pub(super) fn finish(&mut self, exec: Exec, asker: Asker) {
-        let Some(open) = self.intents.get_mut(&exec) else { return self.answer_finish(exec, Some(asker)) };
-        if open.asker.is_none_or(|known| known.copy < asker.copy) {
-            open.asker = Some(asker);
+    pub(super) fn on_finish(&mut self, exec: Exec, requester: Requester) {
+        let Some(open) = self.intents.get_mut(&exec) else { return self.answer_finish(exec, Some(requester)) };
+        if open.requester.is_none_or(|known| known.copy < requester.copy) {
+            open.requester = Some(requester);
         }
         self.run_intent(exec);
     }
 
-    fn answer_finish(&mut self, exec: Exec, asker: Option<Asker>) {
-        let kept = self.state.commits.get(&exec).filter(|kept| kept.reply.is_some());
-        self.answer(exec, asker, kept.map_or(Verdict::Old, |kept| kept.verdict()));
+    fn answer_finish(&mut self, exec: Exec, requester: Option<Requester>) {
+        let summary = self.state.commits.get(&exec).filter(|summary| summary.reply.is_some());
+        self.answer(exec, requester, summary.map_or(Verdict::Old, |summary| summary.verdict()));
     }
 
-    /// The primary's run of an intent has ended.
-    pub(super) fn finished(&mut self, id: RunId, outcome: &Outcome) {
+    /// Handles the end of the primary's run of an intent.
+    pub(super) fn on_intent_run_ended(&mut self, id: RunId, outcome: &Outcome) {
         let exec = id.exec;
         let is_current = |open: &&mut Open| matches!(open.stage, Stage::Running(running) if running == id);
         let Some(open) = self.intents.get_mut(&exec).filter(is_current) else { return };
         let Some(reply) = outcome.reply().cloned() else {
             // The user may have been answered, so a shortage on this machine must not fail the call.
             open.stage = Stage::WithEdge;
-            let again = self.next_beat + PAUSE;
+            let again = self.next_heartbeat + RETRY_DELAY;
             let at = self.deadlines.partition_point(|(deadline, _)| *deadline <= again);
             return self.deadlines.insert(at, (again, exec));
         };
@@ -155,11 +155,11 @@ impl Leader<'_> {
         self.queue.push_back(Body::Commit(commit));
     }
 
-    /// An intent's commit is in the log.
-    pub(super) fn closed(&mut self, exec: Exec) {
+    /// Releases an intent's locks once its commit is in the log.
+    pub(super) fn on_intent_committed(&mut self, exec: Exec) {
         let Some(open) = self.intents.remove(&exec) else { return };
-        self.locks.leave(exec);
-        self.unload(open.bytes);
-        self.answer_finish(exec, open.asker);
+        self.locks.remove(exec);
+        self.release_load(open.bytes);
+        self.answer_finish(exec, open.requester);
     }
 }

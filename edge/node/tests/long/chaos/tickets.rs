@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::rig::{run, until};
+use crate::fixture::{run, until};
 
 pub const DOMAIN: &str = "tickets";
 

@@ -66,22 +66,22 @@ impl Process {
         Self(process::Process::launch(command(args)))
     }
 
-    pub fn printed(&self, word: &str) -> &str {
+    pub fn printed_value(&self, word: &str) -> &str {
         self.announced(word)
     }
 
-    /// How often this event has happened in any domain.
+    /// The count of this event, summed over all domains.
     pub fn events(&self, event: &str) -> f64 {
         self.metric(&format!(r#"event="{event}""#))
     }
 
-    /// Waits for a line of its log that contains this.
+    /// Waits for a log line that contains `text`.
     #[track_caller]
     pub fn await_log(&self, text: &str) {
-        assert!(self.logs(|line| line.contains(text)), "it has exited without logging '{text}'");
+        assert!(self.logs(|line| line.contains(text)), "the process has exited without logging '{text}'");
     }
 
-    /// Waits for its exit.
+    /// Waits for the process to exit, and asserts that it succeeded.
     #[track_caller]
     pub fn assert_exits_cleanly(&mut self) {
         let (status, log) = self.wait();
@@ -90,15 +90,15 @@ impl Process {
 
     /// The sum of the series that have this in their names or labels.
     pub fn metric(&self, part: &str) -> f64 {
-        let page = request(self.printed("metrics"), "GET /metrics", "", b"").unwrap().body;
+        let page = request(self.printed_value("metrics"), "GET /metrics", "", b"").unwrap().body;
         let series = page.lines().filter(|line| !line.starts_with('#') && line.contains(part));
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     }
 
-    /// It has neither exited nor panicked.
+    /// Asserts that the process has neither exited nor panicked.
     #[track_caller]
-    pub fn assert_runs(&mut self) {
-        assert!(self.is_running() && !self.log().contains("panicked at"), "it has ended");
+    pub fn assert_running(&mut self) {
+        assert!(self.is_running() && !self.log().contains("panicked at"), "the process has exited or panicked");
     }
 
     pub fn post(&self, path: &str) -> Response {
@@ -111,21 +111,21 @@ impl Process {
     }
 }
 
-pub struct Rig {
+pub struct Fixture {
     pub log: Option<Embedded>,
     pub address: String,
     pub folder: TempDir,
 }
 
-impl Rig {
+impl Fixture {
     pub fn new() -> Self {
         // An address of its own, so that no other socket takes the port while the log is down.
         static NEXT: AtomicU8 = AtomicU8::new(10);
         let [high, low] = (std::process::id() as u16).to_be_bytes();
         let address = format!("127.{high}.{low}.{}:0", NEXT.fetch_add(1, Ordering::Relaxed));
-        let mut rig = Self { log: None, address, folder: TempDir::new().unwrap() };
-        rig.start_log();
-        rig
+        let mut fixture = Self { log: None, address, folder: TempDir::new().unwrap() };
+        fixture.start_log();
+        fixture
     }
 
     pub fn start_log(&mut self) {
@@ -240,7 +240,7 @@ impl Response {
     }
 
     #[track_caller]
-    pub fn is(&self, status: u16, text: &str) {
+    pub fn assert_matches(&self, status: u16, text: &str) {
         assert!(self.status == status && self.body.contains(text), "not {status} with '{text}': {self:?}");
     }
 }

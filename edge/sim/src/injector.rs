@@ -14,7 +14,7 @@ use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::system::CODE;
 use flexlog_edge::{CallId, Data, Edge, Exec, Input, Key, Keys, Place, Value, Versioned, Versions, Writes, alarm};
 
-pub(crate) use self::log::LogForgery;
+pub(crate) use self::log::LogInjector;
 use crate::world::World;
 use crate::{Bug, Planted};
 
@@ -23,7 +23,7 @@ const LAST_PLACE: Place = Place(u64::MAX);
 
 /// The planted bug, and the state that planting it needs.
 #[derive(Default)]
-pub(crate) struct Forgery {
+pub(crate) struct Injector {
     pub(crate) planted: Option<Planted>,
     /// The calls that one incarnation of a primary has received and not answered.
     waiting: BTreeSet<(usize, u64, CallId)>,
@@ -31,12 +31,12 @@ pub(crate) struct Forgery {
     originals: BTreeMap<(u64, CallId), Call>,
     /// The calls of which a later copy was refused.
     refused: BTreeSet<CallId>,
-    /// For each record of each color, a beat with the same term and place.
-    beats: BTreeMap<String, BTreeMap<Number, Value>>,
+    /// For each record of each color, a heartbeat record with the same term and place.
+    heartbeats: BTreeMap<String, BTreeMap<Number, Value>>,
 }
 
 /// A run's source, with some of its answers replaced.
-pub(crate) struct ForgedSource<S> {
+pub(crate) struct InjectedSource<S> {
     source: S,
     /// This key seems to have no value.
     hidden: Option<Key>,
@@ -48,13 +48,13 @@ pub(crate) struct ForgedSource<S> {
     code: Option<Versioned>,
 }
 
-impl<S> ForgedSource<S> {
-    pub(crate) fn forge_expiry(&mut self, planted: Option<Planted>, data: Data, is_finish: bool) {
+impl<S> InjectedSource<S> {
+    pub(crate) fn tamper_with_expiry(&mut self, planted: Option<Planted>, data: Data, is_finish: bool) {
         self.unexpired = (planted == Some(Planted::ExpiredRead) && !is_finish).then_some(data);
     }
 }
 
-impl<S: Source> Source for ForgedSource<S> {
+impl<S: Source> Source for InjectedSource<S> {
     fn get(&mut self, key: &Key) -> Option<Versioned> {
         let read = self.source.get(key)?;
         let is_index = key.starts_with("~once/") && self.only_reply.as_ref().is_some_and(|reply| reply != key);
@@ -71,7 +71,7 @@ impl<S: Source> Source for ForgedSource<S> {
     }
 }
 
-impl Forgery {
+impl Injector {
     pub(crate) fn bug(&self) -> Option<Bug> {
         self.planted.and_then(Planted::core)
     }
@@ -84,28 +84,28 @@ impl Forgery {
         self.has(bug.into())
     }
 
-    /// Changes a run of the primary, for the judge too.
-    pub(crate) fn forge_run(&self, input: &Input, outcome: &mut Outcome) {
+    /// Changes a run of the primary, for the checker too.
+    pub(crate) fn tamper_with_run(&self, input: &Input, outcome: &mut Outcome) {
         if self.has(Planted::AlarmTwice) {
             outcome.writes.retain(|key, value| value.is_some() || Some(key) != alarm::fired_by(input));
         }
     }
 
     /// [`Bug::FullDomain`]: the primary does not know the limit, which is applied to the writes of its intents instead.
-    pub(crate) fn forge_config(&self, config: Config) -> Config {
+    pub(crate) fn tamper_with_config(&self, config: Config) -> Config {
         if self.is(Bug::FullDomain) { Config { domain_bytes: u64::MAX, ..config } } else { config }
     }
 
     /// `current` is the domain's newest data, for a run that finishes an intent.
-    pub(crate) fn source<S>(&self, source: S, input: &Input, current: Option<&Data>) -> ForgedSource<S> {
+    pub(crate) fn source<S>(&self, source: S, input: &Input, current: Option<&Data>) -> InjectedSource<S> {
         let hidden = input.once.clone().filter(|_| self.is(Bug::RetryRunsAgain));
         let code = current.filter(|_| self.is(Bug::NewCode)).map(|data| data.get(CODE));
-        let only_reply = input.once.clone().filter(|_| self.has(Planted::OtherBytes));
-        ForgedSource { source, hidden, only_reply, unexpired: None, code }
+        let only_reply = input.once.clone().filter(|_| self.has(Planted::ReencodedRetry));
+        InjectedSource { source, hidden, only_reply, unexpired: None, code }
     }
 
     /// Called before an edge learns that its run has ended.
-    pub(crate) fn forge_run_end(&self, edge: &mut Edge, outcome: &Outcome) {
+    pub(crate) fn before_run_ends(&self, edge: &mut Edge, outcome: &Outcome) {
         if self.is(Bug::GuessedVersion) {
             let guesses = outcome.writes.iter().filter_map(|(key, value)| {
                 let version = Place(outcome.reads.get(key)?.version.0 + 1);
@@ -116,7 +116,7 @@ impl Forgery {
     }
 
     /// The answer that an edge gets instead of this one.
-    pub(crate) fn forge_received_answer(&mut self, edge: &mut Edge, mut answer: Answer) -> Answer {
+    pub(crate) fn tamper_with_received_answer(&mut self, edge: &mut Edge, mut answer: Answer) -> Answer {
         match (self.bug(), &mut answer) {
             (Some(Bug::NeverHealed), Answer::Verdict { verdict: Verdict::Ran { fresh, .. }, .. }) => {
                 fresh.retain(|(key, new)| edge.cached(key).is_none_or(|cached| cached.version <= new.version));
@@ -130,28 +130,28 @@ impl Forgery {
     }
 
     /// The answer that a user gets instead of this.
-    pub(crate) fn forge_end(&self, id: CallId, end: End) -> End {
+    pub(crate) fn tamper_with_end(&self, id: CallId, end: End) -> End {
         if end == End::Unknown && self.refused.contains(&id) { End::Busy } else { end }
     }
 }
 
 impl World {
     /// The event that a primary gets from a connection instead of this one.
-    pub(crate) fn forge_event(&mut self, at: usize, mut event: Event) -> Event {
+    pub(crate) fn tamper_with_event(&mut self, at: usize, mut event: Event) -> Event {
         if let Event::Request(_, Request::Call(call)) = &mut event {
-            self.forge_ranges(call);
+            self.tamper_with_ranges(call);
         }
-        match (self.forgery.bug(), &mut event) {
+        match (self.injector.bug(), &mut event) {
             (Some(bug), Event::Request(connection, Request::Call(call))) => {
                 let id = call.exec.id;
-                let is_waiting = !self.forgery.waiting.insert((at, self.primaries[at].life, id));
+                let is_waiting = !self.injector.waiting.insert((at, self.primaries[at].incarnation, id));
                 match bug {
                     Bug::TwiceInList if is_waiting => call.exec.place = Place(u64::MAX - u64::from(call.copy)),
                     Bug::LateCopy if !is_waiting => {
-                        self.forgery.originals.insert((connection.0, id), call.clone());
+                        self.injector.originals.insert((connection.0, id), call.clone());
                         call.copy = 1;
                     }
-                    Bug::ForgottenName => _ = self.forgery.originals.insert((connection.0, id), call.clone()),
+                    Bug::ForgottenName => _ = self.injector.originals.insert((connection.0, id), call.clone()),
                     _ => {}
                 }
             }
@@ -161,9 +161,9 @@ impl World {
         event
     }
 
-    fn forge_ranges(&self, call: &mut Call) {
+    fn tamper_with_ranges(&self, call: &mut Call) {
         let is_range = |key: &Key| Scan::from_key(key).is_some();
-        match (self.forgery.planted, &call.then) {
+        match (self.injector.planted, &call.then) {
             (Some(Planted::Phantom), Then::Values(_)) => {
                 let reads = self.calls[call.exec.id.0 as usize].edge_run.iter().flat_map(|run| &run.reads);
                 let pages = reads.filter(|(key, _)| is_range(key));
@@ -184,15 +184,15 @@ impl World {
     }
 
     /// The answer that a primary sends instead of this one, if any.
-    pub(crate) fn forge_sent_answer(&mut self, at: usize, to: Connection, mut answer: Answer) -> Option<Answer> {
+    pub(crate) fn tamper_with_sent_answer(&mut self, at: usize, to: Connection, mut answer: Answer) -> Option<Answer> {
         let Answer::Verdict { exec, copy, verdict, .. } = &mut answer else { return Some(answer) };
-        let life = self.primaries[at].life;
-        self.forgery.waiting.remove(&(at, life, exec.id));
-        let Some(original) = self.forgery.originals.remove(&(to.0, exec.id)) else { return Some(answer) };
-        if self.forgery.is(Bug::ForgottenName) && *verdict == Verdict::Old {
+        let incarnation = self.primaries[at].incarnation;
+        self.injector.waiting.remove(&(at, incarnation, exec.id));
+        let Some(original) = self.injector.originals.remove(&(to.0, exec.id)) else { return Some(answer) };
+        if self.injector.is(Bug::ForgottenName) && *verdict == Verdict::Old {
             let call = Call { exec: Exec { place: LAST_PLACE, ..original.exec }, ..original.clone() };
-            self.forgery.originals.insert((to.0, exec.id), original);
-            self.after(0, move |world| world.send_event(at, life, Event::Request(to, Request::Call(call))));
+            self.injector.originals.insert((to.0, exec.id), original);
+            self.after(0, move |world| world.send_event(at, incarnation, Event::Request(to, Request::Call(call))));
             return None;
         }
         *exec = original.exec;
@@ -201,9 +201,9 @@ impl World {
     }
 
     /// The job that a primary's host runs instead of this one.
-    pub(crate) fn forge_job(&self, mut job: Job) -> Job {
-        match self.forgery.bug() {
-            Some(Bug::MovedInput) if job.is_finish => job.snapshot.data = self.judge.data().clone(),
+    pub(crate) fn tamper_with_job(&self, mut job: Job) -> Job {
+        match self.injector.bug() {
+            Some(Bug::MovedInput) if job.is_finish => job.snapshot.data = self.checker.data().clone(),
             Some(Bug::SlowFinish) => job.is_finish = false,
             _ => {}
         }
@@ -211,12 +211,12 @@ impl World {
     }
 
     /// The outcome that a primary learns of its run instead of this one.
-    pub(crate) fn forge_outcome(&self, mut outcome: Outcome, is_finish: bool) -> Outcome {
-        if self.forgery.has(Planted::UnlockedRange) && !is_finish {
-            outcome.reads.retain(|key, _| Scan::from_key(key).is_none() || !self.judge.is_held(key));
+    pub(crate) fn tamper_with_outcome(&self, mut outcome: Outcome, is_finish: bool) -> Outcome {
+        if self.injector.has(Planted::UnlockedRange) && !is_finish {
+            outcome.reads.retain(|key, _| Scan::from_key(key).is_none() || !self.checker.is_held(key));
         }
-        match self.forgery.bug() {
-            Some(Bug::WriteSkew) if !is_finish => outcome.reads.retain(|key, _| !self.judge.is_held(key)),
+        match self.injector.bug() {
+            Some(Bug::WriteSkew) if !is_finish => outcome.reads.retain(|key, _| !self.checker.is_held(key)),
             Some(Bug::FullDomain) if is_finish => self.drop_if_full(&mut outcome.writes),
             _ => {}
         }
@@ -224,7 +224,7 @@ impl World {
     }
 
     fn drop_if_full(&self, writes: &mut Writes) {
-        if self.judge.data().bytes() >= self.setup.primary.domain_bytes && writes.values().any(Option::is_some) {
+        if self.checker.data().bytes() >= self.setup.primary.domain_bytes && writes.values().any(Option::is_some) {
             writes.clear();
         }
     }

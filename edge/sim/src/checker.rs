@@ -1,4 +1,4 @@
-//! The invariants. The judge sees every record when it is appended, and in the end every user's answer.
+//! The invariants. The checker sees every record when it is appended, and in the end every user's answer.
 
 mod retries;
 mod timers;
@@ -33,9 +33,9 @@ struct Write {
     expires: Option<Time>,
 }
 
-const BEGINNING: &[Write] = &[Write { time: 0, value: None, expires: None }];
+const INITIAL_HISTORY: &[Write] = &[Write { time: 0, value: None, expires: None }];
 
-pub(crate) struct Judge {
+pub(crate) struct Checker {
     /// The primary of the last `Lead`.
     pub(crate) leader: usize,
     term: Option<Term>,
@@ -74,7 +74,7 @@ fn expiry(writes: &Writes, key: &str) -> Option<Time> {
     record::decode(&[&[FORMAT][..], value].concat()).ok()
 }
 
-impl Judge {
+impl Checker {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             leader: 0,
@@ -111,10 +111,10 @@ impl Judge {
     }
 
     fn history(&self, key: &str) -> &[Write] {
-        self.histories.get(key).map_or(BEGINNING, Vec::as_slice)
+        self.histories.get(key).map_or(INITIAL_HISTORY, Vec::as_slice)
     }
 
-    pub(crate) fn appended(&mut self, now: Time, color: &str, record: Record) -> Checked {
+    pub(crate) fn on_append(&mut self, now: Time, color: &str, record: Record) -> Checked {
         if let Body::Lead(address) = &record.body
             && let Ok(leader) = address.parse()
         {
@@ -134,7 +134,7 @@ impl Judge {
                 if self.commits.contains_key(&id) || self.intents.contains_key(&id) {
                     return Err(format!("N2: {id:?} has an intent after another of its records"));
                 }
-                self.are_free(id, intent.keys.iter().chain(intent.reads.keys()))?;
+                self.check_unlocked(id, intent.keys.iter().chain(intent.reads.keys()))?;
                 self.intents.insert(id, intent.keys.clone());
             }
             Body::Commit(commit) => self.committed(now, commit)?,
@@ -148,7 +148,7 @@ impl Judge {
         Ok(())
     }
 
-    fn are_free<'a>(&self, id: CallId, mut keys: impl Iterator<Item = &'a Key>) -> Checked {
+    fn check_unlocked<'a>(&self, id: CallId, mut keys: impl Iterator<Item = &'a Key>) -> Checked {
         let held = keys.find(|key| self.is_held(key));
         held.map_or(Ok(()), |key| Err(format!("N4: {id:?} uses {key:?}, which an intent holds")))
     }
@@ -159,10 +159,10 @@ impl Judge {
             return Err(format!("N2: {id:?} has two commits"));
         }
         self.intents.remove(&id);
-        self.are_free(id, commit.writes.keys())?;
+        self.check_unlocked(id, commit.writes.keys())?;
         let mut versions = Vec::new();
         for (key, value) in &commit.writes {
-            let history = self.histories.entry(key.clone()).or_insert_with(|| BEGINNING.to_vec());
+            let history = self.histories.entry(key.clone()).or_insert_with(|| INITIAL_HISTORY.to_vec());
             versions.push((key.to_string(), history.len() as u64));
             history.push(Write { time: now, value: value.clone(), expires: expiry(&commit.writes, key) });
         }
@@ -170,7 +170,7 @@ impl Judge {
         Ok(())
     }
 
-    pub(crate) fn loaded(&self, state: &State) -> Checked {
+    pub(crate) fn check_loaded(&self, state: &State) -> Checked {
         if (state.place(), state.data()) == (self.state.place(), self.state.data()) {
             return Ok(());
         }
@@ -195,24 +195,24 @@ impl Judge {
     }
 
     /// Whether all answers and all writes can have happened one call at a time.
-    pub(crate) fn check(&self, calls: &[UserCall], own_calls: &BTreeMap<CallId, UserCall>) -> Checked {
+    pub(crate) fn check(&self, calls: &[UserCall], internal_calls: &BTreeMap<CallId, UserCall>) -> Checked {
         let mut history = Vec::new();
-        let own = own_calls.iter().map(|(id, call)| (*id, call));
+        let own = internal_calls.iter().map(|(id, call)| (*id, call));
         for (id, call) in (0..).map(CallId).zip(calls).chain(own) {
             history.extend(self.effects(id, call)?);
         }
         self.check_retries(calls)?;
-        self.check_timers(own_calls)?;
+        self.check_timers(internal_calls)?;
         calls::check(&history).map_err(|why| format!("N1: {why}"))
     }
 
-    /// What a call has read and written, if it took effect.
+    /// The reads and writes of a call, if it took effect.
     fn effects(&self, id: CallId, call: &UserCall) -> Checked<Option<Call>> {
         let committed = self.commits.get(&id);
         let none = Writes::new();
         let writes = committed.map_or(&none, |committed| &committed.commit.writes);
         let logged = committed.and_then(|committed| committed.commit.reply.as_ref());
-        let (returned, reply, is_edges) = match &call.end {
+        let (returned, reply, ran_at_edge) = match &call.end {
             Some((time, End::Valid(reply))) => (Some(*time), Some(reply), true),
             Some((time, End::Ran(reply))) => (Some(*time), Some(reply), false),
             Some((_, End::Busy | End::NoLeader)) if !writes.is_empty() => {
@@ -224,9 +224,9 @@ impl Judge {
         if reply.is_some_and(|reply| reply.status == TORN) {
             return Err(format!("N5: {id:?} has seen two values of a key"));
         }
-        let runs = if is_edges { call.edge_run.as_slice() } else { &call.primary_runs };
-        let fits = |run: &&Outcome| run.writes == *writes && reply.is_none_or(|reply| run.reply() == Some(reply));
-        let runs: Vec<_> = runs.iter().filter(fits).map(values_read).collect();
+        let runs = if ran_at_edge { call.edge_run.as_slice() } else { &call.primary_runs };
+        let is_match = |run: &&Outcome| run.writes == *writes && reply.is_none_or(|reply| run.reply() == Some(reply));
+        let runs: Vec<_> = runs.iter().filter(is_match).map(values_read).collect();
         // A refused alarm records its failure.
         let wrote_nothing = writes.keys().all(|key| Some(key) == alarm::fired_by(&call.input));
         let is_refusal = |reply: &Reply| matches!(reply.status, 503 | 507) && wrote_nothing;
@@ -249,7 +249,7 @@ impl Judge {
     /// The index of the write that a call has read; `None` if the key had that value twice during the call.
     fn version(&self, key: &str, value: Option<&Value>, called: Time, returned: Time) -> Checked<Option<u64>> {
         let history = self.history(key);
-        let mut fitting = (0..history.len()).filter(|at| {
+        let mut candidates = (0..history.len()).filter(|at| {
             let write = &history[*at];
             let is_live = write.value.as_ref() == value && write.expires.is_none_or(|expires| called < expires);
             let has_expired = value.is_none() && write.expires.is_some_and(|expires| expires <= returned);
@@ -257,7 +257,7 @@ impl Judge {
                 && write.time <= returned
                 && history.get(at + 1).is_none_or(|next| next.time >= called)
         });
-        let first = fitting.next().ok_or("which the key did not have during the call")?;
-        Ok(fitting.next().is_none().then_some(first as u64))
+        let first = candidates.next().ok_or("which the key did not have during the call")?;
+        Ok(candidates.next().is_none().then_some(first as u64))
     }
 }

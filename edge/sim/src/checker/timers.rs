@@ -6,11 +6,11 @@ use std::ops::Bound;
 use flexlog_edge::CallId;
 use flexlog_edge::alarm::{self, Alarm};
 
-use super::{Committed, Judge};
+use super::{Checker, Committed};
 use crate::edges::UserCall;
 use crate::{Checked, Time};
 
-impl Judge {
+impl Checker {
     /// Whether no alarm is pending, and no key is left to expire.
     pub(crate) fn has_no_timers(&self) -> bool {
         let mut reserved = self.data().above(Bound::Included("~".into()));
@@ -21,9 +21,9 @@ impl Judge {
     }
 
     /// Checks the commits of the leader's own calls.
-    pub(super) fn check_timers(&self, own_calls: &BTreeMap<CallId, UserCall>) -> Checked {
+    pub(super) fn check_timers(&self, internal_calls: &BTreeMap<CallId, UserCall>) -> Checked {
         let mut attempts = BTreeSet::new();
-        for (id, call) in own_calls {
+        for (id, call) in internal_calls {
             let Some(committed) = self.commits.get(id) else { continue };
             let Some(key) = alarm::fired_by(&call.input) else {
                 self.check_deletions(committed)?;

@@ -6,9 +6,9 @@ use flexlog_edge::Value;
 use flexlog_edge::primary::{Appended, Encoded, Last, LogError, Read};
 use flexlog_edge::record::{self, Body, Checkpoint, Number, Record};
 
-use super::Forgery;
+use super::Injector;
 
-use crate::host::Trays;
+use crate::host::SimHost;
 use crate::log::{Operation, Response};
 use crate::{Bug, Planted};
 
@@ -17,7 +17,7 @@ type Part = (u128, u32, Value);
 
 /// The planted bug, and the state that planting it in one process needs.
 #[derive(Default)]
-pub(crate) struct LogForgery {
+pub(crate) struct LogInjector {
     bug: Option<Bug>,
     /// The last record that the process has tried to append.
     appended: RefCell<Option<Record>>,
@@ -25,7 +25,7 @@ pub(crate) struct LogForgery {
     snapshot: Cell<u128>,
 }
 
-impl LogForgery {
+impl LogInjector {
     pub(crate) fn new(bug: Option<Bug>) -> Self {
         Self { bug, ..Self::default() }
     }
@@ -40,18 +40,18 @@ fn decode(bytes: &Value) -> Option<Record> {
     record::decode(bytes).ok()
 }
 
-impl Trays {
+impl SimHost {
     /// Carries out a primary's operation, with the planted bug if there is one.
-    pub(crate) async fn ask(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
-        let forgery = &self.forgery;
-        let Some(bug) = forgery.bug else { return self.send(color, operation).await };
+    pub(crate) async fn send_with_bug(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
+        let injector = &self.injector;
+        let Some(bug) = injector.bug else { return self.send(color, operation).await };
         if let Operation::Append(after, records) = operation {
-            return self.forge_append(bug, color, after, records).await;
+            return self.tamper_with_append(bug, color, after, records).await;
         }
         let mut response = self.send(color, operation).await?;
         match (bug, &mut response) {
             (Bug::SameBytes, Response::Last(Some((_, bytes)))) => {
-                if let (Some(found), Some(own)) = (decode(bytes), &*forgery.appended.borrow())
+                if let (Some(found), Some(own)) = (decode(bytes), &*injector.appended.borrow())
                     && matches!(found.body, Body::Commit(_))
                     && found.body == own.body
                 {
@@ -60,13 +60,13 @@ impl Trays {
             }
             (Bug::MixedSnapshot, Response::Last(Some((_, bytes)))) => {
                 if let Some(Record { body: Body::Checkpoint(checkpoint), .. }) = decode(bytes) {
-                    forgery.snapshot.set(checkpoint.snapshot);
+                    injector.snapshot.set(checkpoint.snapshot);
                 }
             }
             (Bug::MixedSnapshot, Response::Read(Read::Records(parts))) if color.ends_with(".state") => {
                 for (_, bytes) in parts {
                     if let Ok((_, nth, items)) = record::decode::<Part>(bytes) {
-                        *bytes = record::encode(&(forgery.snapshot.get(), nth, items)).into();
+                        *bytes = record::encode(&(injector.snapshot.get(), nth, items)).into();
                     }
                 }
             }
@@ -75,7 +75,7 @@ impl Trays {
         Ok(response)
     }
 
-    async fn forge_append(
+    async fn tamper_with_append(
         &self,
         bug: Bug,
         color: &str,
@@ -83,7 +83,7 @@ impl Trays {
         records: Vec<Encoded>,
     ) -> Result<Response, LogError> {
         let decoded: Vec<Record> = records.iter().filter_map(|record| decode(&record.bytes)).collect();
-        self.forgery.appended.replace(decoded.last().cloned());
+        self.injector.appended.replace(decoded.last().cloned());
         for record in &decoded {
             if let (Bug::EarlyTrim, Body::Checkpoint(Checkpoint { upto: Some(upto), .. })) = (bug, &record.body) {
                 self.send(color, Operation::Trim(*upto)).await?;
@@ -106,9 +106,9 @@ impl Trays {
     }
 }
 
-impl Forgery {
+impl Injector {
     /// [`Planted::UnloggedExpiry`]: expiry marks reach the log with the date 0, at which no key has expired.
-    pub(crate) fn forge_operation(&self, mut operation: Operation) -> Operation {
+    pub(crate) fn tamper_with_operation(&self, mut operation: Operation) -> Operation {
         if self.has(Planted::UnloggedExpiry)
             && let Operation::Append(_, records) = &mut operation
         {
@@ -126,20 +126,23 @@ impl Forgery {
     }
 
     /// [`Bug::Gap`]: trimmed records are read as beats, so a standby reads on without their effects.
-    pub(crate) fn forge_response(&mut self, color: &str, operation: &Operation, response: Response) -> Response {
+    pub(crate) fn tamper_with_response(&mut self, color: &str, operation: &Operation, response: Response) -> Response {
         if !self.is(Bug::Gap) {
             return response;
         }
         match (operation, &response) {
             (Operation::Append(_, records), Response::Appended(Appended::Upto(last))) => {
-                let beats = records.iter().rev().filter_map(|record| decode(&record.bytes));
-                let beats = beats.map(|record| record::encode(&Record { body: Body::Beat, ..record }).into());
-                self.beats.entry(color.to_owned()).or_default().extend((0..=last.0).rev().map(Number).zip(beats));
+                let heartbeats = records.iter().rev().filter_map(|record| decode(&record.bytes));
+                let heartbeats = heartbeats.map(|record| record::encode(&Record { body: Body::Beat, ..record }).into());
+                self.heartbeats
+                    .entry(color.to_owned())
+                    .or_default()
+                    .extend((0..=last.0).rev().map(Number).zip(heartbeats));
             }
             (Operation::Read(from), Response::Read(Read::Trimmed(upto))) => {
-                if let Some(beats) = self.beats.get(color) {
-                    let beats = beats.range(from..=upto).map(|(number, beat)| (*number, beat.clone()));
-                    return Response::Read(Read::Records(beats.collect()));
+                if let Some(heartbeats) = self.heartbeats.get(color) {
+                    let heartbeats = heartbeats.range(from..=upto).map(|(number, beat)| (*number, beat.clone()));
+                    return Response::Read(Read::Records(heartbeats.collect()));
                 }
             }
             _ => {}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_edge::edge::End;
 use flexlog_edge::{CallId, Reply};
 
-use super::Judge;
+use super::Checker;
 use crate::Checked;
 use crate::edges::UserCall;
 
@@ -16,11 +16,11 @@ fn reply(call: &UserCall) -> Option<&Reply> {
     }
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn check_retries(&self, calls: &[UserCall]) -> Checked {
         let mut by_key: BTreeMap<usize, Vec<(CallId, &UserCall)>> = BTreeMap::new();
         for (id, call) in (0..).map(CallId).zip(calls) {
-            if let Some(key) = call.meaning.and_then(|meaning| meaning.idempotency_key) {
+            if let Some(key) = call.content.and_then(|content| content.idempotency_key) {
                 by_key.entry(key).or_default().push((id, call));
             }
         }
@@ -57,7 +57,7 @@ impl Judge {
     fn check_replies(&self, calls: &[(CallId, &UserCall)]) -> Checked {
         for (id, call) in calls {
             let Some(own) = reply(call) else { continue };
-            let mut others = calls.iter().filter(|(_, other)| other.meaning != call.meaning);
+            let mut others = calls.iter().filter(|(_, other)| other.content != call.content);
             // These replies are digests of their inputs, so an equal one is a kept one.
             if matches!(own.status, 200 | 401 | 409) && others.any(|(_, other)| reply(other) == Some(own)) {
                 return Err(format!("N11: {id:?} and a different request got the same reply"));
