@@ -27,7 +27,7 @@ use backups::Backups;
 use flexlog_client::{AppendError, Client, ColorSpec};
 use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
 use flexlog_testkit::load::Load;
-use flexlog_testkit::{Lost, Seeded, lose_end, skipped, tool, turn};
+use flexlog_testkit::{Lost, Seeded, exclusive_turn, lose_end, skipped, tool};
 use rustix::process::Signal;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
@@ -495,7 +495,7 @@ fn holds(report: &serde_json::Value, without: &[u64]) -> Vec<Held> {
 }
 
 fn chaos(plan: Plan, otherwise: u64) {
-    let _turn = turn();
+    let _turn = exclusive_turn();
     let (seed, duration) = (seed(), seconds(otherwise));
     eprintln!("FLEXLOG_CHAOS_SEED={seed} FLEXLOG_CHAOS_SECONDS={} {plan:?}", duration.as_secs());
     // A thread of its own: it stays in the client's namespace.

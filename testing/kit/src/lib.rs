@@ -18,6 +18,7 @@ pub mod http;
 mod ports;
 mod programs;
 mod skip;
+mod turns;
 pub mod wait;
 
 #[cfg(feature = "process")]
@@ -71,4 +72,5 @@ pub use self::programs::{binary, example, program, tool};
 #[cfg(feature = "process")]
 pub use self::server::Server;
 pub use self::skip::{is_exhaustive, require, rounds, skipped};
-pub use self::wait::{turn, until};
+pub use self::turns::{exclusive_turn, turn};
+pub use self::wait::until;

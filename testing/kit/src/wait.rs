@@ -1,7 +1,6 @@
-//! Waiting for a condition that announces no change by itself, and for a heavy test's turn.
+//! Waiting for a condition that announces no change by itself.
 
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The time after which a wait counts as a hang, even on a busy machine.
@@ -81,13 +80,6 @@ pub async fn eventually<C: Check>(what: &str, mut check: impl AsyncFnMut() -> C)
     };
     let outcome = tokio::time::timeout(PATIENCE, poll).await;
     outcome.unwrap_or_else(|_| panic!("waited {PATIENCE:?} for '{what}': {state}"))
-}
-
-/// Serializes the heavy tests of one executable, which would starve each other on two cores. Hold the guard for the
-/// whole test.
-pub fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
