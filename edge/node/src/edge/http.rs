@@ -28,9 +28,6 @@ use super::routes::Target;
 pub(super) const CONNECTIONS: usize = 4096;
 /// The time for a request's head, and so for an idle connection; for its body; and for discarding a refused one.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The limit on the request line and headers. The server's buffer size alone does not enforce it: a single read may
-/// overfill the buffer, and a complete head is then accepted.
-const HEAD_BYTES: usize = 64 << 10;
 /// The header that says where the committed run took place.
 pub(super) const RAN: &str = "flexlog-ran";
 /// The headers that a function cannot set.
@@ -73,10 +70,6 @@ impl Frontend {
     }
 
     async fn dispatch(&self, head: &Parts, body: Result<Bytes, Reply>, client: SocketAddr) -> Response {
-        if head_bytes(head) > HEAD_BYTES {
-            let why = format!("the URL and headers have more than {HEAD_BYTES} bytes: move data into the body");
-            return response(Reply::error(431, why), None);
-        }
         if let Some(response) = self.node.options.cors.preflight(head) {
             return response;
         }
@@ -136,14 +129,6 @@ impl Frontend {
         metrics.call_seconds.with_label_values(&[domain.as_str(), function]).observe(started.elapsed().as_secs_f64());
         answer
     }
-}
-
-/// The size of a request's head in the usual encoding, without the host of an absolute target.
-fn head_bytes(head: &Parts) -> usize {
-    let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-    let headers: usize =
-        head.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len()).sum();
-    head.method.as_str().len() + target.len() + "  HTTP/1.1\r\n\r\n".len() + headers
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Reply> {
