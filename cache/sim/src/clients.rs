@@ -7,11 +7,11 @@ use flexlog_cache_core::message::Body;
 use flexlog_cache_core::{ChangedKey, Day, Json, Millis, Scope, Secret, Source};
 
 use crate::DriverBug;
-use crate::acts::Acts;
-use crate::invariants::{Check, Invariant, forward, kept, once, snapshot, told};
-use crate::model::{Act, Value};
-use crate::plan::PLACES;
-use crate::text::{self, Document, Pen};
+use crate::commits::CommitSet;
+use crate::invariants::{Check, Invariant, forward, kept, notified, once, snapshot};
+use crate::model::{Commit, Value};
+use crate::plan::ADDRESSES;
+use crate::text::{self, Author, Document};
 use crate::users::NAMES;
 use crate::workload::Pending;
 use crate::world::{Event, World};
@@ -21,8 +21,8 @@ pub(crate) struct Disk {
     pub(crate) saves: Vec<Vec<u8>>,
     /// The disk fails until this time.
     pub(crate) failing: Millis,
-    /// The acts that were reported as saved on it, and not reported as lost since.
-    pub(crate) promised: Acts,
+    /// The commits that were reported as saved on it, and not reported as lost since.
+    pub(crate) promised: CommitSet,
     /// Whether a site has identified its user.
     pub(crate) has_owner: bool,
 }
@@ -42,34 +42,34 @@ pub(crate) struct Client {
     pub(crate) user: usize,
     pub(crate) signed_in: usize,
     pub(crate) disk: Option<usize>,
-    /// The place that it prefers. The others follow in a ring.
+    /// The index of its preferred address. The others follow in a ring.
     pub(crate) home: usize,
-    /// By place: until when its requests are lost, and the replies.
-    pub(crate) cuts: [(Millis, Millis); PLACES],
-    /// Whether it has yet to read all that it may, after healing.
-    pub(crate) owes_reading: bool,
+    /// For each address, the times until which requests and replies are lost.
+    pub(crate) cuts: [(Millis, Millis); ADDRESSES],
+    /// Whether its read of every permitted name after the fault phase is outstanding.
+    pub(crate) needs_final_read: bool,
     pub(crate) app: Option<Box<App>>,
-    lives: u32,
+    incarnation: u32,
 }
 
 /// The state that a crash loses.
 pub(crate) struct App {
     pub(crate) core: CacheCore,
-    pub(crate) wires: BTreeMap<Connection, usize>,
+    pub(crate) sockets: BTreeMap<Connection, usize>,
     saving: Option<Save>,
     wakes_at: Millis,
     pub(crate) pending: Option<Pending>,
     pub(crate) holds: Vec<Scope>,
     pub(crate) documents: BTreeMap<usize, Document>,
-    /// [`DriverBug::OldClientId`]: those of discarded documents.
-    pub(crate) old_pens: BTreeMap<usize, Pen>,
-    /// The calls without an outcome: each one's input, and its act once it is committed.
+    /// [`DriverBug::OldClientId`]: the authors of discarded documents.
+    pub(crate) old_authors: BTreeMap<usize, Author>,
+    /// The calls without an outcome: each one's input, and its commit once it is committed.
     pub(crate) calls: BTreeMap<CallId, (Json, Option<usize>)>,
     tickets: BTreeMap<Ticket, usize>,
     pub(crate) day: Option<Day>,
-    /// The visible acts, and those of them that are queued.
-    pub(crate) shown: Acts,
-    queued: Acts,
+    /// The visible commits, and those of them that are queued.
+    pub(crate) shown: CommitSet,
+    queued: CommitSet,
     /// The last value of each name, unless a change was reported since.
     pub(crate) values: [Option<std::rc::Rc<Value>>; NAMES.len()],
     /// The last value of each name, and the keys that were reported since.
@@ -80,7 +80,7 @@ pub(crate) struct App {
 impl World {
     pub(crate) fn add_client(&mut self) {
         let client = self.clients.len();
-        let disk = self.dice.percent(90).then(|| {
+        let disk = self.rng.percent(90).then(|| {
             self.disks.push(Disk::default());
             self.disks.len() - 1
         });
@@ -106,10 +106,10 @@ impl World {
     pub(crate) fn boot(&mut self, client: usize, is_copy: bool) -> Check {
         let Client { disk, app: None, .. } = self.clients[client] else { return Ok(()) };
         let config = Config {
-            sites: PLACES,
+            sites: ADDRESSES,
             capacity: self.plan.capacity,
             has_disk: disk.is_some(),
-            seed: Secret(self.dice.random()),
+            seed: Secret(self.rng.random()),
         };
         let core = match disk.map(|disk| &mut self.disks[disk].saves) {
             Some(saves) if is_copy => CacheCore::copy(config, &std::mem::take(saves)),
@@ -117,23 +117,23 @@ impl World {
         };
         let mut core = core
             .or_else(|error| Invariant::Kept.broken(format!("the disk of cache {client} cannot be loaded: {error}")))?;
-        self.note(|| format!("cache {client} starts at {:?}", core.vector()));
+        self.trace(|| format!("cache {client} starts at {:?}", core.vector()));
         core.report_keys(true);
-        self.forgery.first_days.remove(&client);
+        self.injection.first_days.remove(&client);
         self.clients[client].app = Some(Box::new(App {
             core,
-            wires: BTreeMap::new(),
+            sockets: BTreeMap::new(),
             saving: None,
             wakes_at: Millis::MAX,
             pending: None,
             holds: Vec::new(),
             documents: BTreeMap::new(),
-            old_pens: BTreeMap::new(),
+            old_authors: BTreeMap::new(),
             calls: BTreeMap::new(),
             tickets: BTreeMap::new(),
             day: None,
-            shown: Acts::NONE,
-            queued: Acts::NONE,
+            shown: CommitSet::NONE,
+            queued: CommitSet::NONE,
             values: Default::default(),
             keys: Default::default(),
             is_rewound: false,
@@ -141,20 +141,20 @@ impl World {
         self.drive_cache(client, true)
     }
 
-    pub(crate) fn crash_cache(&mut self, client: usize, span: Millis) {
+    pub(crate) fn crash_cache(&mut self, client: usize, duration: Millis) {
         let Some(app) = self.clients[client].app.take() else { return };
-        self.clients[client].lives += 1;
-        app.wires.into_values().for_each(|wire| self.close_wire(wire));
-        if let Some((save, disk)) = app.saving.zip(self.clients[client].disk).filter(|_| self.dice.percent(50)) {
+        self.clients[client].incarnation += 1;
+        app.sockets.into_values().for_each(|socket| self.close_socket(socket));
+        if let Some((save, disk)) = app.saving.zip(self.clients[client].disk).filter(|_| self.rng.percent(50)) {
             self.disks[disk].write(save);
         }
         self.count("cache crashes");
-        self.after(span, Event::Boot { client });
+        self.after(duration, Event::Boot { client });
     }
 
-    fn close_wire(&mut self, wire: usize) {
-        self.wires[wire].client = None;
-        self.request(wire, None);
+    fn close_socket(&mut self, socket: usize) {
+        self.sockets[socket].client = None;
+        self.request(socket, None);
     }
 
     pub(crate) fn sign_in(&mut self, client: usize, user: usize) -> Check {
@@ -172,12 +172,14 @@ impl World {
     }
 
     /// A save that fails may be on the disk all the same.
-    pub(crate) fn store(&mut self, client: usize, life: u32) -> Check {
-        let Client { disk: Some(disk), app: Some(app), lives, .. } = &mut self.clients[client] else { return Ok(()) };
-        let Some(save) = app.saving.take_if(|_| *lives == life) else { return Ok(()) };
+    pub(crate) fn store(&mut self, client: usize, started_as: u32) -> Check {
+        let Client { disk: Some(disk), app: Some(app), incarnation, .. } = &mut self.clients[client] else {
+            return Ok(());
+        };
+        let Some(save) = app.saving.take_if(|_| *incarnation == started_as) else { return Ok(()) };
         let disk = &mut self.disks[*disk];
         let fails = self.now < disk.failing;
-        if !fails || self.dice.percent(30) {
+        if !fails || self.rng.percent(30) {
             disk.write(save);
         }
         self.deliver_to_cache(client, Input::Saved(if fails { Err("the disk is full".to_owned()) } else { Ok(()) }))
@@ -186,8 +188,8 @@ impl World {
     pub(crate) fn record_day(&mut self, client: usize, day: Day) {
         let Some(app) = &mut self.clients[client].app else { return };
         app.day = Some(day);
-        for act in app.queued.iter() {
-            let known = &mut self.model.acts[act].day;
+        for commit in app.queued.iter() {
+            let known = &mut self.model.commits[commit].day;
             *known = Some(known.map_or(day, |known| known.min(day)));
         }
     }
@@ -229,11 +231,11 @@ impl World {
         }
         for (call, outcome) in answers {
             self.count(if outcome.is_ok() { "calls answered" } else { "calls failed" });
-            once::check_outcome(self, app.shown, call.map(|(_, act)| act), &outcome)?;
+            once::check_outcome(self, app.shown, call.map(|(_, commit)| commit), &outcome)?;
         }
         let deadline = app.core.deadline();
         if deadline <= self.now {
-            return Invariant::Live.broken(format!("cache {client} asks to be called again at once"));
+            return Invariant::Live.broken(format!("cache {client} outputs_after to be called again at once"));
         }
         if deadline < app.wakes_at {
             app.wakes_at = deadline;
@@ -244,50 +246,50 @@ impl World {
     }
 
     fn execute_output(&mut self, client: usize, app: &mut App, output: Output) -> Check {
-        let Client { user, home, lives: life, .. } = self.clients[client];
+        let Client { user, home, incarnation: started_as, .. } = self.clients[client];
         let place = |name: &str| NAMES.iter().position(|other| *other == name);
         if !matches!(output, Output::Send(..) | Output::Save(_)) {
-            self.note(|| format!("cache {client} says {output:?}"));
+            self.trace(|| format!("cache {client} outputs {output:?}"));
         }
         match output {
             Output::Dial(connection, site) => {
-                let wire = self.dial(Some((client, connection)), user, (home + site) % PLACES);
-                app.wires.insert(connection, wire);
-                self.within(self.plan.network_delay, Event::Open { wire });
+                let socket = self.dial(Some((client, connection)), user, (home + site) % ADDRESSES);
+                app.sockets.insert(connection, socket);
+                self.within(self.plan.network_delay, Event::Open { socket });
             }
             Output::Send(connection, frame) => {
-                if let Some(wire) = app.wires.get(&connection) {
-                    self.request(*wire, Some(frame));
+                if let Some(socket) = app.sockets.get(&connection) {
+                    self.request(*socket, Some(frame));
                 }
             }
             Output::Close(connection) => {
-                app.wires.remove(&connection).into_iter().for_each(|wire| self.close_wire(wire))
+                app.sockets.remove(&connection).into_iter().for_each(|socket| self.close_socket(socket))
             }
             Output::Save(save) => {
                 self.mix(&save.bytes);
                 if app.saving.replace(save).is_some() {
                     return Invariant::Kept.broken(format!("cache {client} has two saves in flight"));
                 }
-                self.within(self.plan.disk_delay, Event::Store { client, life });
+                self.within(self.plan.disk_delay, Event::Store { client, started_as });
             }
             Output::Edited(name, update) => {
                 if let Some(document) = place(name.as_str()).and_then(|name| app.documents.get_mut(&name)) {
-                    document.letters.extend(text::letters(&update));
+                    document.characters.extend(text::characters(&update));
                 }
             }
             Output::Discarded(name) => {
                 if let Some((name, document)) = place(name.as_str()).and_then(|name| app.documents.remove_entry(&name))
                 {
                     app.core.release(&document.hold);
-                    app.old_pens.extend(self.is_planted(DriverBug::OldClientId).then_some((name, document.pen)));
+                    app.old_authors.extend(self.is_planted(DriverBug::OldClientId).then_some((name, document.author)));
                 }
             }
             Output::Refused(ticket, why) => {
-                let act = app.tickets.get(&ticket).copied();
-                told::check_refusal(self, act, &why)?;
-                self.model.refused |= act.into_iter().collect();
-                app.shown = app.shown - act.into_iter().collect();
-                self.count(told::kind_of(&why));
+                let commit = app.tickets.get(&ticket).copied();
+                notified::check_refusal(self, commit, &why)?;
+                self.model.refused |= commit.into_iter().collect();
+                app.shown = app.shown - commit.into_iter().collect();
+                self.count(notified::kind_of(&why));
             }
             Output::Event(client::Event::Changed { names }) => {
                 names.iter().filter_map(|name| place(name.as_str())).for_each(|name| app.values[name] = None);
@@ -304,29 +306,31 @@ impl World {
         Ok(())
     }
 
-    /// Computes the visible acts: those of the cache's vector, and its queue.
+    /// Computes the visible commits: those of the cache's vector, and its queue.
     fn observe(&mut self, client: usize, app: &mut App) -> Check {
         let (stable, status) = (self.model.within(app.core.vector()), app.core.status());
-        let (mut queued, mut saved) = (Acts::NONE, Acts::NONE);
+        let (mut queued, mut saved) = (CommitSet::NONE, CommitSet::NONE);
         for (ticket, run, count, body) in app.core.queue() {
             // The core commits a call when its turn has come.
             if let Body::Call(call) = body
-                && let Some((_, act @ None)) = app.calls.values_mut().find(|(input, _)| *input == call.input)
+                && let Some((_, commit @ None)) = app.calls.values_mut().find(|(input, _)| *input == call.input)
             {
                 let (user, causes) = (self.clients[client].user, stable | queued);
-                let id = self.model.add(Act { user, causes, day: app.day, ..Act::default() });
-                self.model.by_count.insert((run, count), *act.insert(id));
+                let id = self.model.add(Commit { user, causes, day: app.day, ..Commit::default() });
+                self.model.by_count.insert((run, count), *commit.insert(id));
             }
-            let act = self.model.by_count.get(&(run, count)).copied().filter(|_| *body != Body::Empty);
-            app.tickets.extend(act.map(|act| (ticket, act)));
-            queued |= act.into_iter().collect();
-            saved |= act.filter(|_| ticket <= status.saved).into_iter().collect();
+            let commit = self.model.by_count.get(&(run, count)).copied().filter(|_| *body != Body::Empty);
+            app.tickets.extend(commit.map(|commit| (ticket, commit)));
+            queued |= commit.into_iter().collect();
+            saved |= commit.filter(|_| ticket <= status.saved).into_iter().collect();
         }
         let (shown, is_rewound) = (stable | queued, std::mem::take(&mut app.is_rewound));
         if is_rewound {
             self.count("rewinds");
             crate::invariants::k_safe::check_rewind(self, client)?;
-            app.queued.iter().for_each(|act| self.model.acts[act].causes = self.model.acts[act].causes & shown);
+            app.queued
+                .iter()
+                .for_each(|commit| self.model.commits[commit].causes = self.model.commits[commit].causes & shown);
         } else {
             forward::check(client, app.shown, shown)?;
         }
@@ -339,12 +343,13 @@ impl World {
             }
         }
         if shown != app.shown {
-            self.note(|| format!("cache {client} shows {stable:?} and {queued:?}"));
+            self.trace(|| format!("cache {client} shows {stable:?} and {queued:?}"));
             snapshot::check_causes(&self.model, client, shown)?;
         }
         self.losses.exposed |= stable;
         self.losses.exposed_in_any_form |= self.model.named_by(app.core.vector());
-        (app.shown, app.queued) = (shown, queued);
+        app.shown = shown;
+        app.queued = queued;
         // A document ends with the right to read it.
         for (_, document) in
             app.documents.extract_if(.., |name, _| app.core.locate(NAMES[*name]).is_err()).collect::<Vec<_>>()

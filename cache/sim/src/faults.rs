@@ -5,7 +5,7 @@ use flexlog_cache_core::site::{Input, SessionId};
 use flexlog_cache_core::{Millis, client};
 
 use crate::invariants::Check;
-use crate::plan::{PLACES, STORM};
+use crate::plan::{ADDRESSES, FAULT_PHASE};
 use crate::users::{Grant, USERS};
 use crate::world::{Event, World};
 
@@ -18,17 +18,17 @@ pub(crate) enum Fault {
     CutSites {
         from: usize,
         to: usize,
-        span: Millis,
+        duration: Millis,
     },
     /// A cache's current site falls silent.
     CutCache {
         client: usize,
         only_replies: bool,
-        span: Millis,
+        duration: Millis,
     },
     Offline {
         client: usize,
-        span: Millis,
+        duration: Millis,
     },
     Hangup {
         client: usize,
@@ -38,26 +38,26 @@ pub(crate) enum Fault {
     },
     CrashCache {
         client: usize,
-        span: Millis,
+        duration: Millis,
     },
     DiskFails {
         client: usize,
-        span: Millis,
+        duration: Millis,
     },
     OtherUser {
         client: usize,
-        span: Millis,
+        duration: Millis,
     },
     Tab {
         client: usize,
     },
     Crash {
         site: usize,
-        span: Millis,
+        duration: Millis,
     },
     Pause {
         site: usize,
-        span: Millis,
+        duration: Millis,
     },
     Resign {
         site: usize,
@@ -67,7 +67,7 @@ pub(crate) enum Fault {
     },
     Outage {
         site: usize,
-        span: Millis,
+        duration: Millis,
     },
     Days(u32),
     Clock {
@@ -86,7 +86,7 @@ pub(crate) enum Fault {
         site: usize,
         at: usize,
     },
-    Burn {
+    Destroy {
         site: usize,
     },
     Backup {
@@ -98,55 +98,67 @@ pub(crate) enum Fault {
 
 impl World {
     pub(crate) fn inject(&mut self, fault: Fault) -> Check {
-        self.note(|| format!("fault {fault:?}"));
+        self.trace(|| format!("fault {fault:?}"));
         let (sites, clients, now) = (self.sites.len(), self.clients.len(), self.now);
-        let end = |span: Millis| STORM.min(now + span);
+        let end = |duration: Millis| FAULT_PHASE.min(now + duration);
         match fault {
-            Fault::CutSites { from, to, span } => _ = self.cuts.insert((from % sites, to % sites), end(span)),
-            Fault::CutCache { client, only_replies, span } => {
+            Fault::CutSites { from, to, duration } => _ = self.cuts.insert((from % sites, to % sites), end(duration)),
+            Fault::CutCache { client, only_replies, duration } => {
                 let client = &mut self.clients[client % clients];
                 let site = client.app.as_ref().and_then(|app| app.core.status().site).unwrap_or(0);
-                client.cuts[(client.home + site) % PLACES] = (if only_replies { 0 } else { end(span) }, end(span));
+                client.cuts[(client.home + site) % ADDRESSES] =
+                    (if only_replies { 0 } else { end(duration) }, end(duration));
             }
-            Fault::Offline { client, span } => self.clients[client % clients].cuts = [(end(span), end(span)); PLACES],
+            Fault::Offline { client, duration } => {
+                self.clients[client % clients].cuts = [(end(duration), end(duration)); ADDRESSES]
+            }
             Fault::Hangup { client } => {
-                let wire =
-                    self.clients[client % clients].app.as_ref().and_then(|app| app.wires.values().next().copied());
-                return wire.map_or(Ok(()), |wire| self.drop_session(wire));
+                let socket =
+                    self.clients[client % clients].app.as_ref().and_then(|app| app.sockets.values().next().copied());
+                return socket.map_or(Ok(()), |socket| self.drop_session(socket));
             }
             Fault::Reconnect { client } => return self.deliver_to_cache(client % clients, client::Input::Reconnect),
-            Fault::CrashCache { client, span } => self.crash_cache(client % clients, end(span) - now),
-            Fault::DiskFails { client, span } => {
-                self.clients[client % clients].disk.into_iter().for_each(|disk| self.disks[disk].failing = end(span));
+            Fault::CrashCache { client, duration } => self.crash_cache(client % clients, end(duration) - now),
+            Fault::DiskFails { client, duration } => {
+                self.clients[client % clients]
+                    .disk
+                    .into_iter()
+                    .for_each(|disk| self.disks[disk].failing = end(duration));
             }
-            Fault::OtherUser { client, span } => {
+            Fault::OtherUser { client, duration } => {
                 let client = client % clients;
                 if self.clients[client].disk.is_some_and(|disk| self.disks[disk].has_owner) {
                     self.count("other users");
-                    self.after(end(span) - now, Event::SignBack { client });
+                    self.after(end(duration) - now, Event::RestoreUser { client });
                     return self.sign_in(client, 1 - self.clients[client].user);
                 }
             }
             Fault::Tab { client } if clients < MAX_CLIENTS => return self.add_tab(client % clients),
             Fault::Tab { .. } => {}
-            Fault::Crash { site, span } => {
+            Fault::Crash { site, duration } => {
                 self.count("site crashes");
-                self.front(site % sites).into_iter().for_each(|process| self.kill(process, Some(end(span) - now)));
+                self.serving_process(site % sites)
+                    .into_iter()
+                    .for_each(|process| self.kill(process, Some(end(duration) - now)));
             }
-            Fault::Pause { site, span } => {
-                self.front(site % sites).into_iter().for_each(|process| self.processes[process].paused = end(span));
+            Fault::Pause { site, duration } => {
+                self.serving_process(site % sites)
+                    .into_iter()
+                    .for_each(|process| self.processes[process].paused = end(duration));
             }
             Fault::Resign { site } => {
-                return self.front(site % sites).map_or(Ok(()), |process| self.deliver(process, vec![Input::Resign]));
+                return self
+                    .serving_process(site % sites)
+                    .map_or(Ok(()), |process| self.deliver(process, vec![Input::Resign]));
             }
             Fault::Epoch { site } => self.sites[site % sites].log.next_epoch(),
-            Fault::Outage { site, span } => self.sites[site % sites].outage = end(span),
+            Fault::Outage { site, duration } => self.sites[site % sites].outage = end(duration),
             Fault::Days(days) => self.today.0 += days,
             Fault::Clock { site, ahead } => self.sites[site % sites].ahead = ahead,
             Fault::Rights { site, user, grant } => return self.grant(site % sites, user, grant),
             Fault::Add { source } => return self.add_site(source % sites),
             Fault::Remove { site, at } => return self.remove_site(site % sites, at % sites),
-            Fault::Burn { site } => return self.lose_site(site % sites),
+            Fault::Destroy { site } => return self.lose_site(site % sites),
             Fault::Backup { site } => self.back_up(site % sites),
             Fault::Restore => self.restore(),
         }
@@ -158,19 +170,21 @@ impl World {
         if std::mem::replace(&mut self.sites[site].grants[user], grant) == grant {
             return Ok(());
         }
-        for wire in 0..self.wires.len() {
-            let is_meant = self.wires[wire].user.as_ref().is_some_and(|entered| entered.who == USERS[user]);
-            if let Some(process) = self.wires[wire].process.filter(|at| is_meant && self.processes[*at].site == site) {
-                self.reply(wire, &ToCache::Bye { why: "the token has run out".to_owned(), renew: true })?;
-                self.deliver(process, vec![Input::Left(SessionId(wire as u64))])?;
+        for socket in 0..self.sockets.len() {
+            let is_affected = self.sockets[socket].user.as_ref().is_some_and(|entered| entered.who == USERS[user]);
+            if let Some(process) =
+                self.sockets[socket].process.filter(|at| is_affected && self.processes[*at].site == site)
+            {
+                self.reply(socket, &ToCache::Bye { why: "the token has run out".to_owned(), renew: true })?;
+                self.deliver(process, vec![Input::Left(SessionId(socket as u64))])?;
             }
         }
         Ok(())
     }
 
     /// Ends the faults that do not end by themselves. Processes go on as they are, unless their limits must be raised.
-    pub(crate) fn heal(&mut self) -> Check {
-        self.note(|| "all heals".to_owned());
+    pub(crate) fn end_faults(&mut self) -> Check {
+        self.trace(|| "all faults end".to_owned());
         for site in 0..self.sites.len() {
             self.sites[site].ahead = 0;
             (0..USERS.len()).try_for_each(|user| self.grant(site, user, Grant::Write))?;

@@ -1,17 +1,16 @@
-//! What must hold: the invariants of `docs/internals/cache-protocol.md`, and what else users are promised. Each has a
-//! file of its name.
+//! The invariants of `docs/internals/cache-protocol.md`, one in each file.
 
-pub(crate) mod alike;
 pub(crate) mod closed;
+pub(crate) mod convergent;
 pub(crate) mod forward;
 pub(crate) mod gapless;
 pub(crate) mod k_safe;
 pub(crate) mod kept;
 pub(crate) mod live;
+pub(crate) mod notified;
 pub(crate) mod once;
 pub(crate) mod rights;
 pub(crate) mod snapshot;
-pub(crate) mod told;
 
 use std::fmt;
 
@@ -31,13 +30,13 @@ pub enum Invariant {
     /// Losing one site loses nothing that was durable or seen by others.
     KSafe,
     /// Equal vectors mean equal objects.
-    Alike,
+    Convergent,
     /// Users read and write only what they may.
     Rights,
     /// Transactions that were reported as saved survive a crash.
     Kept,
     /// Every change is reported to users, and every reported refusal has a cause.
-    Told,
+    Notified,
     /// No process ends without a cause, and once faults end, everything converges.
     Live,
 }

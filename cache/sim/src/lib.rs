@@ -6,12 +6,12 @@
 //! [`Plant`] makes a core or a driver have one of the bugs of `docs/internals/cache-protocol.md`, to show that the
 //! simulator finds it.
 
-mod acts;
+mod byzantine;
 mod clients;
+mod commits;
 mod faults;
-mod forgery;
+mod injection;
 mod invariants;
-mod liar;
 mod lists;
 mod log;
 mod model;
@@ -19,8 +19,8 @@ mod network;
 mod operator;
 mod plan;
 mod plant;
+mod scenarios;
 mod sites;
-mod stories;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -34,7 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use flexlog_cache_core::planted::Bug;
 
 pub use crate::invariants::{Invariant, Violation};
-pub use crate::plant::{DriverBug, DriverBug as DriverMistake, Plant};
+pub use crate::plant::{DriverBug, Plant};
 use crate::world::World;
 
 /// The result of a seed.

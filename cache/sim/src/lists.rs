@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flexlog_cache_core::{Json, Stop, Table, Txn};
 
 use crate::DriverBug;
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 use crate::model::{COUNTER_OFFSET, Effect, INSERTED, UPDATED};
 use crate::users::NAMES;
 use crate::world::World;
@@ -26,36 +26,36 @@ fn put(prefix: &str, id: &str, value: Option<Json>) -> Effect {
 
 impl World {
     pub(crate) fn draw_actions(&mut self) -> Vec<(usize, Action)> {
-        let dice = &mut self.dice;
+        let rng = &mut self.rng;
         let mut actions = Vec::new();
-        if dice.percent(20) {
-            actions.push((dice.pick(&self.plan.names), Action::Delete));
+        if rng.percent(20) {
+            actions.push((rng.pick(&self.plan.names), Action::Delete));
         }
-        for _ in 0..dice.pick(&[0, 1, 1, 2, 4]) {
-            let (index, to) = (dice.below(840), dice.below(840));
-            let action = match dice.below(7) {
+        for _ in 0..rng.pick(&[0, 1, 1, 2, 4]) {
+            let (index, to) = (rng.below(840), rng.below(840));
+            let action = match rng.below(7) {
                 0 | 1 => Action::Move { from: index, to },
                 2 => Action::Update { index },
                 3 => Action::Remove { index },
                 _ => Action::Insert { index },
             };
-            actions.push((dice.pick(&self.plan.names), action));
+            actions.push((rng.pick(&self.plan.names), action));
         }
         actions
     }
 
-    /// Runs an action where the acts `shown` show, and returns its effects. A deletion must come first.
-    pub(crate) fn act(
+    /// Runs a commition where the commits `shown` show, and returns its effects. A deletion must come first.
+    pub(crate) fn run_action(
         &mut self,
         txn: &mut Txn<'_>,
-        shown: Acts,
+        shown: CommitSet,
         place: usize,
         action: Action,
     ) -> Result<Vec<Effect>, Stop> {
         let name = NAMES[place];
         let mut ids: Vec<String> = txn.items(name)?.into_iter().map(|item| item.id).collect();
         let length = ids.len();
-        let value = Json::from(self.dice.below(1000).to_string());
+        let value = Json::from(self.rng.below(1000).to_string());
         let effects = match action {
             Action::Delete => return self.delete(txn, shown, place),
             Action::Insert { index } => {
@@ -72,7 +72,7 @@ impl World {
                 let id = ids.remove(from % length);
                 txn.move_item(name, &id, to % length)?;
                 ids.insert(to % length, id);
-                // The model has no positions, but must know that this act writes the name.
+                // The model has no positions, but must know that this commit writes the name.
                 vec![Effect::Count(0)]
             }
             Action::Update { index } => {
@@ -89,7 +89,7 @@ impl World {
         Ok(effects)
     }
 
-    fn delete(&mut self, txn: &mut Txn<'_>, shown: Acts, place: usize) -> Result<Vec<Effect>, Stop> {
+    fn delete(&mut self, txn: &mut Txn<'_>, shown: CommitSet, place: usize) -> Result<Vec<Effect>, Stop> {
         let before = self.model.value(place, shown);
         if self.is_planted(DriverBug::DeleteBySubtracting) && before.is_only_counter() {
             txn.count(NAMES[place], before.counter.wrapping_neg())?;

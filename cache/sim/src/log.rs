@@ -8,9 +8,9 @@ use flexlog_cache_core::message::Body;
 use flexlog_cache_core::site::{Beginning, Ledger, Mark, Position, Record};
 use flexlog_cache_core::{Dot, Vector};
 
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 use crate::invariants::{Check, Invariant, closed, gapless, once};
-use crate::model::{Act, Effect};
+use crate::model::{Commit, Effect};
 use crate::users::STRICT;
 use crate::world::World;
 
@@ -61,12 +61,12 @@ impl Log {
         self.snapshots.retain(|position, _| *position >= before);
     }
 
-    /// Its first mark, with the snapshot.
+    /// The log's first mark, with its snapshot.
     pub(crate) fn first(&self) -> Result<(Position, Beginning), crate::Violation> {
         self.first_from(Position::default())
     }
 
-    /// As [`Log::first`], if what is before `start` counts as trimmed.
+    /// As [`Log::first`], but treats the records before `start` as trimmed.
     pub(crate) fn first_from(&self, start: Position) -> Result<(Position, Beginning), crate::Violation> {
         let first = self.from(start).next().and_then(|(position, bytes)| {
             let Ok(Record::Mark(mark)) = Record::decode(bytes) else { return None };
@@ -78,7 +78,7 @@ impl Log {
         )
     }
 
-    /// Its state at its end.
+    /// The state after replaying the whole log.
     pub(crate) fn replayed(&self) -> Result<Beginning, crate::Violation> {
         let (_, mut beginning) = self.first()?;
         let records = self.records.iter().skip(1).filter_map(|(_, bytes)| Record::decode(bytes).ok());
@@ -90,14 +90,14 @@ impl Log {
 impl World {
     pub(crate) fn append(&mut self, site: usize, bytes: Arc<[u8]>) -> Check {
         let Ok(record) = Record::decode(&bytes) else {
-            return Invariant::Gapless.broken(format!("site {site} appends what is no record"));
+            return Invariant::Gapless.broken(format!("site {site} appends an invalid record"));
         };
-        self.note(|| format!("site {site} appends {record:?}"));
+        self.trace(|| format!("site {site} appends {record:?}"));
         self.mix(&bytes);
         if let Some(dot) = record.dot() {
             gapless::check(self, site, dot, &record)?;
             if dot.site == self.sites[site].id {
-                self.bear(site, dot, &record);
+                self.record_origin(site, dot, &record);
             }
             closed::check(self, site, dot)?;
             once::check_record(self, site, &record)?;
@@ -113,20 +113,20 @@ impl World {
         Ok(())
     }
 
-    fn bear(&mut self, site: usize, dot: Dot, record: &Record) {
+    fn record_origin(&mut self, site: usize, dot: Dot, record: &Record) {
         let model = &mut self.model;
-        let (act, is_full) = match record {
+        let (commit, is_full) = match record {
             Record::Txn(_, txn) => (model.by_count.get(&(txn.run, txn.count)).copied(), txn.body != Body::Empty),
             Record::Answer { call, outcome: Ok(value), .. } => {
                 let answer = model.by_count.get(call).copied().map(|call| {
-                    let (causes, effects) = (Acts::only(call), vec![(STRICT, Effect::Count(1))]);
-                    model.add(Act { causes, effects, answer: Some((call, value.clone())), ..Act::default() })
+                    let (causes, effects) = (CommitSet::only(call), vec![(STRICT, Effect::Count(1))]);
+                    model.add(Commit { causes, effects, answer: Some((call, value.clone())), ..Commit::default() })
                 });
                 model.answers |= answer.into_iter().collect();
                 (answer, true)
             }
             _ => (None, false),
         };
-        model.bear(dot.site, self.sites[site].log.vector.clone(), act, is_full);
+        model.record_origin(dot.site, self.sites[site].log.vector.clone(), commit, is_full);
     }
 }

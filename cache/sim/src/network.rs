@@ -25,15 +25,15 @@ pub(crate) enum Packet {
 
 #[derive(Default)]
 struct Direction {
-    /// When its last frame arrives.
+    /// The arrival time of its last frame.
     due: Millis,
     is_silent: bool,
 }
 
 /// A connection. Its index is its session's id.
 #[derive(Default)]
-pub(crate) struct Wire {
-    /// None for the liar, and once the cache has closed it.
+pub(crate) struct Socket {
+    /// `None` for the Byzantine client, and once the cache has closed it.
     pub(crate) client: Option<(usize, Connection)>,
     /// The client that opened the connection.
     pub(crate) owner: usize,
@@ -49,106 +49,106 @@ pub(crate) struct Wire {
 
 impl World {
     pub(crate) fn dial(&mut self, client: Option<(usize, Connection)>, owner: usize, place: usize) -> usize {
-        self.wires.push(Wire { client, owner, place, ..Wire::default() });
-        self.wires.len() - 1
+        self.sockets.push(Socket { client, owner, place, ..Socket::default() });
+        self.sockets.len() - 1
     }
 
     /// Whether requests and replies are lost.
-    fn is_cut(&self, wire: usize) -> (bool, bool) {
-        let Wire { client: Some((client, _)), place, .. } = self.wires[wire] else { return (false, false) };
+    fn is_cut(&self, socket: usize) -> (bool, bool) {
+        let Socket { client: Some((client, _)), place, .. } = self.sockets[socket] else { return (false, false) };
         let (requests, replies) = self.clients[client].cuts[place];
         (self.now < requests, self.now < replies)
     }
 
-    pub(crate) fn open(&mut self, wire: usize) -> Check {
-        let place = self.wires[wire].place;
+    pub(crate) fn open(&mut self, socket: usize) -> Check {
+        let place = self.sockets[socket].place;
         let site = self.sites.iter().rposition(|site| site.place == place);
-        if self.is_cut(wire).0 || site.is_some_and(|site| self.sites[site].is_burnt) {
+        if self.is_cut(socket).0 || site.is_some_and(|site| self.sites[site].is_destroyed) {
             return Ok(());
         }
-        let process = site.and_then(|site| self.front(site));
-        let Some((client, connection)) = self.wires[wire].client else {
-            self.wires[wire].process = process.filter(|_| self.wires[wire].owner == users::LIAR);
+        let process = site.and_then(|site| self.serving_process(site));
+        let Some((client, connection)) = self.sockets[socket].client else {
+            self.sockets[socket].process = process.filter(|_| self.sockets[socket].owner == users::BYZANTINE);
             return Ok(());
         };
-        self.wires[wire].process = process;
-        self.note(|| format!("cache {client} opens wire {wire} to site {site:?}, process {process:?}"));
+        self.sockets[socket].process = process;
+        self.trace(|| format!("cache {client} opens socket {socket} to site {site:?}, process {process:?}"));
         let input = match process {
             Some(_) => client::Input::Opened(connection, USERS[self.clients[client].signed_in].to_owned()),
-            None => client::Input::Closed(connection, "nobody listens".to_owned()),
+            None => client::Input::Closed(connection, "connection refused".to_owned()),
         };
         self.deliver_to_cache(client, input)
     }
 
-    /// Sends a frame to the site, or the end of the connection, of which it learns in any case.
-    pub(crate) fn request(&mut self, wire: usize, frame: Option<Vec<u8>>) {
-        let (is_cut, delay) = (self.is_cut(wire).0, self.dice.within(1..self.plan.network_delay));
-        let up = &mut self.wires[wire].up;
+    /// Sends a frame to the site, or with `None` the end of the connection, which is never lost.
+    pub(crate) fn request(&mut self, socket: usize, frame: Option<Vec<u8>>) {
+        let (is_cut, delay) = (self.is_cut(socket).0, self.rng.within(1..self.plan.network_delay));
+        let up = &mut self.sockets[socket].up;
         let was_silent = up.is_silent;
         up.is_silent |= is_cut;
         up.due = up.due.max(self.now + delay);
         let delay = up.due - self.now;
         if !up.is_silent || frame.is_none() {
-            self.after(delay, Event::ToSite { wire, frame });
+            self.after(delay, Event::ToSite { socket, frame });
         } else if !was_silent {
-            self.after(delay + IDLE, Event::ToSite { wire, frame: None });
+            self.after(delay + IDLE, Event::ToSite { socket, frame: None });
         }
     }
 
-    pub(crate) fn throttle(&mut self, wire: usize, until: Millis) {
-        let up = &mut self.wires[wire].up;
+    pub(crate) fn throttle(&mut self, socket: usize, until: Millis) {
+        let up = &mut self.sockets[socket].up;
         up.due = up.due.max(until);
         self.count("throttles");
     }
 
-    pub(crate) fn reach_site(&mut self, wire: usize, frame: Option<Vec<u8>>) -> Check {
-        let Some(frame) = frame else { return self.drop_session(wire) };
+    pub(crate) fn reach_site(&mut self, socket: usize, frame: Option<Vec<u8>>) -> Check {
+        let Some(frame) = frame else { return self.drop_session(socket) };
         self.mix(&frame);
-        let Wire { process: Some(process), assembler, user, .. } = &mut self.wires[wire] else { return Ok(()) };
-        let (process, session) = (*process, SessionId(wire as u64));
+        let Socket { process: Some(process), assembler, user, .. } = &mut self.sockets[socket] else { return Ok(()) };
+        let (process, session) = (*process, SessionId(socket as u64));
         let limit = if user.is_some() { MAX_REQUEST_BYTES } else { MAX_HELLO_BYTES };
         let input = match (assembler.push(&frame, limit), &user) {
             (Ok(None), _) => return Ok(()),
             (Ok(Some((message, length))), Some(_)) => Input::Message(session, message, length),
             (Ok(Some((ToSite::Hello { token, .. }, _))), None) => {
-                let Some(who) = USERS.iter().position(|who| *who == token) else { return self.drop_session(wire) };
+                let Some(who) = USERS.iter().position(|who| *who == token) else { return self.drop_session(socket) };
                 let rights = users::rights(who, self.sites[self.processes[process].site].grants[who]);
                 Input::Entered(session, user.insert(rights).clone())
             }
-            _ => return self.drop_session(wire),
+            _ => return self.drop_session(socket),
         };
-        self.note(|| format!("process {process} gets {input:?}"));
+        self.trace(|| format!("process {process} gets {input:?}"));
         self.deliver(process, vec![input])
     }
 
     /// Ends a connection at the site.
-    pub(crate) fn drop_session(&mut self, wire: usize) -> Check {
-        let Some(process) = self.wires[wire].process else { return Ok(()) };
-        self.hang_up(wire);
-        self.deliver(process, vec![Input::Left(SessionId(wire as u64))])
+    pub(crate) fn drop_session(&mut self, socket: usize) -> Check {
+        let Some(process) = self.sockets[socket].process else { return Ok(()) };
+        self.hang_up(socket);
+        self.deliver(process, vec![Input::Left(SessionId(socket as u64))])
     }
 
-    fn hang_up(&mut self, wire: usize) {
-        self.wires[wire].process = None;
-        self.send_down(wire, Packet::End);
+    fn hang_up(&mut self, socket: usize) {
+        self.sockets[socket].process = None;
+        self.send_down(socket, Packet::End);
     }
 
-    /// The connections of a process that has ended. If its machine is gone, they just fall silent.
+    /// Closes the connections of a process that has ended. If its machine is gone, they fall silent instead.
     pub(crate) fn hang_up_all(&mut self, process: usize) {
-        let is_silent = self.sites[self.processes[process].site].is_burnt || self.dice.percent(30);
-        for wire in 0..self.wires.len() {
-            if self.wires[wire].process == Some(process) {
-                self.wires[wire].down.is_silent |= is_silent;
-                self.hang_up(wire);
+        let is_silent = self.sites[self.processes[process].site].is_destroyed || self.rng.percent(30);
+        for socket in 0..self.sockets.len() {
+            if self.sockets[socket].process == Some(process) {
+                self.sockets[socket].down.is_silent |= is_silent;
+                self.hang_up(socket);
             }
         }
     }
 
-    pub(crate) fn reply(&mut self, wire: usize, message: &ToCache) -> Check {
-        if self.wires[wire].process.is_none() {
+    pub(crate) fn reply(&mut self, socket: usize, message: &ToCache) -> Check {
+        if self.sockets[socket].process.is_none() {
             return Ok(());
         }
-        self.note(|| format!("wire {wire} is sent {message:?}"));
+        self.trace(|| format!("socket {socket} is sent {message:?}"));
         if let ToCache::Welcome(welcome) = message
             && !welcome.update.writes.is_empty()
         {
@@ -159,33 +159,33 @@ impl World {
             ToCache::Update(update) => Some(&**update),
             _ => None,
         };
-        update.into_iter().try_for_each(|update| rights::check_sent(&self.wires[wire], update))?;
+        update.into_iter().try_for_each(|update| rights::check_sent(&self.sockets[socket], update))?;
         frame::split(message)
-            .for_each(|frame| self.send_down(wire, Packet::Frame(frame, update.map(|update| update.day))));
+            .for_each(|frame| self.send_down(socket, Packet::Frame(frame, update.map(|update| update.day))));
         match message {
-            ToCache::Bye { .. } => self.hang_up(wire),
+            ToCache::Bye { .. } => self.hang_up(socket),
             ToCache::Later(_) => self.count("deferrals"),
             _ => {}
         }
         Ok(())
     }
 
-    fn send_down(&mut self, wire: usize, packet: Packet) {
-        let (is_cut, delay) = (self.is_cut(wire).1, self.dice.within(1..self.plan.network_delay));
-        let down = &mut self.wires[wire].down;
+    fn send_down(&mut self, socket: usize, packet: Packet) {
+        let (is_cut, delay) = (self.is_cut(socket).1, self.rng.within(1..self.plan.network_delay));
+        let down = &mut self.sockets[socket].down;
         down.is_silent |= is_cut;
         down.due = down.due.max(self.now + delay);
         if !down.is_silent {
             let delay = down.due - self.now;
-            self.after(delay, Event::ToCache { wire, packet });
+            self.after(delay, Event::ToCache { socket, packet });
         }
     }
 
-    pub(crate) fn reach_cache(&mut self, wire: usize, packet: Packet) -> Check {
-        let Some((client, connection)) = self.wires[wire].client else { return Ok(()) };
+    pub(crate) fn reach_cache(&mut self, socket: usize, packet: Packet) -> Check {
+        let Some((client, connection)) = self.sockets[socket].client else { return Ok(()) };
         match packet {
             Packet::Frame(frame, day) => {
-                let mut frame = self.forge_frame(client, frame);
+                let mut frame = self.inject_into_frame(client, frame);
                 if self.is_planted(DriverBug::MissedTwice)
                     && let Some(ToCache::Welcome(mut welcome)) = frame.strip_prefix(&[0]).and_then(frame::decode)
                 {

@@ -1,5 +1,5 @@
-//! The operator, who follows the manual: removes sites only at one that has begun and is to stay, never gives up the
-//! last such site unless there is a backup, and gives up a new site whose source goes before it has begun.
+//! The operator, who follows the manual: removes sites only at an active site that will remain, never abandons the
+//! last such site without a backup, and abandons a new site whose source is lost before the new site has begun.
 
 use flexlog_cache_core::Secret;
 use flexlog_cache_core::SiteId;
@@ -8,11 +8,11 @@ use flexlog_cache_core::site::{Beginning, Record};
 use crate::DriverBug;
 use crate::invariants::Check;
 use crate::log::Log;
-use crate::plan::PLACES;
+use crate::plan::ADDRESSES;
 use crate::sites::Site;
 use crate::world::{Event, World};
 
-/// All that a seed ever has.
+/// The total number of sites in a seed, including lost ones.
 const MAX_SITES: usize = 7;
 
 impl Site {
@@ -20,32 +20,32 @@ impl Site {
         self.log.newest.as_ref().is_some_and(|mark| mark.group.has_begun(self.id))
     }
 
-    fn is_pillar(&self) -> bool {
-        !self.is_doomed && self.has_begun()
+    fn is_active(&self) -> bool {
+        !self.is_abandoned && self.has_begun()
     }
 }
 
 impl World {
     fn new_site(&mut self, place: usize, source: Option<usize>) -> usize {
         self.sites.push(Site {
-            id: SiteId(self.dice.number()),
-            cluster: self.dice.number().into(),
+            id: SiteId(self.rng.number()),
+            cluster: self.rng.number().into(),
             place,
             log: Log::default(),
             outage: 0,
             ahead: 0,
             grants: Default::default(),
             source,
-            is_doomed: false,
-            is_burnt: false,
+            is_abandoned: false,
+            is_destroyed: false,
             is_restored: false,
         });
         self.sites.len() - 1
     }
 
     /// Several sites begin as if they had joined before anything was written.
-    pub(crate) fn found_group(&mut self) {
-        let key = Secret(self.dice.random());
+    pub(crate) fn create_group(&mut self) {
+        let key = Secret(self.rng.random());
         (0..self.plan.sites).for_each(|place| _ = self.new_site(place, None));
         for site in 0..self.plan.sites {
             let mut beginning = Beginning::of_group(self.sites[0].id, self.sites[site].cluster, "0".to_owned(), key);
@@ -58,57 +58,60 @@ impl World {
         }
     }
 
-    fn instruct(&mut self, site: usize, record: &Record) -> Check {
+    fn append_order(&mut self, site: usize, record: &Record) -> Check {
         self.append(site, record.encode().into())
     }
 
     pub(crate) fn add_site(&mut self, source: usize) -> Check {
-        let is_free = |place: &usize| self.sites.iter().all(|site| site.place != *place || site.is_burnt);
+        let is_free = |place: &usize| self.sites.iter().all(|site| site.place != *place || site.is_destroyed);
         let is_new = |place: &usize| self.sites.iter().all(|site| site.place != *place);
-        let place = (0..PLACES).find(is_new).or((0..PLACES).find(is_free));
-        let Some(place) = place.filter(|_| self.sites[source].is_pillar() && self.sites.len() < MAX_SITES) else {
+        let place = (0..ADDRESSES).find(is_new).or((0..ADDRESSES).find(is_free));
+        let Some(place) = place.filter(|_| self.sites[source].is_active() && self.sites.len() < MAX_SITES) else {
             return Ok(());
         };
         let site = self.new_site(place, Some(source));
         self.count("sites added");
-        self.found_member(site)
+        self.create_member(site)
     }
 
     /// Asks the source to name a new site, until it has; then copies it.
-    pub(crate) fn found_member(&mut self, site: usize) -> Check {
-        let Site { id, cluster, source: Some(source), is_doomed: false, .. } = self.sites[site] else { return Ok(()) };
+    pub(crate) fn create_member(&mut self, site: usize) -> Check {
+        let Site { id, cluster, source: Some(source), is_abandoned: false, .. } = self.sites[site] else {
+            return Ok(());
+        };
         let log = &self.sites[source].log;
         let Some(newest) = log.newest.as_ref().filter(|mark| mark.group.members.contains_key(&id)) else {
-            self.within(3000, Event::Found { site });
-            return self.instruct(source, &Record::Add(id, site.to_string()));
+            self.within(3000, Event::CreateMember { site });
+            return self.append_order(source, &Record::Add(id, site.to_string()));
         };
         let mut first =
             if self.is_planted(DriverBug::NewestState) { log.replayed()? } else { log.first_from(newest.start)?.1 };
         first.mark.vector = first.ledger.vector().clone();
         let mut beginning = Beginning::of_member(id, cluster, newest, (first.mark, first.ledger));
-        self.forgery.forge_beginning(&mut beginning.mark);
+        self.injection.inject_into_first_mark(&mut beginning.mark);
         self.sites[site].log.begin(beginning);
         self.start_all(site);
         Ok(())
     }
 
-    /// Gives up a site, unless it is the last. Returns whether it did.
-    fn doom(&mut self, site: usize) -> bool {
-        let has_other = self.sites.iter().enumerate().any(|(at, other)| at != site && other.is_pillar());
-        if has_other && !self.sites[site].is_doomed {
-            self.sites[site].is_doomed = true;
+    /// Abandons a site, unless it is the last active one. Returns whether the site is abandoned.
+    fn abandon(&mut self, site: usize) -> bool {
+        let has_other = self.sites.iter().enumerate().any(|(at, other)| at != site && other.is_active());
+        if has_other && !self.sites[site].is_abandoned {
+            self.sites[site].is_abandoned = true;
             self.losses.count += 1;
             for orphan in 0..self.sites.len() {
-                if self.sites[orphan].source == Some(site) && !self.sites[orphan].has_begun() && self.doom(orphan) {
-                    self.burn(orphan);
+                if self.sites[orphan].source == Some(site) && !self.sites[orphan].has_begun() && self.abandon(orphan) {
+                    self.destroy(orphan);
                 }
             }
         }
-        self.sites[site].is_doomed
+        self.sites[site].is_abandoned
     }
 
-    fn burn(&mut self, site: usize) {
-        (self.sites[site].is_doomed, self.sites[site].is_burnt) = (true, true);
+    fn destroy(&mut self, site: usize) {
+        self.sites[site].is_abandoned = true;
+        self.sites[site].is_destroyed = true;
         let running: Vec<usize> = self.running(site).map(|(process, _)| process).collect();
         running.into_iter().for_each(|process| self.kill(process, None));
     }
@@ -117,9 +120,9 @@ impl World {
         if self.is_planted(DriverBug::OldId) {
             return self.begin_under_old_id(site);
         }
-        if !self.sites[site].is_burnt && !self.sites[site].is_restored && self.doom(site) {
-            self.burn(site);
-            self.count("sites burnt");
+        if !self.sites[site].is_destroyed && !self.sites[site].is_restored && self.abandon(site) {
+            self.destroy(site);
+            self.count("sites destroyed");
         }
         Ok(())
     }
@@ -134,33 +137,33 @@ impl World {
     }
 
     pub(crate) fn remove_site(&mut self, site: usize, at: usize) -> Check {
-        if site == at || !self.sites[at].is_pillar() || !self.doom(site) {
+        if site == at || !self.sites[at].is_active() || !self.abandon(site) {
             return Ok(());
         }
         self.count("removals");
-        self.instruct(at, &Record::Remove(self.sites[site].id))
+        self.append_order(at, &Record::Remove(self.sites[site].id))
     }
 
     /// Removes abandoned sites at one site, and stops removed sites that have no peer to learn of their removal from.
     pub(crate) fn clean_up(&mut self) -> Check {
-        let Some(at) = self.sites.iter().position(Site::is_pillar) else { return Ok(()) };
+        let Some(at) = self.sites.iter().position(Site::is_active) else { return Ok(()) };
         for site in 0..self.sites.len() {
-            let Site { id, is_doomed: true, log, is_restored: false, .. } = &self.sites[site] else { continue };
+            let Site { id, is_abandoned: true, log, is_restored: false, .. } = &self.sites[site] else { continue };
             let knows =
                 |other: &Site| log.newest.as_ref().is_some_and(|mark| mark.group.members.contains_key(&other.id));
-            let (id, can_learn) = (*id, self.sites.iter().any(|other| other.is_pillar() && knows(other)));
+            let (id, can_learn) = (*id, self.sites.iter().any(|other| other.is_active() && knows(other)));
             if !can_learn {
-                self.burn(site);
+                self.destroy(site);
             }
             if self.sites[at].log.newest.as_ref().is_some_and(|mark| !mark.group.removed.contains(&id)) {
-                self.instruct(at, &Record::Remove(id))?;
+                self.append_order(at, &Record::Remove(id))?;
             }
         }
         Ok(())
     }
 
     pub(crate) fn back_up(&mut self, site: usize) {
-        if self.sites[site].is_pillar() {
+        if self.sites[site].is_active() {
             self.backup = Some((site, self.sites[site].log.clone()));
         }
     }
@@ -168,16 +171,19 @@ impl World {
     /// The backup comes up in a new cluster, under its old id. Its processes must notice that.
     pub(crate) fn restore(&mut self) {
         let Some((of, log)) = self.backup.take() else { return };
-        (0..self.sites.len()).for_each(|site| self.burn(site));
+        (0..self.sites.len()).for_each(|site| self.destroy(site));
         self.losses.count += 2;
         let (id, site) = (self.sites[of].id, self.new_site(self.sites[of].place, None));
         let restored = &mut self.sites[site];
-        (restored.id, restored.log, restored.is_doomed, restored.is_restored) = (id, log, true, true);
+        restored.id = id;
+        restored.log = log;
+        restored.is_abandoned = true;
+        restored.is_restored = true;
         self.start_all(site);
     }
 
     pub(crate) fn recover(&mut self, restored: usize) -> Check {
-        self.burn(restored);
+        self.destroy(restored);
         self.count("recoveries");
         let site = self.new_site(self.sites[restored].place, None);
         let Site { id, cluster, .. } = self.sites[site];

@@ -8,7 +8,7 @@ use flexlog_cache_core::message::{Call, ToSite};
 use flexlog_cache_core::site::{Config, End, Input, Limits, Output, Position, SiteCore, Stream, TICK};
 use flexlog_cache_core::{Day, Json, Millis, SiteId, Stop, Txn, Vector};
 
-use crate::invariants::{Check, Invariant, alike, k_safe, rights};
+use crate::invariants::{Check, Invariant, convergent, k_safe, rights};
 use crate::log::Log;
 use crate::users::{self, Grant, NAMES, STRICT, USERS};
 use crate::world::{Event, World};
@@ -17,23 +17,23 @@ use crate::{DriverBug, text};
 /// The one procedure: it raises the strict counter, and returns it.
 pub(crate) const PROCEDURE: &str = "next";
 
-/// Other sites know it by its index among all sites, as its address.
+/// A site. Its index among all sites is its address for other sites.
 pub(crate) struct Site {
     pub(crate) id: SiteId,
     pub(crate) cluster: u128,
     /// The index of the address at which caches reach it.
     pub(crate) place: usize,
     pub(crate) log: Log,
-    /// Until when its log does not answer.
+    /// The end of its log's outage.
     pub(crate) outage: Millis,
-    /// By how many days its clock is wrong.
+    /// Its clock skew in days.
     pub(crate) ahead: i32,
     pub(crate) grants: [Grant; USERS.len()],
     /// The site that it is copied from.
     pub(crate) source: Option<usize>,
     /// Whether the operator has abandoned it. It may still be running.
-    pub(crate) is_doomed: bool,
-    pub(crate) is_burnt: bool,
+    pub(crate) is_abandoned: bool,
+    pub(crate) is_destroyed: bool,
     pub(crate) is_restored: bool,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Process {
     pub(crate) paused: Millis,
     /// The inputs that arrived while it was paused.
     inbox: Vec<Input>,
-    /// With the site that each reads, and how far.
+    /// Replication streams, each with its source site and next position.
     streams: BTreeMap<SiteId, (Stream, usize, Position)>,
     /// The history's dots after its last append, once it has tried one. Further dots in its ledger may never commit.
     pub(crate) logged: Option<Vector>,
@@ -71,13 +71,13 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, site: usize) -> Check {
-        if self.sites[site].is_burnt {
+        if self.sites[site].is_destroyed {
             return Ok(());
         }
         let mut limits = Limits::default();
         limits.snapshot_bytes = self.plan.snapshot_bytes;
-        if self.plan.has_tight_limits && self.is_stormy() {
-            match self.dice.below(4) {
+        if self.plan.has_tight_limits && self.is_fault_phase() {
+            match self.rng.below(4) {
                 0 => limits.site_bytes = 3000,
                 1 => limits.user_bytes_per_day = 3000,
                 2 => limits.user_bytes_per_second = 500,
@@ -85,23 +85,23 @@ impl World {
             }
         }
         let (position, first) = self.sites[site].log.first()?;
-        let config = config(self.dice.number(), self.sites[site].cluster, limits);
+        let config = config(self.rng.number(), self.sites[site].cluster, limits);
         let core = Some(Box::new(SiteCore::new(config, self.now, (position, first.mark), first.ledger)));
         let (inbox, streams, checked) = Default::default();
         self.processes.push(Process { site, core, paused: 0, inbox, streams, logged: None, checked });
         let process = self.processes.len() - 1;
-        self.note(|| format!("process {process} of site {site} starts"));
+        self.trace(|| format!("process {process} of site {site} starts"));
         self.tick(process)
     }
 
-    /// The processes of a site that run.
+    /// A site's running processes.
     pub(crate) fn running(&self, site: usize) -> impl Iterator<Item = (usize, &SiteCore)> {
         let own = self.processes.iter().enumerate().filter(move |(_, process)| process.site == site);
         own.filter_map(|(at, process)| Some((at, process.core.as_deref()?)))
     }
 
     /// The process that caches are routed to: one that believes it is the writer, if there is any.
-    pub(crate) fn front(&self, site: usize) -> Option<usize> {
+    pub(crate) fn serving_process(&self, site: usize) -> Option<usize> {
         let rank =
             |(at, core): &(usize, &SiteCore)| (core.report(self.now).is_writer, self.processes[*at].paused <= self.now);
         self.running(site).max_by_key(rank).map(|(at, _)| at)
@@ -129,14 +129,14 @@ impl World {
     }
 
     fn read_peers(&mut self, process: usize, inputs: &mut Vec<Input>) {
-        let stalls = if self.is_stormy() { self.plan.stalls } else { 0 };
+        let stalls = if self.is_fault_phase() { self.plan.stalls } else { 0 };
         let Process { site, streams, .. } = &mut self.processes[process];
         for (stream, source, next) in streams.values_mut() {
-            let Site { log, outage, is_burnt, .. } = &self.sites[*source];
-            if *is_burnt || self.now < *outage.max(self.cuts.get(&(*source, *site)).unwrap_or(&0)) {
-                inputs.extend(self.dice.percent(5).then(|| Input::PeerFailed(*stream, "it is cut off".to_owned())));
-            } else if !self.dice.percent(stalls) {
-                let most = if self.dice.percent(stalls) { 1 + self.dice.below(4) } else { usize::MAX };
+            let Site { log, outage, is_destroyed, .. } = &self.sites[*source];
+            if *is_destroyed || self.now < *outage.max(self.cuts.get(&(*source, *site)).unwrap_or(&0)) {
+                inputs.extend(self.rng.percent(5).then(|| Input::PeerFailed(*stream, "it is cut off".to_owned())));
+            } else if !self.rng.percent(stalls) {
+                let most = if self.rng.percent(stalls) { 1 + self.rng.below(4) } else { usize::MAX };
                 for (position, bytes) in log.from(*next).take(most) {
                     inputs.push(Input::Peer(*stream, *position, bytes.to_vec()));
                     *next = Position(position.0 + 1);
@@ -153,7 +153,7 @@ impl World {
         }
         for input in std::mem::take(inbox).into_iter().chain(inputs) {
             self.feed(process, input)?;
-            if self.dice.percent(10) {
+            if self.rng.percent(10) {
                 self.drive_site(process)?;
             }
         }
@@ -161,17 +161,17 @@ impl World {
     }
 
     fn feed(&mut self, process: usize, input: Input) -> Check {
-        let Some(input) = self.forge_site_input(process, input)? else { return Ok(()) };
+        let Some(input) = self.inject_into_site_input(process, input)? else { return Ok(()) };
         let Some(core) = &mut self.processes[process].core else { return Ok(()) };
         let submitted = match &input {
             Input::Message(session, ToSite::Submit { body, .. }, _) => Some((*session, body.clone())),
             _ => None,
         };
-        let born = |core: &SiteCore| core.ledger().vector().get(core.mark().site);
-        let before = born(core);
+        let originated = |core: &SiteCore| core.ledger().vector().get(core.mark().site);
+        let before = originated(core);
         core.handle(self.now, input);
-        match submitted.filter(|_| born(core) > before) {
-            Some((session, body)) => rights::check_taken(&self.wires[session.0 as usize], &body),
+        match submitted.filter(|_| originated(core) > before) {
+            Some((session, body)) => rights::check_accepted(&self.sockets[session.0 as usize], &body),
             None => Ok(()),
         }
     }
@@ -180,13 +180,13 @@ impl World {
         let Some(core) = &mut self.processes[process].core else { return Ok(()) };
         let outputs = core.outputs(self.now);
         k_safe::check_site(self, process)?;
-        alike::check(self, process)?;
-        outputs.into_iter().try_for_each(|output| self.obey_site(process, output))
+        convergent::check(self, process)?;
+        outputs.into_iter().try_for_each(|output| self.execute_site_output(process, output))
     }
 
-    fn obey_site(&mut self, process: usize, output: Output) -> Check {
+    fn execute_site_output(&mut self, process: usize, output: Output) -> Check {
         let (site, delay) = (self.processes[process].site, self.plan.log_delay);
-        match self.forge_site_output(process, output) {
+        match self.inject_into_site_output(process, output) {
             Output::Read(from) => self.within(delay, Event::Read { process, from }),
             Output::Append(tail, records) => {
                 self.processes[process].logged.get_or_insert_default();
@@ -196,7 +196,7 @@ impl World {
                     self.answer(process, vec![Input::Appended(Err("it timed out".to_owned()))]);
                     self.count("unknown outcomes");
                 }
-                let delay = if is_answered { delay } else { self.dice.pick(&[1, delay, 3 * delay, 3000]) };
+                let delay = if is_answered { delay } else { self.rng.pick(&[1, delay, 3 * delay, 3000]) };
                 self.within(delay, Event::Append { process, tail, records, is_answered });
             }
             Output::Follow(stream, address, from) => {
@@ -209,7 +209,7 @@ impl World {
             }
             Output::Trim(before) => self.within(40 * delay, Event::Trim { site, before }),
             Output::Compact(name, updates) => {
-                let merged = self.dice.percent(90).then(|| text::merge(&updates));
+                let merged = self.rng.percent(90).then(|| text::merge(&updates));
                 self.within(
                     500,
                     Event::Deliver { process, inputs: vec![Input::Compacted(name, updates.len(), merged)] },
@@ -225,14 +225,14 @@ impl World {
 
     fn ended(&mut self, process: usize, end: &End) -> Check {
         let site = self.processes[process].site;
-        self.note(|| format!("process {process} of site {site} ends: {end:?}"));
+        self.trace(|| format!("process {process} of site {site} ends: {end:?}"));
         self.kill(process, matches!(end, End::Resigned | End::Deposed).then_some(200));
         match end {
             End::Deposed => self.count("writers deposed"),
             End::Restored if self.sites[site].is_restored => return self.recover(site),
             End::Unreadable(..) => return Invariant::Gapless.broken(format!("at site {site} {end}")),
             End::Resigned => {}
-            End::Removed if self.sites[site].is_doomed => {}
+            End::Removed if self.sites[site].is_abandoned => {}
             End::Removed | End::Restored => {
                 return Invariant::Live.broken(format!("a process of site {site} ends without a cause: {end}"));
             }
@@ -241,7 +241,7 @@ impl World {
     }
 
     fn log_fails(&mut self) -> bool {
-        self.is_stormy() && self.dice.percent(self.plan.log_failures)
+        self.is_fault_phase() && self.rng.percent(self.plan.log_failures)
     }
 
     fn answer(&mut self, process: usize, inputs: Vec<Input>) {
@@ -258,12 +258,12 @@ impl World {
         let most = if self.now < *outage {
             0
         } else if fails {
-            self.dice.below(3)
+            self.rng.below(3)
         } else {
             usize::MAX
         };
         let records = log.from(from).take(most).map(|(position, bytes)| Input::Record(*position, bytes.to_vec()));
-        let end = if most == usize::MAX { Ok(log.tail) } else { Err("the log is away".to_owned()) };
+        let end = if most == usize::MAX { Ok(log.tail) } else { Err("the log is unreachable".to_owned()) };
         let inputs = records.chain([Input::ReadDone(end)]).collect();
         self.answer(process, inputs);
         Ok(())
@@ -277,9 +277,9 @@ impl World {
         is_answered: bool,
     ) -> Check {
         let (site, is_blind) = (self.processes[process].site, self.is_planted(DriverBug::BlindAppend));
-        let Site { log, outage, is_burnt, .. } = &mut self.sites[site];
-        let outcome = if *is_burnt || self.now < *outage {
-            Err("the log is away".to_owned())
+        let Site { log, outage, is_destroyed, .. } = &mut self.sites[site];
+        let outcome = if *is_destroyed || self.now < *outage {
+            Err("the log is unreachable".to_owned())
         } else if log.tail == tail || is_blind && is_answered {
             records.into_iter().try_for_each(|bytes| self.append(site, bytes))?;
             self.processes[process].logged = Some(self.sites[site].log.vector.clone());
@@ -296,7 +296,7 @@ impl World {
     }
 
     pub(crate) fn store_snapshot(&mut self, process: usize, mark: Position, bytes: Vec<u8>) -> Check {
-        let outcome = if self.log_fails() { Err("the log is away".to_owned()) } else { Ok(bytes.len()) };
+        let outcome = if self.log_fails() { Err("the log is unreachable".to_owned()) } else { Ok(bytes.len()) };
         if outcome.is_ok() {
             self.mix(&bytes);
             self.sites[self.processes[process].site].log.snapshots.insert(mark, bytes);

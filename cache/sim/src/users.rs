@@ -1,5 +1,4 @@
-//! The names that are written, the users, and their rights. What a right covers is decided here without the core's
-//! help.
+//! The names that are written, the users, and their rights. Rights are evaluated here independently of the core.
 
 use flexlog_cache_core::Scope;
 use flexlog_cache_core::site::User;
@@ -9,10 +8,10 @@ pub(crate) const NAMES: [&str; 7] = ["doc/a/1", "doc/a/2", "doc/b/1", "doc/b/2",
 pub(crate) const STRICT: usize = 6;
 pub(crate) const PREFIXES: [&str; 4] = ["doc/", "doc/a/", "doc/b/", "user/"];
 /// One user's name is a prefix of the other's. The last user violates the protocol.
-pub(crate) const USERS: [&str; 3] = ["1", "17", "liar"];
-pub(crate) const LIAR: usize = 2;
+pub(crate) const USERS: [&str; 3] = ["1", "17", "byzantine"];
+pub(crate) const BYZANTINE: usize = 2;
 
-/// What a user may do below `doc/b/`.
+/// A user's rights below `doc/b/`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Grant {
     #[default]
@@ -28,7 +27,7 @@ pub(crate) fn scopes(texts: &[&str]) -> Vec<Scope> {
 pub(crate) fn rights(user: usize, grant: Grant) -> User {
     let (who, own) = (USERS[user].to_owned(), format!("user/{}", USERS[user]));
     let (read, write) = match grant {
-        _ if user == LIAR => ("doc/a/", "junk/"),
+        _ if user == BYZANTINE => ("doc/a/", "junk/"),
         Grant::Write => ("doc/", "doc/"),
         Grant::Read => ("doc/", "doc/a/"),
         Grant::Nothing => ("doc/a/", "doc/a/"),

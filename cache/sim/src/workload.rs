@@ -1,22 +1,22 @@
-//! What users do with their caches: transactions on all data types, calls, and holds of names and prefixes.
+//! The workload of caches: transactions on all data types, calls, and holds of names and prefixes.
 
 use std::collections::BTreeSet;
 
 use flexlog_cache_core::{Draft, Json, Scope, Stamp, Stop, Table, Txn};
 
 use crate::DriverBug;
-use crate::acts::Acts;
 use crate::clients::App;
+use crate::commits::CommitSet;
 use crate::invariants::{Check, snapshot};
 use crate::lists::Action;
-use crate::model::{Act, Effect, Value};
+use crate::model::{Commit, Effect, Value};
 use crate::sites::PROCEDURE;
-use crate::text::{self, Document, Letter, Pen};
+use crate::text::{self, Author, Character, Document};
 use crate::users::{self, NAMES, PREFIXES, STRICT};
 use crate::world::{Event, World};
 
-/// A call's own act, and its answers: it runs again where they are lost with sites.
-const ACTS_OF_CALL: usize = 4;
+/// A call's own commit, and its answers: it runs again where they are lost with sites.
+const COMMITS_PER_CALL: usize = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Task {
@@ -27,7 +27,7 @@ pub(crate) enum Task {
     List,
 }
 
-/// Of a transaction's operations.
+/// The kind of an operation in a transaction.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Count,
@@ -44,7 +44,7 @@ impl Kind {
         [Self::Count, Self::CountFar, Self::Raise, Self::Assign, Self::Set, Self::Map, Self::Type];
 }
 
-/// A transaction, until it has finished.
+/// A transaction that has not finished yet.
 #[derive(Default)]
 pub(crate) struct Pending {
     reads: Vec<usize>,
@@ -52,45 +52,45 @@ pub(crate) struct Pending {
     listed: Option<&'static str>,
     /// Character ids are assigned as it runs.
     writes: Vec<(usize, Effect)>,
-    /// They run before `writes`.
+    /// List operations and deletions, which run before `writes`.
     actions: Vec<(usize, Action)>,
     /// The effects of the actions in the last execution.
     action_effects: Vec<(usize, Effect)>,
     values: Vec<(usize, Value)>,
     pins: Vec<Scope>,
-    is_owed: bool,
+    is_final_read: bool,
 }
 
 impl World {
     pub(crate) fn work(&mut self) -> Check {
-        if !self.is_stormy() {
+        if !self.is_fault_phase() {
             return Ok(());
         }
-        self.within(self.plan.pace, Event::Work);
-        let client = self.dice.below(self.clients.len());
-        let (task, name) = (self.dice.pick(&self.plan.tasks), self.dice.pick(&self.plan.names));
+        self.within(self.plan.max_task_pause, Event::Work);
+        let client = self.rng.below(self.clients.len());
+        let (task, name) = (self.rng.pick(&self.plan.tasks), self.rng.pick(&self.plan.names));
         let pending = match task {
             Task::Transact => Some(self.draw_transaction()),
-            Task::List => Some(Pending { listed: Some(self.dice.pick(&PREFIXES)), ..Pending::default() }),
+            Task::List => Some(Pending { listed: Some(self.rng.pick(&PREFIXES)), ..Pending::default() }),
             _ => None,
         };
         let is_owner = self.clients[client].signed_in == self.clients[client].user;
         let Some(app) = self.clients[client].app.as_mut().filter(|_| is_owner) else { return Ok(()) };
         match task {
             Task::Transact | Task::List if app.pending.is_none() => app.pending = pending,
-            Task::Call if self.budget >= ACTS_OF_CALL => {
+            Task::Call if self.budget >= COMMITS_PER_CALL => {
                 let input: Json = self.budget.to_string().into();
                 if let Ok(call) = app.core.call(PROCEDURE, input.clone()) {
                     app.calls.insert(call, (input, None));
-                    self.budget -= ACTS_OF_CALL;
+                    self.budget -= COMMITS_PER_CALL;
                 }
             }
             Task::Hold => {
-                let scope = if self.dice.percent(50) { NAMES[name] } else { self.dice.pick(&PREFIXES) };
+                let scope = if self.rng.percent(50) { NAMES[name] } else { self.rng.pick(&PREFIXES) };
                 app.holds.extend(users::scopes(&[scope]).iter().map(|scope| app.core.hold(self.now, scope)));
             }
             Task::Release if !app.holds.is_empty() => {
-                app.core.release(&app.holds.swap_remove(self.dice.below(app.holds.len())));
+                app.core.release(&app.holds.swap_remove(self.rng.below(app.holds.len())));
                 app.core.shrink(self.now);
             }
             _ => {}
@@ -100,21 +100,21 @@ impl World {
     }
 
     fn draw_transaction(&mut self) -> Pending {
-        let (dice, plan, mut pending) = (&mut self.dice, &self.plan, Pending::default());
-        pending.reads = (0..dice.pick(&[0, 0, 1, 2, 3])).map(|_| dice.pick(&plan.names)).collect();
-        for _ in 0..dice.pick(&[0, 1, 1, 1, 2, 2, 3]) {
-            let (name, key) = (dice.pick(&plan.names), dice.pick(&["1", "1", "2"]).into());
-            let (number, is_removal) = (dice.within(1..1000) as i64, dice.percent(40));
-            let (effect, times) = match dice.pick(&plan.kinds) {
-                Kind::Count => (Effect::Count(dice.pick(&[1, -1, number])), 1),
-                Kind::CountFar => (Effect::Count(dice.pick(&[i64::MAX - number, i64::MIN + number])), 1),
+        let (rng, plan, mut pending) = (&mut self.rng, &self.plan, Pending::default());
+        pending.reads = (0..rng.pick(&[0, 0, 1, 2, 3])).map(|_| rng.pick(&plan.names)).collect();
+        for _ in 0..rng.pick(&[0, 1, 1, 1, 2, 2, 3]) {
+            let (name, key) = (rng.pick(&plan.names), rng.pick(&["1", "1", "2"]).into());
+            let (number, is_removal) = (rng.within(1..1000) as i64, rng.percent(40));
+            let (effect, times) = match rng.pick(&plan.kinds) {
+                Kind::Count => (Effect::Count(rng.pick(&[1, -1, number])), 1),
+                Kind::CountFar => (Effect::Count(rng.pick(&[i64::MAX - number, i64::MIN + number])), 1),
                 Kind::Raise => (Effect::Raise(number), 1),
                 // Occasionally longer than a frame.
-                Kind::Assign if dice.percent(1) => (Effect::Assign(format!("\"{number:020000}\"").into()), 1),
+                Kind::Assign if rng.percent(1) => (Effect::Assign(format!("\"{number:020000}\"").into()), 1),
                 Kind::Assign => (Effect::Assign(number.to_string().into()), 1),
                 Kind::Set => (Effect::Put(Table::Set, key, (!is_removal).then(Json::default)), 1),
                 Kind::Map => (Effect::Put(Table::Map, key, (!is_removal).then(|| number.to_string().into())), 1),
-                Kind::Type => (Effect::Type(Letter { client: 0, clock: 0 }), dice.pick(&[1, 1, 2, 12])),
+                Kind::Type => (Effect::Type(Character { client: 0, clock: 0 }), rng.pick(&[1, 1, 2, 12])),
             };
             pending.writes.extend(std::iter::repeat_n((name, effect), times));
         }
@@ -124,11 +124,12 @@ impl World {
         pending
     }
 
-    /// Begins a transaction that reads all that the user may, if the client still owes one.
+    /// Begins the client's final transaction, which reads every permitted name, unless it has completed.
     pub(crate) fn read_all(&mut self, client: usize) -> Check {
-        let (owes, own) = (self.clients[client].owes_reading, 4 + self.clients[client].user);
-        if let Some(app) = self.clients[client].app.as_mut().filter(|app| owes && app.pending.is_none()) {
-            app.pending = Some(Pending { reads: vec![0, 1, 2, 3, own, STRICT], is_owed: true, ..Pending::default() });
+        let (is_needed, own) = (self.clients[client].needs_final_read, 4 + self.clients[client].user);
+        if let Some(app) = self.clients[client].app.as_mut().filter(|app| is_needed && app.pending.is_none()) {
+            app.pending =
+                Some(Pending { reads: vec![0, 1, 2, 3, own, STRICT], is_final_read: true, ..Pending::default() });
         }
         self.resume_transaction(client)
     }
@@ -172,11 +173,11 @@ impl World {
         if let Some(prefix) = pending.listed {
             snapshot::check_list(&mut self.model, client, app.shown, prefix, &listed)?;
         }
-        self.clients[client].owes_reading &= !pending.is_owed;
+        self.clients[client].needs_final_read &= !pending.is_final_read;
         let shown = match app.core.commit(draft) {
             Ok(Some(_)) => {
                 let effects = pending.action_effects.drain(..).chain(pending.writes.drain(..)).collect();
-                app.shown | Acts::only(self.committed(client, app, effects))
+                app.shown | CommitSet::only(self.committed(client, app, effects))
             }
             Ok(None) => app.shown,
             Err(_) => return Ok(true),
@@ -187,7 +188,7 @@ impl World {
         Ok(true)
     }
 
-    /// Returns the names that it has listed, and what it has read after its writes.
+    /// Runs the transaction's body. Returns the listed names, and the value that it read after its writes.
     fn function(&mut self, app: &mut App, pending: &mut Pending, draft: &mut Draft) -> Result<Readings, Stop> {
         for (name, _) in pending.writes.iter().filter(|(_, effect)| matches!(effect, Effect::Type(_))) {
             self.open_document(app, *name, draft)?;
@@ -199,7 +200,7 @@ impl World {
         let listed = pending.listed.map(|prefix| txn.names(prefix)).transpose()?.unwrap_or_default();
         pending.action_effects.clear();
         for (place, action) in &pending.actions {
-            let effects = self.act(&mut txn, app.shown, *place, *action)?;
+            let effects = self.run_action(&mut txn, app.shown, *place, *action)?;
             pending.action_effects.extend(effects.into_iter().map(|effect| (*place, effect)));
         }
         let mut typed = [0; NAMES.len()];
@@ -210,11 +211,11 @@ impl World {
                 Effect::Raise(to) => txn.raise(name, *to),
                 Effect::Assign(value) => txn.assign(name, value.clone()),
                 Effect::Put(table, key, value) => txn.put(name, *table, key, value.clone()),
-                Effect::Type(letter) => {
-                    let next = app.documents.get(place).ok_or(Stop::Closed)?.pen.next;
-                    *letter = Letter { clock: next.clock + typed[*place], ..next };
+                Effect::Type(character) => {
+                    let next = app.documents.get(place).ok_or(Stop::Closed)?.author.next;
+                    *character = Character { clock: next.clock + typed[*place], ..next };
                     typed[*place] += 1;
-                    txn.edit(name, text::update(&[*letter]))
+                    txn.edit(name, text::update(&[*character]))
                 }
             }?;
         }
@@ -226,17 +227,17 @@ impl World {
     fn open_document(&mut self, app: &mut App, name: usize, draft: &mut Draft) -> Result<(), Stop> {
         if !app.documents.contains_key(&name) {
             let updates = Txn::new(&app.core, draft).updates(NAMES[name])?;
-            let letters: BTreeSet<Letter> = updates.iter().flat_map(text::letters).collect();
-            self.pens += 1;
-            let new = Pen { next: Letter { client: self.pens, clock: 0 }, last: Acts::NONE };
-            let (hold, pen) =
-                (app.core.hold(self.now, &NAMES[name].try_into()?), app.old_pens.remove(&name).unwrap_or(new));
-            app.documents.insert(name, Document { hold, pen, letters });
+            let characters: BTreeSet<Character> = updates.iter().flat_map(text::characters).collect();
+            self.yjs_clients += 1;
+            let new = Author { next: Character { client: self.yjs_clients, clock: 0 }, last: CommitSet::NONE };
+            let (hold, author) =
+                (app.core.hold(self.now, &NAMES[name].try_into()?), app.old_authors.remove(&name).unwrap_or(new));
+            app.documents.insert(name, Document { hold, author, characters });
         }
         Ok(())
     }
 
-    /// Holds all that a transaction has asked for, until it has finished.
+    /// Holds every scope that a transaction has requested, until it has finished.
     fn pin(&mut self, app: &mut App, pending: &mut Pending, draft: &Draft) {
         self.count("misses");
         let mut needs: Vec<&Scope> = draft.needs().collect();
@@ -249,22 +250,22 @@ impl World {
 
     /// Adds the last transaction of the queue to the model.
     fn committed(&mut self, client: usize, app: &mut App, effects: Vec<(usize, Effect)>) -> usize {
-        let (id, saw, mut needs) = (self.model.acts.len(), app.shown, Acts::NONE);
+        let (id, saw, mut needs) = (self.model.commits.len(), app.shown, CommitSet::NONE);
         for (name, effect) in &effects {
-            if let (Effect::Type(_), Some(Document { pen, .. })) = (effect, app.documents.get_mut(name)) {
-                needs |= self.model.editors(*name, saw) | std::mem::replace(&mut pen.last, Acts::only(id));
-                pen.next.clock += 1;
+            if let (Effect::Type(_), Some(Document { author, .. })) = (effect, app.documents.get_mut(name)) {
+                needs |= self.model.editors(*name, saw) | std::mem::replace(&mut author.last, CommitSet::only(id));
+                author.next.clock += 1;
             }
         }
         let last = app.core.queue().last().map(|(_, run, count, _)| (run, count));
         let stamp = last.map(|(run, _)| Stamp { time: app.core.time(), run });
         let (user, day) = (self.clients[client].user, app.day.filter(|_| app.core.status().site.is_some()));
-        let act = Act { user, stamp, effects, saw, causes: saw, needs, day, answer: None };
-        self.note(|| format!("cache {client} commits {id} as {last:?}: {act:?}"));
+        let commit = Commit { user, stamp, effects, saw, causes: saw, needs, day, answer: None };
+        self.trace(|| format!("cache {client} commits {id} as {last:?}: {commit:?}"));
         self.model.by_count.extend(last.map(|last| (last, id)));
         self.budget -= 1;
         self.count("transactions");
-        self.model.add(act)
+        self.model.add(commit)
     }
 }
 

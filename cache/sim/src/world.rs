@@ -9,61 +9,61 @@ use flexlog_testkit::simulation::{Dice, Due, Scheduler};
 
 use crate::clients::{Client, Disk};
 use crate::faults::Fault;
-use crate::forgery::Forgery;
-use crate::invariants::{Check, alike, k_safe, live};
+use crate::injection::Injection;
+use crate::invariants::{Check, convergent, k_safe, live};
 use crate::log::Log;
 use crate::model::Model;
-use crate::network::{Packet, Wire};
-use crate::plan::{Plan, STORM};
+use crate::network::{Packet, Socket};
+use crate::plan::{FAULT_PHASE, Plan};
 use crate::sites::{Process, Site};
 use crate::{DriverBug, Outcome, Plant, Violation};
 
 /// The timeout of each recovery stage. A cache may try several dead addresses, for up to 12 s each.
-const HEALING: Millis = 120_000;
+const RECOVERY_TIMEOUT: Millis = 120_000;
 
-/// Sites, processes, clients and wires are identified by their indexes in the [`World`].
+/// Sites, processes, clients and sockets are identified by their indexes in the [`World`].
 pub(crate) enum Event {
     Start { site: usize },
-    Found { site: usize },
+    CreateMember { site: usize },
     Trim { site: usize, before: Position },
     Tick { process: usize },
     Read { process: usize, from: Position },
     Append { process: usize, tail: Position, records: Vec<Arc<[u8]>>, is_answered: bool },
     Snapshot { process: usize, mark: Position, bytes: Vec<u8> },
     Deliver { process: usize, inputs: Vec<Input> },
-    Open { wire: usize },
-    ToSite { wire: usize, frame: Option<Vec<u8>> },
-    ToCache { wire: usize, packet: Packet },
+    Open { socket: usize },
+    ToSite { socket: usize, frame: Option<Vec<u8>> },
+    ToCache { socket: usize, packet: Packet },
     Boot { client: usize },
     Wake { client: usize },
-    Store { client: usize, life: u32 },
-    SignBack { client: usize },
+    Store { client: usize, started_as: u32 },
+    RestoreUser { client: usize },
     Work,
-    Lie,
+    Misbehave,
     Fault(Fault),
 }
 
 pub(crate) struct World {
     pub(crate) now: Millis,
     pub(crate) today: Day,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Dice,
     pub(crate) plan: Plan,
     pub(crate) model: Model,
     pub(crate) sites: Vec<Site>,
     pub(crate) processes: Vec<Process>,
     pub(crate) clients: Vec<Client>,
     pub(crate) disks: Vec<Disk>,
-    pub(crate) wires: Vec<Wire>,
-    /// Until when the second site cannot read the first.
+    pub(crate) sockets: Vec<Socket>,
+    /// Partitions: the time until which the second site cannot read the first.
     pub(crate) cuts: BTreeMap<(usize, usize), Millis>,
     pub(crate) backup: Option<(usize, Log)>,
     pub(crate) losses: k_safe::Losses,
-    pub(crate) hashes: alike::Hashes,
-    /// How many acts the workload may still cause.
+    pub(crate) hashes: convergent::Hashes,
+    /// The number of commits that the workload may still create.
     pub(crate) budget: usize,
-    /// How many Yjs client ids were given out.
-    pub(crate) pens: u16,
-    pub(crate) forgery: Forgery,
+    /// The number of Yjs client ids assigned so far.
+    pub(crate) yjs_clients: u16,
+    pub(crate) injection: Injection,
     plant: Option<Plant>,
     events: Scheduler<Event>,
     outcome: Outcome,
@@ -72,8 +72,8 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64, plant: Option<Plant>, is_traced: bool) -> Self {
-        let mut dice = Dice::new(seed);
-        let mut plan = Plan::draw(&mut dice);
+        let mut rng = Dice::new(seed);
+        let mut plan = Plan::draw(&mut rng);
         // Not drawn, so that the seeds that are known to find rare situations keep doing so.
         if seed % 10 == 5 {
             plan.add_lists();
@@ -82,20 +82,20 @@ impl World {
             now: 1,
             today: Day(20_000),
             plan,
-            dice,
+            rng,
             model: Model::default(),
             sites: Vec::new(),
             processes: Vec::new(),
             clients: Vec::new(),
             disks: Vec::new(),
-            wires: Vec::new(),
+            sockets: Vec::new(),
             cuts: BTreeMap::new(),
             backup: None,
             losses: k_safe::Losses::default(),
-            hashes: alike::Hashes::new(),
-            budget: crate::acts::MAX_ACTS,
-            pens: 0,
-            forgery: Forgery::new(plant),
+            hashes: convergent::Hashes::new(),
+            budget: crate::commits::MAX_COMMITS,
+            yjs_clients: 0,
+            injection: Injection::new(plant),
             plant,
             events: Scheduler::default(),
             outcome: Outcome { violation: None, counts: BTreeMap::new(), fingerprint: 0, trace: Vec::new() },
@@ -106,29 +106,29 @@ impl World {
     pub(crate) fn run(&mut self) -> Check {
         let plan = self.is_traced.then(|| format!("{:?}", self.plan));
         self.outcome.trace.extend(plan);
-        self.found_group();
+        self.create_group();
         (0..self.plan.clients).for_each(|_| self.add_client());
         for (at, fault) in self.plan.faults.clone() {
-            self.after(at.min(STORM - 2), Event::Fault(fault));
+            self.after(at.min(FAULT_PHASE - 2), Event::Fault(fault));
         }
         self.after(0, Event::Work);
-        if self.plan.has_liar {
-            self.after(0, Event::Lie);
+        if self.plan.has_byzantine_client {
+            self.after(0, Event::Misbehave);
         }
-        self.run_until(STORM)?;
-        self.heal()?;
-        if self.losses.is_one_bearable() {
-            self.count("losses borne");
-            self.await_end_of(live::SERVED)?;
+        self.run_until(FAULT_PHASE)?;
+        self.end_faults()?;
+        if self.losses.is_single_tolerable_loss() {
+            self.count("tolerated losses");
+            self.run_to_goal(live::SERVED)?;
         }
-        self.await_end_of(live::SETTLED)?;
+        self.run_to_goal(live::SETTLED)?;
         k_safe::check_end(self)
     }
 
     /// Runs until the goal is reached. The operator removes lost sites only if the goal requires it.
-    fn await_end_of(&mut self, goal: live::Goal) -> Check {
+    fn run_to_goal(&mut self, goal: live::Goal) -> Check {
         let start = self.now;
-        self.clients.iter_mut().for_each(|client| client.owes_reading = true);
+        self.clients.iter_mut().for_each(|client| client.needs_final_read = true);
         loop {
             if goal.needs_operator && (self.now - start).is_multiple_of(5000) {
                 self.clean_up()?;
@@ -137,7 +137,7 @@ impl World {
             self.run_until(self.now + 500)?;
             match (goal.unmet)(self) {
                 None => return Ok(()),
-                Some(what) if self.now > start + HEALING => return crate::Invariant::Live.broken(what),
+                Some(what) if self.now > start + RECOVERY_TIMEOUT => return crate::Invariant::Live.broken(what),
                 Some(_) => {}
             }
         }
@@ -156,7 +156,7 @@ impl World {
     fn step(&mut self, event: Event) -> Check {
         match event {
             Event::Start { site } => self.start(site),
-            Event::Found { site } => self.found_member(site),
+            Event::CreateMember { site } => self.create_member(site),
             Event::Trim { site, before } => {
                 self.sites[site].log.trim(before);
                 self.count("trims");
@@ -169,15 +169,15 @@ impl World {
             }
             Event::Snapshot { process, mark, bytes } => self.store_snapshot(process, mark, bytes),
             Event::Deliver { process, inputs } => self.deliver(process, inputs),
-            Event::Open { wire } => self.open(wire),
-            Event::ToSite { wire, frame } => self.reach_site(wire, frame),
-            Event::ToCache { wire, packet } => self.reach_cache(wire, packet),
+            Event::Open { socket } => self.open(socket),
+            Event::ToSite { socket, frame } => self.reach_site(socket, frame),
+            Event::ToCache { socket, packet } => self.reach_cache(socket, packet),
             Event::Boot { client } => self.boot(client, false),
             Event::Wake { client } => self.wake(client),
-            Event::Store { client, life } => self.store(client, life),
-            Event::SignBack { client } => self.sign_in(client, self.clients[client].user),
+            Event::Store { client, started_as } => self.store(client, started_as),
+            Event::RestoreUser { client } => self.sign_in(client, self.clients[client].user),
             Event::Work => self.work(),
-            Event::Lie => self.lie(),
+            Event::Misbehave => self.misbehave(),
             Event::Fault(fault) => self.inject(fault),
         }
     }
@@ -188,12 +188,12 @@ impl World {
 
     /// Schedules an event within a delay.
     pub(crate) fn within(&mut self, longest: Millis, event: Event) {
-        let delay = self.dice.within(1..longest + 1);
+        let delay = self.rng.within(1..longest + 1);
         self.after(delay, event);
     }
 
-    pub(crate) fn is_stormy(&self) -> bool {
-        self.now < STORM
+    pub(crate) fn is_fault_phase(&self) -> bool {
+        self.now < FAULT_PHASE
     }
 
     pub(crate) fn is_planted(&self, bug: DriverBug) -> bool {
@@ -204,7 +204,7 @@ impl World {
         *self.outcome.counts.entry(what).or_default() += 1;
     }
 
-    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn trace(&mut self, line: impl FnOnce() -> String) {
         if self.is_traced {
             self.outcome.trace.push(format!("{:6} {}", self.now, line()));
         }

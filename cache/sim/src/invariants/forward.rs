@@ -2,8 +2,8 @@
 
 use super::Check;
 use super::Invariant::Forward;
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 
-pub(crate) fn check(client: usize, before: Acts, now: Acts) -> Check {
+pub(crate) fn check(client: usize, before: CommitSet, now: CommitSet) -> Check {
     Forward.require((before - now).is_empty(), || format!("cache {client} no longer shows {:?}", before - now))
 }

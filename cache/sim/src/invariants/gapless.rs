@@ -12,12 +12,12 @@ use crate::world::World;
 pub(crate) fn check(world: &World, site: usize, dot: Dot, record: &Record) -> Check {
     let (model, vector) = (&world.model, &world.sites[site].log.vector);
     Gapless.require(dot.n == vector.get(dot.site) + 1, || format!("{dot:?} enters site {site} after {vector:?}"))?;
-    let is_birth = dot.site == world.sites[site].id;
-    Gapless.require(is_birth == model.birth(dot).is_none(), || format!("{dot:?} is born twice, or never"))?;
+    let is_origin = dot.site == world.sites[site].id;
+    Gapless.require(is_origin == model.origin(dot).is_none(), || format!("{dot:?} is assigned twice, or never"))?;
     let Record::Txn(_, txn) = record else { return Ok(()) };
     let Some(before) = model.by_count.get(&(txn.run, txn.count - 1)) else { return Ok(()) };
     let was_lost = world.losses.may_rewind() && world.losses.exposed_in_any_form.has(*before);
     Gapless.require(model.named_by(vector).has(*before) || was_lost, || {
-        format!("{dot:?} enters site {site} before act {before}")
+        format!("{dot:?} enters site {site} before commit {before}")
     })
 }

@@ -1,20 +1,20 @@
-//! K-safe: a dot is stable only once two histories have it, or where its site is the only one. So one lost site takes
-//! nothing that was durable or seen by others, and no cache is rewound.
+//! K-safe: a dot is stable only once two histories have it, or where its site is the only one. So the loss of one site
+//! loses nothing that was durable or seen by others, and no cache is rewound.
 
 use flexlog_cache_core::Vector;
 
 use super::Check;
 use super::Invariant::KSafe;
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 use crate::world::World;
 
 #[derive(Default)]
 pub(crate) struct Losses {
     /// Sites that were destroyed or removed.
     pub(crate) count: usize,
-    /// The acts that have been in a cache's stable vector; and with those that were there only empty.
-    pub(crate) exposed: Acts,
-    pub(crate) exposed_in_any_form: Acts,
+    /// The commits that have been in a cache's stable vector; and with those that were there only empty.
+    pub(crate) exposed: CommitSet,
+    pub(crate) exposed_in_any_form: CommitSet,
     /// The dots that a site had while it knew of no other that had begun.
     alone: Vector,
     /// Whether a site that was lost had such dots.
@@ -26,7 +26,7 @@ impl Losses {
         self.count >= 2 || self.count == 1 && self.was_alone
     }
 
-    pub(crate) fn is_one_bearable(&self) -> bool {
+    pub(crate) fn is_single_tolerable_loss(&self) -> bool {
         self.count == 1 && !self.was_alone
     }
 }
@@ -40,7 +40,7 @@ pub(crate) fn check_site(world: &mut World, process: usize) -> Check {
     if group.members.keys().all(|member| *member == site.id || !group.has_begun(*member)) {
         losses.alone.join(&site.log.vector);
         // A site that has been alone only since the loss is the survivor.
-        losses.was_alone |= losses.count == 0 || site.is_doomed;
+        losses.was_alone |= losses.count == 0 || site.is_abandoned;
     }
     core.ledger().stable().dots().try_for_each(|dot| {
         let copies = world.sites.iter().filter(|site| site.log.vector.has(dot)).count();
@@ -58,7 +58,7 @@ pub(crate) fn check_rewind(world: &World, client: usize) -> Check {
 
 /// The check to run after convergence.
 pub(crate) fn check_end(world: &World) -> Check {
-    world.sites.iter().filter(|site| !site.is_doomed && !world.losses.may_rewind()).try_for_each(|site| {
+    world.sites.iter().filter(|site| !site.is_abandoned && !world.losses.may_rewind()).try_for_each(|site| {
         let lost = world.losses.exposed - world.model.within(&site.log.vector);
         KSafe.require(lost.is_empty(), || format!("{lost:?} were stable, and are lost"))
     })

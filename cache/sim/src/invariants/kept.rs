@@ -3,8 +3,8 @@
 
 use super::Check;
 use super::Invariant::Kept;
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 
-pub(crate) fn check(client: usize, promised: Acts, shown: Acts) -> Check {
+pub(crate) fn check(client: usize, promised: CommitSet, shown: CommitSet) -> Check {
     Kept.require((promised - shown).is_empty(), || format!("cache {client} starts without {:?}", promised - shown))
 }

@@ -18,18 +18,18 @@ pub(crate) const SETTLED: Goal = Goal { needs_operator: true, unmet: unsettled }
 fn unserved(world: &World) -> Option<String> {
     world.clients.iter().enumerate().find_map(|(at, client)| {
         let status = client.app.as_ref().map(|app| app.core.status());
-        let is_served = !client.owes_reading && status.as_ref().is_some_and(|status| status.site.is_some());
+        let is_served = !client.needs_final_read && status.as_ref().is_some_and(|status| status.site.is_some());
         (!is_served).then(|| format!("cache {at} is not served: {status:?}"))
     })
 }
 
 fn unsettled(world: &World) -> Option<String> {
-    let Some(first) = world.sites.iter().find(|site| !site.is_doomed) else {
+    let Some(first) = world.sites.iter().find(|site| !site.is_abandoned) else {
         return Some("no site is left".to_owned());
     };
     let vector = &first.log.vector;
     let site = |(at, site): (usize, &crate::sites::Site)| {
-        let is_settled = match site.is_doomed {
+        let is_settled = match site.is_abandoned {
             true => world.running(at).next().is_none(),
             false => {
                 site.has_begun()

@@ -5,10 +5,10 @@ use flexlog_cache_core::limits::{MAX_CALLS, MAX_QUEUE_BYTES, MAX_TXN_BYTES, WIND
 use flexlog_cache_core::site::Input;
 use flexlog_cache_core::{Stop, Table, Txn};
 
-use super::bench::{Device, Site, config, json};
-use crate::text::{self, Letter};
+use super::harness::{Device, Site, config, json};
+use crate::text::{self, Character};
 
-/// The size charged for an assignment to a one-letter name, excluding its value.
+/// The size charged for an assignment to a one-character name, excluding its value.
 const OVERHEAD: usize = 8 + 1 + 48;
 
 #[test]
@@ -23,7 +23,7 @@ fn the_largest_transaction_becomes_durable_and_a_larger_one_writes_nothing() {
 }
 
 #[test]
-fn a_full_queue_takes_nothing_more() {
+fn a_full_queue_refuses_commits() {
     let mut device = Device::of(CacheCore::open(Config { has_disk: false, ..config() }, &[[]; 0]).unwrap());
     let value = json(900_000);
     let mut write = || device.transact(|txn| txn.assign("r", value.clone()));
@@ -88,6 +88,6 @@ fn offline_writes_to_one_key_cost_linear_work() {
 #[test]
 fn offline_edits_of_one_text_cost_linear_work() {
     assert_linear(|txn, at| {
-        txn.edit("x", text::update(&[Letter { client: (at >> 10) as u16, clock: at as u16 % 1024 }]))
+        txn.edit("x", text::update(&[Character { client: (at >> 10) as u16, clock: at as u16 % 1024 }]))
     });
 }

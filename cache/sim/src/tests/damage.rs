@@ -7,9 +7,9 @@ use flexlog_cache_core::message::ToSite;
 use flexlog_cache_core::site::{End, FormatError, Input, Ledger, Limits, Record};
 use flexlog_cache_core::{Secret, Table};
 
-use super::bench::{Device, Site, config};
+use super::harness::{Device, Site, config};
 use crate::model::Value;
-use crate::text::{self, Letter};
+use crate::text::{self, Character};
 
 fn variants(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let flipped = (0..8 * bytes.len()).map(|bit| {
@@ -27,12 +27,12 @@ fn write_all_types(device: &mut Device) {
         txn.assign("x", "3".into())?;
         txn.put("x", Table::Set, "4", Some("".into()))?;
         txn.put("x", Table::Map, "5", Some("6".into()))?;
-        txn.edit("x", text::update(&[Letter { client: 1, clock: 0 }]))
+        txn.edit("x", text::update(&[Character { client: 1, clock: 0 }]))
     });
     written.unwrap();
 }
 
-/// With objects, a call, and a transaction that is not sent.
+/// A site and a device with objects, a call, and an unsent transaction.
 fn used() -> (Site, Device) {
     let (mut site, mut device) = (Site::new(|_| {}), Device::new());
     device.hold(&mut site, "x");
@@ -67,7 +67,7 @@ fn a_damaged_save_is_never_loaded() {
 }
 
 #[test]
-fn damage_behind_a_right_checksum_does_not_panic() {
+fn damage_behind_a_valid_checksum_does_not_panic() {
     let (_, Device { saves, .. }) = used();
     for (at, save) in saves.iter().enumerate() {
         for variant in variants(&save[9..]) {
@@ -104,7 +104,7 @@ fn a_damaged_frame_does_not_panic_a_site() {
             let session = site.enter("ann");
             for frame in sent[1..at].iter().chain([&variant]).chain(&sent[at + 1..]) {
                 if let Ok(Some((message, _))) = Assembler::default().push::<ToSite>(frame, usize::MAX) {
-                    site.say(session, message);
+                    site.send(session, message);
                 }
             }
             assert_eq!(site.end, None);
@@ -122,7 +122,7 @@ fn a_damaged_record_does_not_panic_a_site() {
             log[at] = variant;
             let mut site = Site::start(Limits::default(), log, Ledger::default());
             site.now += 3000;
-            site.handle(Input::Day(super::bench::TODAY));
+            site.handle(Input::Day(super::harness::TODAY));
         }
     }
 }
@@ -138,7 +138,7 @@ fn a_damaged_snapshot_does_not_panic() {
 }
 
 #[test]
-fn a_site_stops_at_a_newer_record_and_at_a_missing_one_and_passes_over_foreign_ones() {
+fn a_site_stops_at_a_newer_record_and_at_a_missing_one_and_skips_foreign_ones() {
     let (Site { log, .. }, _) = used();
     let end = |log: Vec<Vec<u8>>| Site::start(Limits::default(), log, Ledger::default()).end;
     assert_eq!(end([&log[..1], &[b"hello".to_vec()], &log[1..]].concat()), None);

@@ -1,11 +1,11 @@
-//! What bounds the memory and the work that deletions cost a site.
+//! The bounds on the memory and the work that deletions cost a site.
 
 use flexlog_cache_core::limits::HEARTBEAT;
 use flexlog_cache_core::message::ToCache;
 use flexlog_cache_core::site::Input;
 use flexlog_cache_core::{Op, Table};
 
-use super::bench::{Site, TODAY, body, json};
+use super::harness::{Site, TODAY, body, json};
 
 fn put_reserved(key: &str, value: Option<&str>) -> Op {
     Op::Put { table: Table::Set, key: key.into(), seen: Vec::new(), value: value.map(Into::into) }

@@ -5,14 +5,14 @@ use flexlog_cache_core::message::{ToCache, ToSite};
 use flexlog_cache_core::site::Input;
 use flexlog_cache_core::{Blob, Draft, Op, Refusal, Source, Stop, Table, Txn};
 
-use super::bench::{Device, Site, body};
+use super::harness::{Device, Site, body};
 
 #[test]
 fn a_cache_without_extensions_sees_no_list_and_the_result_of_a_deletion() {
     let (mut site, mut device) = (Site::new(|_| {}), Device::new());
     device.hold(&mut site, "x");
     let older = site.connect("bob");
-    site.say(older, ToSite::Follow("x".try_into().unwrap()));
+    site.send(older, ToSite::Follow("x".try_into().unwrap()));
     let mut run = |function: fn(&mut Txn<'_>) -> Result<(), Stop>| {
         device.transact(function).unwrap();
         device.settle(Some(&mut site));

@@ -3,7 +3,7 @@
 use flexlog_cache_core::client::{CacheCore, Config, Input};
 use flexlog_cache_core::{Secret, Source, Stop};
 
-use super::bench::{Device, Site, config, json};
+use super::harness::{Device, Site, config, json};
 
 const LARGE: usize = 100_000;
 
@@ -29,7 +29,7 @@ fn restarted(device: &Device) -> CacheCore {
 }
 
 #[test]
-fn a_full_disk_keeps_held_objects_and_unsent_writes_and_drops_what_was_only_read() {
+fn a_full_disk_keeps_held_objects_and_unsent_writes_and_drops_other_objects() {
     let mut site = Site::new(|_| {});
     let mut device = reader(&mut site, 5 * LARGE / 2);
     device.disconnect();
@@ -49,7 +49,7 @@ fn a_full_disk_keeps_held_objects_and_unsent_writes_and_drops_what_was_only_read
 }
 
 #[test]
-fn writes_go_on_when_not_even_the_held_objects_fit() {
+fn writes_continue_when_not_even_the_held_objects_fit() {
     let mut site = Site::new(|_| {});
     let mut device = reader(&mut site, LARGE / 2);
     let ticket = device.transact(|txn| txn.count("n", 1)).unwrap().unwrap();

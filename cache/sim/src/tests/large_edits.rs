@@ -5,7 +5,7 @@ use flexlog_cache_core::message::{Body, ToCache, ToSite};
 use flexlog_cache_core::site::{FormatError, Input, Ledger, Limits, Record};
 use flexlog_cache_core::{Blob, Op, Refusal, frame};
 
-use super::bench::{Site, TODAY, body, json};
+use super::harness::{Site, TODAY, body, json};
 
 /// Client 5 puts so many bytes into the root type "t".
 fn paste(length: usize) -> Body {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flexlog_cache_core::limits::HEARTBEAT;
 use flexlog_cache_core::site::{Input, Ledger, Limits, Position};
 
-use super::bench::{Site, TODAY};
+use super::harness::{Site, TODAY};
 use crate::faults::Fault;
 use crate::run;
 use crate::world::World;
@@ -24,15 +24,16 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn all_invariants_hold_and_the_rare_things_happen() {
+fn all_invariants_hold_and_rare_events_occur() {
     let mut happened = BTreeSet::new();
     for seed in 0..300 {
         let outcome = run(seed, None, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
         happened.extend(outcome.counts.into_keys());
     }
-    let rare = "aliases, calls answered, catch-ups, compactions, deferrals, losses borne, recoveries, refused as denied, refused as dependent, \
-                refused as expired, refused as lost, rewinds, sites added, tabs, throttles, trims, writers deposed";
+    let rare = "aliases, calls answered, catch-ups, compactions, deferrals, tolerated losses, recoveries, \
+                refused as denied, refused as dependent, refused as expired, refused as lost, rewinds, \
+                sites added, tabs, throttles, trims, writers deposed";
     rare.split(", ").for_each(|what| assert!(happened.contains(what), "no {what}"));
 }
 
@@ -57,7 +58,9 @@ fn a_site_that_is_added_during_a_trim_begins() {
     for seed in 0..20 {
         let mut world = World::new(seed, None, false);
         let plan = &mut world.plan;
-        (plan.sites, plan.snapshot_bytes, plan.log_delay) = (1 + seed as usize % 2, 1, 120);
+        plan.sites = 1 + seed as usize % 2;
+        plan.snapshot_bytes = 1;
+        plan.log_delay = 120;
         plan.faults = vec![(6000, Fault::Add { source: 0 })];
         assert_eq!(world.run(), Ok(()), "seed {seed}");
         assert!(world.sites.last().is_some_and(|site| site.source.is_some() && site.has_begun()), "seed {seed}");
@@ -69,7 +72,8 @@ fn a_site_that_is_added_during_a_trim_begins() {
 fn a_trim_waits_until_a_mark_in_the_history_announces_it() {
     let mut site = Site::new(|limits| limits.snapshot_bytes = 1);
     site.handle(Input::SnapshotDone(Ok(usize::MAX)));
-    (site.now, site.is_stalled) = (site.now + HEARTBEAT, true);
+    site.now += HEARTBEAT;
+    site.is_stalled = true;
     site.handle(Input::Day(TODAY));
     let start = site.core.mark().start;
     assert_ne!(start, Position::default());

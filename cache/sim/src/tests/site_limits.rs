@@ -5,13 +5,13 @@ use flexlog_cache_core::message::{Body, ToCache, ToSite};
 use flexlog_cache_core::site::{Input, SessionId};
 use flexlog_cache_core::{Blob, Day, Object, Op, Refusal, RunId, Secret, Stamp, Table};
 
-use super::bench::{Site, TODAY, body, json};
+use super::harness::{Site, TODAY, body, json};
 
 fn put(key: u64, length: usize) -> Body {
     body("m", Op::Put { table: Table::Map, key: key.to_string().into(), seen: Vec::new(), value: Some(json(length)) })
 }
 
-/// Removes what [`put`] has put under the key that is its count.
+/// Removes the entry that [`put`] wrote under this key, in the transaction with the same count.
 fn removal(session: SessionId, key: u64) -> Body {
     let seen = vec![Stamp { time: key, run: Secret([session.0 as u8; 16]).run() }];
     body("m", Op::Put { table: Table::Map, key: key.to_string().into(), seen, value: None })
@@ -22,25 +22,25 @@ fn is_taken(reply: Option<ToCache>) -> bool {
 }
 
 #[test]
-fn what_is_too_large_or_malformed_is_refused_and_its_count_is_taken_empty() {
+fn an_oversized_or_malformed_transaction_is_refused_and_accepted_as_empty() {
     let mut site = Site::new(|_| {});
     let session = site.connect("ann");
     let ops = [Op::Assign(json(MAX_TXN_BYTES)), Op::Assign("1.0".into()), Op::Edit(Blob([9].into()))];
     for op in ops {
         assert!(matches!(site.submit(session, 1, body("r", op)), Some(ToCache::Refused(_, 1, Refusal::Invalid(_)))));
     }
-    assert!(site.say(session, ToSite::Submit { count: 2, time: 2, body: put(2, 2) }).is_empty(), "it is passed over");
+    assert!(site.send(session, ToSite::Submit { count: 2, time: 2, body: put(2, 2) }).is_empty(), "it is passed over");
     assert!(is_taken(site.submit(session, 1, Body::Empty)));
     assert_eq!(site.core.ledger().store().objects().len(), 0);
 }
 
 #[test]
-fn no_cache_can_use_up_the_times() {
+fn no_cache_can_exhaust_the_lamport_clock() {
     let mut site = Site::new(|_| {});
     let session = site.connect("ann");
     let mut submit = |count, time, body| {
-        site.say(session, ToSite::Again);
-        site.say(session, ToSite::Submit { count, time, body }).pop()
+        site.send(session, ToSite::Again);
+        site.send(session, ToSite::Submit { count, time, body }).pop()
     };
     assert!(is_taken(submit(1, u64::MAX, Body::Empty)));
     assert!(matches!(submit(2, MAX_TIME_STEP + 1, put(1, 2)), Some(ToCache::Refused(..))));
@@ -48,7 +48,7 @@ fn no_cache_can_use_up_the_times() {
 }
 
 #[test]
-fn a_full_object_takes_only_removals() {
+fn a_full_object_accepts_only_removals() {
     let mut site = Site::new(|_| {});
     let (session, fitting) = (site.connect("ann"), (MAX_OBJECT_BYTES / 990_100) as u64);
     (1..=fitting).for_each(|count| assert!(is_taken(site.submit(session, count, put(count, 990_000)))));
@@ -81,7 +81,7 @@ fn a_user_who_has_written_too_much_waits_for_the_next_day_and_others_do_not() {
 }
 
 #[test]
-fn a_user_has_only_so_many_connections() {
+fn the_connections_of_a_user_are_limited() {
     let mut site = Site::new(|limits| limits.user_connections = 2);
     let is_let_in = |site: &mut Site, who| {
         let session = site.enter(who);
@@ -93,7 +93,7 @@ fn a_user_has_only_so_many_connections() {
 }
 
 #[test]
-fn a_user_above_the_rate_is_slowed_down_and_cannot_connect_anew_to_get_around_it() {
+fn a_user_above_the_rate_is_throttled_also_after_reconnecting() {
     let mut site = Site::new(|limits| limits.user_bytes_per_second = 10_000);
     let session = site.connect("ann");
     site.submit(session, 1, put(1, 150_000));
@@ -106,7 +106,7 @@ fn a_user_above_the_rate_is_slowed_down_and_cannot_connect_anew_to_get_around_it
 }
 
 #[test]
-fn a_cache_that_sends_far_beyond_the_window_is_sent_away() {
+fn a_cache_that_sends_far_beyond_the_window_is_disconnected() {
     let mut site = Site::new(|_| {});
     let session = site.connect("ann");
     site.is_stalled = true;
@@ -116,7 +116,7 @@ fn a_cache_that_sends_far_beyond_the_window_is_sent_away() {
 }
 
 #[test]
-fn what_a_user_over_its_rate_asks_for_waits_and_others_are_served() {
+fn fetches_of_a_throttled_user_wait_and_others_are_served() {
     let mut site = Site::new(|limits| limits.user_bytes_per_second = 1000);
     let (ann, bob) = (site.connect("ann"), site.connect("bob"));
     assert!(is_taken(site.submit(ann, 1, put(1, 100_000))));

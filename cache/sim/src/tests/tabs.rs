@@ -12,7 +12,7 @@ use flexlog_cache_core::site::{self, SessionId};
 use flexlog_cache_core::{Draft, Millis, Scope, Secret, Source, Table, Txn};
 use flexlog_testkit::simulation::Dice;
 
-use super::bench::{Site, config};
+use super::harness::{Site, config};
 
 const NAME: &str = "shared";
 const TABS: usize = 3;
@@ -53,7 +53,7 @@ struct Tab {
 }
 
 struct Browser {
-    dice: Dice,
+    rng: Dice,
     bug: Option<Bug>,
     now: Millis,
     site: Site,
@@ -80,7 +80,7 @@ fn read(source: &dyn Source) -> Option<(i64, BTreeSet<usize>)> {
 
 impl Browser {
     fn new_tab(&mut self) -> Tab {
-        let mut core = CacheCore::open(Config { seed: Secret(self.dice.random()), ..config() }, &[[]; 0]).unwrap();
+        let mut core = CacheCore::open(Config { seed: Secret(self.rng.random()), ..config() }, &[[]; 0]).unwrap();
         core.follow();
         let (inbox, saving, dialed, link, commits) = Default::default();
         Tab { core, term: 0, is_leader: false, is_frozen: false, inbox, saving, dialed, link, commits }
@@ -230,7 +230,7 @@ impl Browser {
         }
     }
 
-    /// Replaces a tab by a new one, which asks for a snapshot.
+    /// Replaces a tab by a new one, which outputs_after for a snapshot.
     fn crash(&mut self, at: usize) -> Result<(), String> {
         self.hang_up(at);
         self.tabs[at] = self.new_tab();
@@ -249,11 +249,11 @@ impl Browser {
         Ok(())
     }
 
-    fn step(&mut self, is_stormy: bool) -> Result<(), String> {
-        self.now += self.dice.within(1..40);
-        let (at, choice) = (self.dice.below(TABS), self.dice.below(if is_stormy { 200 } else { 150 }));
+    fn step(&mut self, is_fault_phase: bool) -> Result<(), String> {
+        self.now += self.rng.within(1..40);
+        let (at, choice) = (self.rng.below(TABS), self.rng.below(if is_fault_phase { 200 } else { 150 }));
         if self.tabs[at].is_frozen {
-            self.tabs[at].is_frozen = is_stormy && self.dice.percent(95);
+            self.tabs[at].is_frozen = is_fault_phase && self.rng.percent(95);
             return Ok(());
         }
         match choice {
@@ -277,9 +277,9 @@ impl Browser {
 
 fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let (tabs, disk, causes, saved) = Default::default();
-    let (dice, site) = (Dice::new(seed), Site::new(|_| {}));
+    let (rng, site) = (Dice::new(seed), Site::new(|_| {}));
     let mut browser = Browser {
-        dice,
+        rng,
         bug,
         now: 0,
         site,

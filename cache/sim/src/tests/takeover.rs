@@ -1,11 +1,11 @@
 //! A writer meets a dot of its own site that it lacks, in another site's history. Only a read that begins after that
-//! can say why.
+//! can show the cause.
 
 use flexlog_cache_core::SiteId;
 use flexlog_cache_core::limits::HEARTBEAT;
 use flexlog_cache_core::site::{End, Input, Ledger, Limits, Mark, Output, Position, Record, Stream};
 
-use super::bench::{Site, TODAY, first_mark};
+use super::harness::{Site, TODAY, first_mark};
 
 const OTHER: SiteId = SiteId(2);
 
@@ -28,7 +28,7 @@ fn successor() -> Vec<u8> {
 }
 
 /// The core's outputs after an input, which are not executed.
-fn asks(site: &mut Site, input: Input) -> Vec<Output> {
+fn outputs_after(site: &mut Site, input: Input) -> Vec<Output> {
     site.now += HEARTBEAT;
     site.core.handle(site.now, input);
     site.core.outputs(site.now)
@@ -55,27 +55,30 @@ fn a_writer_of_an_older_copy_ends_and_appends_nothing() {
 fn a_read_that_began_before_decides_nothing() {
     let mut site = writer();
     let tail = Position(site.log.len() as u64);
-    assert!(matches!(asks(&mut site, Input::Day(TODAY))[..], [Output::Append(..)]));
-    assert!(matches!(asks(&mut site, Input::Appended(Err("it timed out".to_owned())))[..], [Output::Read(_)]));
-    assert!(asks(&mut site, own_dot()).is_empty());
-    assert!(matches!(asks(&mut site, Input::ReadDone(Ok(tail)))[..], [Output::Read(_)]));
-    assert!(matches!(asks(&mut site, Input::Record(tail, successor()))[..], [Output::End(End::Deposed)]));
+    assert!(matches!(outputs_after(&mut site, Input::Day(TODAY))[..], [Output::Append(..)]));
+    assert!(matches!(outputs_after(&mut site, Input::Appended(Err("it timed out".to_owned())))[..], [Output::Read(_)]));
+    assert!(outputs_after(&mut site, own_dot()).is_empty());
+    assert!(matches!(outputs_after(&mut site, Input::ReadDone(Ok(tail)))[..], [Output::Read(_)]));
+    assert!(matches!(outputs_after(&mut site, Input::Record(tail, successor()))[..], [Output::End(End::Deposed)]));
 }
 
 #[test]
 fn an_append_that_began_before_decides_nothing() {
     let mut site = writer();
-    assert!(matches!(asks(&mut site, Input::Day(TODAY))[..], [Output::Append(..)]));
-    assert!(asks(&mut site, own_dot()).is_empty());
-    assert!(matches!(asks(&mut site, Input::Appended(Ok(())))[..], [Output::Read(_)]));
+    assert!(matches!(outputs_after(&mut site, Input::Day(TODAY))[..], [Output::Append(..)]));
+    assert!(outputs_after(&mut site, own_dot()).is_empty());
+    assert!(matches!(outputs_after(&mut site, Input::Appended(Ok(())))[..], [Output::Read(_)]));
     assert!(!site.core.report(site.now).is_writer);
 }
 
 #[test]
-fn while_its_log_is_away_it_serves_nobody_and_can_be_stopped() {
+fn while_its_log_is_unreachable_it_serves_nobody_and_can_be_stopped() {
     let mut site = writer();
-    assert!(matches!(asks(&mut site, own_dot())[..], [Output::Read(_)]));
-    assert!(matches!(asks(&mut site, Input::ReadDone(Err("the log is away".to_owned())))[..], [Output::Read(_)]));
+    assert!(matches!(outputs_after(&mut site, own_dot())[..], [Output::Read(_)]));
+    assert!(matches!(
+        outputs_after(&mut site, Input::ReadDone(Err("the log is unreachable".to_owned())))[..],
+        [Output::Read(_)]
+    ));
     assert!(site.core.report(site.now).unavailable.is_some_and(|why| why.contains("reads its log again")));
-    assert!(matches!(asks(&mut site, Input::Resign)[..], [Output::End(End::Resigned)]));
+    assert!(matches!(outputs_after(&mut site, Input::Resign)[..], [Output::End(End::Resigned)]));
 }

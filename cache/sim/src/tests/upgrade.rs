@@ -5,7 +5,7 @@ use flexlog_cache_core::message::ToCache;
 use flexlog_cache_core::site::{Input, Ledger, Limits, Mark, Position, Record, SiteCore, Stream, writer_id};
 use flexlog_cache_core::{Op, SiteId};
 
-use super::bench::{Site, TODAY, body, first_mark};
+use super::harness::{Site, TODAY, body, first_mark};
 use crate::sites;
 
 const OLDER_WRITER: u64 = 7;

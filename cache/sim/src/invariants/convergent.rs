@@ -1,4 +1,4 @@
-//! Alike: a site's objects are what the model makes of its dots, whatever their order was. Stable objects of equal acts
+//! Convergent: a site's objects equal the model's value for its dots, in any order. Stable objects of equal commits
 //! have equal hashes, and keep no put that was replaced.
 
 use std::collections::BTreeMap;
@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use flexlog_cache_core::{Draft, Table, Txn};
 
 use super::Check;
-use super::Invariant::Alike;
-use crate::acts::Acts;
+use super::Invariant::Convergent;
+use crate::commits::CommitSet;
 use crate::model::Value;
 use crate::sites::Process;
 use crate::users::NAMES;
 use crate::world::World;
 
-/// An object's hash and the model's number of puts, by name and the acts that write it.
-pub(crate) type Hashes = BTreeMap<(usize, Acts), (Option<u64>, usize)>;
+/// An object's hash and the model's number of puts, by name and the commits that write it.
+pub(crate) type Hashes = BTreeMap<(usize, CommitSet), (Option<u64>, usize)>;
 
 pub(crate) fn check(world: &mut World, process: usize) -> Check {
     let Process { site, core: Some(core), logged, checked, .. } = &mut world.processes[process] else { return Ok(()) };
@@ -36,7 +36,7 @@ pub(crate) fn check(world: &mut World, process: usize) -> Check {
             let known = *known.or_insert_with(|| {
                 (hash, model.puts(place, stable).keys().filter(|slot| !slot.1.starts_with('#')).count())
             });
-            Alike.require(known == (hash, puts), || {
+            Convergent.require(known == (hash, puts), || {
                 format!("'{name}' has hash and puts {:?} at site {site}, not {known:?}", (hash, puts))
             })?;
         }
@@ -45,12 +45,13 @@ pub(crate) fn check(world: &mut World, process: usize) -> Check {
         && logged.as_ref().is_none_or(|logged| logged == ledger.vector())
     {
         checked.0 = ledger.vector().clone();
-        let acts = model.within(ledger.vector());
+        let commits = model.within(ledger.vector());
         for (place, name) in NAMES.into_iter().enumerate() {
             let (read, value) =
-                (Value::read(&mut Txn::new(ledger, &mut Draft::default()), name), model.value(place, acts));
-            let is_alike = read.as_ref().is_ok_and(|read| *read == *value && model.agrees_on_order(place, acts, read));
-            Alike.require(is_alike, || format!("site {site} has '{name}' as {read:?}, not {value:?}"))?;
+                (Value::read(&mut Txn::new(ledger, &mut Draft::default()), name), model.value(place, commits));
+            let is_equal =
+                read.as_ref().is_ok_and(|read| *read == *value && model.agrees_on_order(place, commits, read));
+            Convergent.require(is_equal, || format!("site {site} has '{name}' as {read:?}, not {value:?}"))?;
         }
     }
     Ok(())

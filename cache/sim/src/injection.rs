@@ -1,4 +1,5 @@
-//! Plants bugs of the cores from outside: it changes their inputs and outputs so that they act like the naive version.
+//! Plants bugs of the cores from outside: it changes their inputs and outputs so that they behave like the naive
+//! version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use flexlog_cache_core::site::{
 };
 use flexlog_cache_core::{Day, Op, RunId, Scope, Table, frame};
 
-use crate::acts::Acts;
+use crate::commits::CommitSet;
 use crate::users::{self, NAMES, USERS};
 use crate::world::World;
 use crate::{Plant, Violation, sites};
@@ -22,7 +23,7 @@ const SNAPSHOT_AGE: usize = (500 / TICK) as usize;
 
 /// The planted bug, and the state that planting it needs.
 #[derive(Default)]
-pub(crate) struct Forgery {
+pub(crate) struct Injection {
     bug: Option<Bug>,
     /// The first day that each cache has received since its start.
     pub(crate) first_days: BTreeMap<usize, Day>,
@@ -36,21 +37,21 @@ pub(crate) struct Forgery {
     behind: BTreeSet<usize>,
 }
 
-impl Forgery {
+impl Injection {
     pub(crate) fn new(plant: Option<Plant>) -> Self {
         let bug = if let Some(Plant::Core(bug)) = plant { Some(bug) } else { None };
         Self { bug, ..Self::default() }
     }
 
     /// Changes the first mark of a site that joins.
-    pub(crate) fn forge_beginning(&self, mark: &mut Mark) {
+    pub(crate) fn inject_into_first_mark(&self, mark: &mut Mark) {
         if self.bug == Some(Bug::BeginAtOnce) {
             mark.group.members.entry(mark.site).and_modify(|member| member.has_begun = true);
         }
     }
 
     /// Changes a record that a site appends.
-    fn forge_append(&mut self, bytes: Arc<[u8]>) -> Arc<[u8]> {
+    fn inject_into_append(&mut self, bytes: Arc<[u8]>) -> Arc<[u8]> {
         let forged = match (self.bug, Record::decode(&bytes)) {
             (Some(Bug::FirstDotOnly), Ok(Record::Alias(dot, run, count))) => {
                 Record::Alias(dot, run, count & !UNKNOWN_COUNT)
@@ -70,14 +71,20 @@ impl Forgery {
 }
 
 impl World {
-    /// The input that a site gets instead of this one, if any.
-    pub(crate) fn forge_site_input(&mut self, process: usize, mut input: Input) -> Result<Option<Input>, Violation> {
-        let (Some(bug), Some(core)) = (self.forgery.bug, &self.processes[process].core) else { return Ok(Some(input)) };
+    /// Applies the planted bug to a site's input. `None` drops the input.
+    pub(crate) fn inject_into_site_input(
+        &mut self,
+        process: usize,
+        mut input: Input,
+    ) -> Result<Option<Input>, Violation> {
+        let (Some(bug), Some(core)) = (self.injection.bug, &self.processes[process].core) else {
+            return Ok(Some(input));
+        };
         let logged = &self.sites[self.processes[process].site].log.vector;
         match (bug, &mut input) {
             (_, Input::Peer(stream, _, bytes)) => {
                 let Ok(record) = Record::decode(bytes) else { return Ok(Some(input)) };
-                let Some(forged) = self.forge_peer_record(process, *stream, record) else { return Ok(None) };
+                let Some(forged) = self.inject_into_peer_record(process, *stream, record) else { return Ok(None) };
                 *bytes = forged.encode();
             }
             (Bug::FirstDotOnly, Input::Record(_, bytes)) => {
@@ -85,9 +92,9 @@ impl World {
                     *bytes = Record::Alias(dot, run, count | UNKNOWN_COUNT).encode();
                 }
             }
-            (Bug::RestoredAtOnce, Input::Record(..)) if self.forgery.behind.contains(&process) => return Ok(None),
+            (Bug::RestoredAtOnce, Input::Record(..)) if self.injection.behind.contains(&process) => return Ok(None),
             (Bug::MarkAfterSnapshot, Input::Day(_)) => {
-                let ledgers = self.forgery.ledgers.entry(process).or_default();
+                let ledgers = self.injection.ledgers.entry(process).or_default();
                 ledgers.push_front(core.ledger().clone());
                 ledgers.truncate(SNAPSHOT_AGE);
             }
@@ -108,11 +115,11 @@ impl World {
                 }
             }
             (Bug::NoGaps, Input::Message(session, ToSite::Run { secret, .. }, _)) => {
-                self.forgery.runs.insert(session.0, secret.run());
+                self.injection.runs.insert(session.0, secret.run());
             }
             // A predecessor that was stable and that the site lacks was lost with other sites.
             (Bug::NoGaps, Input::Message(session, ToSite::Submit { count, .. }, _)) => {
-                let run = self.forgery.runs.get(&session.0);
+                let run = self.injection.runs.get(&session.0);
                 let before = run.and_then(|run| self.model.by_count.get(&(*run, count.saturating_sub(1))));
                 let lost = self.losses.exposed_in_any_form - self.model.named_by(logged);
                 if before.is_some_and(|before| lost.has(*before)) {
@@ -125,25 +132,25 @@ impl World {
         Ok(Some(input))
     }
 
-    /// The record that a site reads from another site instead of this one, if any.
-    fn forge_peer_record(&mut self, process: usize, stream: Stream, mut record: Record) -> Option<Record> {
+    /// Applies the planted bug to a replicated record. `None` drops the record.
+    fn inject_into_peer_record(&mut self, process: usize, stream: Stream, mut record: Record) -> Option<Record> {
         let core = self.processes[process].core.as_ref()?;
         let (own, vector) = (core.mark(), core.ledger().vector());
         let logged = &self.sites[self.processes[process].site].log.vector;
-        let is_among = |acts: Acts, txn: &Transaction| {
-            self.model.by_count.get(&(txn.run, txn.count)).is_some_and(|act| acts.has(*act))
+        let is_among = |commits: CommitSet, txn: &Transaction| {
+            self.model.by_count.get(&(txn.run, txn.count)).is_some_and(|commit| commits.has(*commit))
         };
         let has_in_full = |txn: &Transaction| is_among(self.model.within(logged), txn);
         let has_in_any_form = |txn: &Transaction| is_among(self.model.named_by(logged), txn);
         let origin = record.dot().map(|dot| dot.site);
-        match (self.forgery.bug?, &mut record) {
+        match (self.injection.bug?, &mut record) {
             (Bug::NoRelay, _) if origin.is_some_and(|origin| origin != stream.site) => return None,
             (Bug::CutAtRemoval, _) if origin.is_some_and(|origin| own.group.removed.contains(&origin)) => return None,
             // Otherwise the site would notice the records that it has skipped.
             (Bug::NoRelay | Bug::CutAtRemoval, Record::Mark(mark)) => mark.vector = mark.vector.meet(vector),
             (Bug::MarksWithoutRemovals, Record::Mark(mark)) => mark.group.removed.clear(),
             (Bug::RestoredAtOnce, Record::Mark(mark)) if mark.vector.get(own.site) > vector.get(own.site) => {
-                self.forgery.behind.insert(process);
+                self.injection.behind.insert(process);
             }
             (Bug::EmptyIsFinal, Record::Txn(dot, txn)) if txn.body != Body::Empty && has_in_any_form(txn) => {
                 return Some(Record::Alias(*dot, txn.run, txn.count));
@@ -160,14 +167,15 @@ impl World {
         Some(record)
     }
 
-    /// The output that a site's driver gets instead of this one.
-    pub(crate) fn forge_site_output(&mut self, process: usize, output: Output) -> Output {
-        match (self.forgery.bug, output) {
-            (Some(_), Output::Append(tail, records)) => {
-                Output::Append(tail, records.into_iter().map(|bytes| self.forgery.forge_append(bytes)).collect())
-            }
+    /// Applies the planted bug to a site's output.
+    pub(crate) fn inject_into_site_output(&mut self, process: usize, output: Output) -> Output {
+        match (self.injection.bug, output) {
+            (Some(_), Output::Append(tail, records)) => Output::Append(
+                tail,
+                records.into_iter().map(|bytes| self.injection.inject_into_append(bytes)).collect(),
+            ),
             (Some(Bug::MarkAfterSnapshot), Output::Snapshot(mark, ledger)) => {
-                let older = self.forgery.ledgers.get(&process).and_then(|ledgers| ledgers.back().cloned());
+                let older = self.injection.ledgers.get(&process).and_then(|ledgers| ledgers.back().cloned());
                 Output::Snapshot(mark, older.map_or(ledger, Box::new))
             }
             (Some(Bug::SnapshotWithoutRuns), Output::Snapshot(position, mut ledger)) => {
@@ -180,9 +188,10 @@ impl World {
         }
     }
 
-    /// The frame that a cache gets instead of this one. Messages of several frames stay as they are.
-    pub(crate) fn forge_frame(&mut self, client: usize, frame: Vec<u8>) -> Vec<u8> {
-        let (Some(bug), Some(app), [0, bytes @ ..]) = (self.forgery.bug, &self.clients[client].app, &frame[..]) else {
+    /// Applies the planted bug to a frame for a cache. Messages of several frames stay as they are.
+    pub(crate) fn inject_into_frame(&mut self, client: usize, frame: Vec<u8>) -> Vec<u8> {
+        let (Some(bug), Some(app), [0, bytes @ ..]) = (self.injection.bug, &self.clients[client].app, &frame[..])
+        else {
             return frame;
         };
         let Some(mut message) = frame::decode::<ToCache>(bytes) else { return frame };
@@ -199,7 +208,7 @@ impl World {
         match bug {
             Bug::OwnStaysOnTop => update.runs.clear(),
             Bug::OwnTimeOnly => update.time = app.core.time(),
-            Bug::OneRun => update.day = *self.forgery.first_days.entry(client).or_insert(update.day),
+            Bug::OneRun => update.day = *self.injection.first_days.entry(client).or_insert(update.day),
             _ => {}
         }
         [&[0][..], &frame::encode(&message)].concat()
@@ -208,8 +217,8 @@ impl World {
 
 /// Adds all names that merely begin like one of the rights.
 fn widen(rights: &mut Vec<Scope>) {
-    let begins_alike = |name: &&str| rights.iter().any(|right| name.starts_with(right.as_str()));
-    let names: Vec<&str> = NAMES.into_iter().filter(begins_alike).collect();
+    let has_prefix = |name: &&str| rights.iter().any(|right| name.starts_with(right.as_str()));
+    let names: Vec<&str> = NAMES.into_iter().filter(has_prefix).collect();
     rights.extend(users::scopes(&names));
 }
 

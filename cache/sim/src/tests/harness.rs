@@ -64,11 +64,11 @@ impl Site {
             if outputs.is_empty() {
                 return;
             }
-            outputs.into_iter().for_each(|output| self.obey(output));
+            outputs.into_iter().for_each(|output| self.execute(output));
         }
     }
 
-    fn obey(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Read(from) => {
                 for (at, bytes) in self.log.iter().enumerate().skip(from.0 as usize) {
@@ -102,21 +102,21 @@ impl Site {
     /// A session that is ready to submit in a run of its own.
     pub(super) fn connect(&mut self, who: &str) -> SessionId {
         let session = self.enter(who);
-        self.say(session, ToSite::Resume(Resume::default()));
-        self.say(session, ToSite::Run { secret: Secret([session.0 as u8; 16]), day: TODAY });
+        self.send(session, ToSite::Resume(Resume::default()));
+        self.send(session, ToSite::Run { secret: Secret([session.0 as u8; 16]), day: TODAY });
         session
     }
 
     /// Returns the replies other than updates.
-    pub(super) fn say(&mut self, session: SessionId, message: ToSite) -> Vec<ToCache> {
+    pub(super) fn send(&mut self, session: SessionId, message: ToSite) -> Vec<ToCache> {
         let length = frame::encode(&message).len();
         self.handle(Input::Message(session, message, length));
         self.replies(session).into_iter().filter(|reply| !matches!(reply, ToCache::Update(_))).collect()
     }
 
     pub(super) fn submit(&mut self, session: SessionId, count: u64, body: Body) -> Option<ToCache> {
-        self.say(session, ToSite::Again);
-        self.say(session, ToSite::Submit { count, time: count, body }).pop()
+        self.send(session, ToSite::Again);
+        self.send(session, ToSite::Submit { count, time: count, body }).pop()
     }
 }
 
@@ -184,7 +184,7 @@ impl Device {
             if outputs.is_empty() && (site.is_none() || self.dialed.is_none()) {
                 return;
             }
-            outputs.into_iter().for_each(|output| self.obey(output, site.as_deref_mut()));
+            outputs.into_iter().for_each(|output| self.execute(output, site.as_deref_mut()));
         }
     }
 
@@ -200,7 +200,7 @@ impl Device {
         }
     }
 
-    fn obey(&mut self, output: client::Output, site: Option<&mut Site>) {
+    fn execute(&mut self, output: client::Output, site: Option<&mut Site>) {
         match (output, site, &mut self.link) {
             (client::Output::Dial(connection, _), ..) => self.dialed = Some(connection),
             (client::Output::Send(_, frame), Some(site), Some((_, session, assembler))) => {
