@@ -356,7 +356,7 @@ impl CacheCore {
         let (run, count) = match self.run {
             Some((run, count)) if run.day == day => (run, count + 1),
             _ if self.state.runs().len() >= MAX_RUNS => return Err(Stop::Full),
-            _ => (Run::new(Secret(self.draw_random()), day), 1),
+            _ => (Run::new(self.next_run_secret(), day), 1),
         };
         self.run = Some((run, count));
         let ticket = Ticket(self.state.last.0 + 1);

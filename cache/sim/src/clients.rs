@@ -8,9 +8,10 @@ use flexlog_cache_core::{ChangedKey, Day, Json, Millis, Scope, Secret, Source};
 
 use crate::DriverBug;
 use crate::commits::CommitSet;
-use crate::invariants::{Check, Invariant, forward, kept, notified, once, snapshot};
+use crate::invariants::{Check, Invariant, forward, kept, notified, once, present, snapshot};
 use crate::model::{Commit, Value};
 use crate::plan::ADDRESSES;
+use crate::presence::Presence;
 use crate::text::{self, Author, Document};
 use crate::users::NAMES;
 use crate::workload::Pending;
@@ -60,6 +61,8 @@ pub(crate) struct App {
     wakes_at: Millis,
     pub(crate) pending: Option<Pending>,
     pub(crate) holds: Vec<Scope>,
+    /// Its presences, by the index of their name.
+    pub(crate) presences: BTreeMap<usize, Presence>,
     pub(crate) documents: BTreeMap<usize, Document>,
     /// [`DriverBug::OldClientId`]: the authors of discarded documents.
     pub(crate) old_authors: BTreeMap<usize, Author>,
@@ -127,6 +130,7 @@ impl World {
             wakes_at: Millis::MAX,
             pending: None,
             holds: Vec::new(),
+            presences: BTreeMap::new(),
             documents: BTreeMap::new(),
             old_authors: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -219,6 +223,7 @@ impl World {
             }
         }
         self.observe(client, &mut app)?;
+        present::check(self, client, &app)?;
         // No event is due for an object that is evicted and fetched again.
         for (place, name) in NAMES.into_iter().enumerate() {
             if app.core.locate(name).is_err() {

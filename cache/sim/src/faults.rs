@@ -92,6 +92,16 @@ pub(crate) enum Fault {
     Backup {
         site: usize,
     },
+    /// The operator appends the erasure order with this id.
+    Erase {
+        site: usize,
+        name: usize,
+        id: u8,
+    },
+    /// A site's processes restart on the current release.
+    Upgrade {
+        site: usize,
+    },
     /// All sites are destroyed, and the backup is restored.
     Restore,
 }
@@ -161,6 +171,8 @@ impl World {
             Fault::Destroy { site } => return self.lose_site(site % sites),
             Fault::Backup { site } => self.back_up(site % sites),
             Fault::Restore => self.restore(),
+            Fault::Erase { site, name, id } => self.order_erasure(site, name, id),
+            Fault::Upgrade { site } => self.upgrade(site),
         }
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! The invariants of `docs/internals/cache-protocol.md`, one in each file.
 
 pub(crate) mod closed;
+pub(crate) mod compatible;
 pub(crate) mod convergent;
+pub(crate) mod erased;
 pub(crate) mod forward;
 pub(crate) mod gapless;
 pub(crate) mod k_safe;
@@ -9,6 +11,7 @@ pub(crate) mod kept;
 pub(crate) mod live;
 pub(crate) mod notified;
 pub(crate) mod once;
+pub(crate) mod present;
 pub(crate) mod rights;
 pub(crate) mod snapshot;
 
@@ -39,6 +42,12 @@ pub enum Invariant {
     Notified,
     /// No process ends without a cause, and once faults end, everything converges.
     Live,
+    /// Erased values leave every history.
+    Erased,
+    /// A cache shows the presences of the other caches at its site, and no others.
+    Present,
+    /// No site accepts a transaction that an older site could not read.
+    Compatible,
 }
 
 /// An invariant that does not hold.

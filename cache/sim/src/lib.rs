@@ -9,6 +9,7 @@
 mod byzantine;
 mod clients;
 mod commits;
+mod erasure;
 mod faults;
 mod injection;
 mod invariants;
@@ -19,6 +20,7 @@ mod network;
 mod operator;
 mod plan;
 mod plant;
+mod presence;
 mod scenarios;
 mod sites;
 #[cfg(test)]

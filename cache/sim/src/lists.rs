@@ -96,6 +96,12 @@ impl World {
         } else {
             txn.delete(NAMES[place])?;
         }
+        Ok(self.deletion_effects(shown, place))
+    }
+
+    /// The effects of deleting a name where the commits `shown` are visible.
+    pub(crate) fn deletion_effects(&mut self, shown: CommitSet, place: usize) -> Vec<Effect> {
+        let before = self.model.value(place, shown);
         let keys = self.model.puts(place, shown).into_keys().filter(|(_, key, _)| &**key != COUNTER_OFFSET);
         let mut effects: Vec<Effect> = keys.map(|(table, key, _)| Effect::Put(table, key, None)).collect();
         if before.counter != 0 {
@@ -104,6 +110,6 @@ impl World {
         if before.register.is_some() {
             effects.push(Effect::Assign(Arc::default()));
         }
-        Ok(effects)
+        effects
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use flexlog_cache_core::message::Body;
-use flexlog_cache_core::site::{Beginning, Ledger, Mark, Position, Record};
+use flexlog_cache_core::site::{Beginning, Ledger, Mark, Parts, Position, Record};
 use flexlog_cache_core::{Dot, Vector};
 
 use crate::commits::CommitSet;
@@ -13,6 +13,10 @@ use crate::invariants::{Check, Invariant, closed, gapless, once};
 use crate::model::{Commit, Effect};
 use crate::users::STRICT;
 use crate::world::World;
+
+/// The first byte of a part of a long record. The part's index and the number of parts follow.
+pub(crate) const PART_FORMAT: u8 = 4;
+const MAX_RECORD_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Default)]
 pub(crate) struct Log {
@@ -22,6 +26,8 @@ pub(crate) struct Log {
     /// All dots, also those that were trimmed.
     pub(crate) vector: Vector,
     pub(crate) newest: Option<Box<Mark>>,
+    /// The parts of a long record that were appended so far.
+    partial: Vec<u8>,
 }
 
 impl Log {
@@ -43,7 +49,17 @@ impl Log {
         self.tail.0 += 1;
     }
 
-    fn push(&mut self, bytes: Arc<[u8]>) {
+    /// Returns the encoded record that these bytes are or complete.
+    fn assemble(&mut self, bytes: &Arc<[u8]>) -> Option<Arc<[u8]>> {
+        let [PART_FORMAT, index, count, ref chunk @ ..] = bytes[..] else { return Some(bytes.clone()) };
+        if index == 0 {
+            self.partial.clear();
+        }
+        self.partial.extend_from_slice(chunk);
+        (index + 1 == count).then(|| std::mem::take(&mut self.partial).into())
+    }
+
+    pub(crate) fn push(&mut self, bytes: Arc<[u8]>) {
         self.records.push_back((self.tail, bytes));
         self.skip();
     }
@@ -81,7 +97,9 @@ impl Log {
     /// The state after replaying the whole log.
     pub(crate) fn replayed(&self) -> Result<Beginning, crate::Violation> {
         let (_, mut beginning) = self.first()?;
-        let records = self.records.iter().skip(1).filter_map(|(_, bytes)| Record::decode(bytes).ok());
+        let mut parts = Parts::default();
+        let records =
+            self.records.iter().skip(1).filter_map(|(_, bytes)| Record::decode(&parts.push(bytes.to_vec())?).ok());
         records.for_each(|record| beginning.replay(record));
         Ok(beginning)
     }
@@ -89,7 +107,15 @@ impl Log {
 
 impl World {
     pub(crate) fn append(&mut self, site: usize, bytes: Arc<[u8]>) -> Check {
-        let Ok(record) = Record::decode(&bytes) else {
+        if bytes.len() > MAX_RECORD_BYTES {
+            return Invariant::Live.broken(format!("site {site} appends {} bytes, which the log refuses", bytes.len()));
+        }
+        let Some(whole) = self.sites[site].log.assemble(&bytes) else {
+            self.sites[site].log.push(bytes);
+            self.count("records in parts");
+            return Ok(());
+        };
+        let Ok(record) = Record::decode(&whole) else {
             return Invariant::Gapless.broken(format!("site {site} appends an invalid record"));
         };
         self.trace(|| format!("site {site} appends {record:?}"));
@@ -114,6 +140,9 @@ impl World {
     }
 
     fn record_origin(&mut self, site: usize, dot: Dot, record: &Record) {
+        if let Record::Txn(_, txn) = record {
+            self.record_erasure(site, txn);
+        }
         let model = &mut self.model;
         let (commit, is_full) = match record {
             Record::Txn(_, txn) => (model.by_count.get(&(txn.run, txn.count)).copied(), txn.body != Body::Empty),

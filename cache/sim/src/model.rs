@@ -103,6 +103,8 @@ pub(crate) struct Model {
     pub(crate) commits: Vec<Commit>,
     pub(crate) by_count: BTreeMap<(RunId, u64), usize>,
     pub(crate) answers: CommitSet,
+    /// The commits that erasure orders have caused.
+    pub(crate) erasures: Vec<usize>,
     /// The commits that were reported as rolled back.
     pub(crate) refused: CommitSet,
     origins: BTreeMap<SiteId, Vec<Origin>>,

@@ -2,10 +2,10 @@
 
 use flexlog_cache_core::client::{self, Connection};
 use flexlog_cache_core::frame::{self, Assembler};
-use flexlog_cache_core::limits::{MAX_HELLO_BYTES, MAX_REQUEST_BYTES};
+use flexlog_cache_core::limits::MAX_HELLO_BYTES;
 use flexlog_cache_core::message::{ToCache, ToSite};
 use flexlog_cache_core::site::{Input, SessionId, User};
-use flexlog_cache_core::{Day, Millis};
+use flexlog_cache_core::{Day, Millis, presence};
 
 use crate::DriverBug;
 use crate::invariants::{Check, rights};
@@ -43,6 +43,8 @@ pub(crate) struct Socket {
     /// Known after the hello.
     pub(crate) user: Option<User>,
     assembler: Assembler,
+    /// The size limit of the message that is being assembled.
+    limit: Option<usize>,
     up: Direction,
     down: Direction,
 }
@@ -104,13 +106,24 @@ impl World {
     pub(crate) fn reach_site(&mut self, socket: usize, frame: Option<Vec<u8>>) -> Check {
         let Some(frame) = frame else { return self.drop_session(socket) };
         self.mix(&frame);
-        let Socket { process: Some(process), assembler, user, .. } = &mut self.sockets[socket] else { return Ok(()) };
+        let Socket { process: Some(process), assembler, limit, user, .. } = &mut self.sockets[socket] else {
+            return Ok(());
+        };
         let (process, session) = (*process, SessionId(socket as u64));
-        let limit = if user.is_some() { MAX_REQUEST_BYTES } else { MAX_HELLO_BYTES };
-        let input = match (assembler.push(&frame, limit), &user) {
-            (Ok(None), _) => return Ok(()),
-            (Ok(Some((message, length))), Some(_)) => Input::Message(session, message, length),
-            (Ok(Some((ToSite::Hello { token, .. }, _))), None) => {
+        let max_bytes =
+            if user.is_some() { *limit.get_or_insert_with(|| ToSite::limit(&frame)) } else { MAX_HELLO_BYTES };
+        let bytes = match assembler.push_bytes(&frame, max_bytes) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(()),
+            Err(_) => return self.drop_session(socket),
+        };
+        *limit = None;
+        if let Some(request) = presence::decode(&bytes).filter(|_| user.is_some()) {
+            return self.on_presence_request(socket, request, bytes.len());
+        }
+        let input = match (frame::decode(&bytes), &user) {
+            (Some(message), Some(_)) => Input::Message(session, message, bytes.len()),
+            (Some(ToSite::Hello { token, .. }), None) => {
                 let Some(who) = USERS.iter().position(|who| *who == token) else { return self.drop_session(socket) };
                 let rights = users::rights(who, self.sites[self.processes[process].site].grants[who]);
                 Input::Entered(session, user.insert(rights).clone())
@@ -128,7 +141,7 @@ impl World {
         self.deliver(process, vec![Input::Left(SessionId(socket as u64))])
     }
 
-    fn hang_up(&mut self, socket: usize) {
+    pub(crate) fn hang_up(&mut self, socket: usize) {
         self.sockets[socket].process = None;
         self.send_down(socket, Packet::End);
     }
@@ -170,7 +183,7 @@ impl World {
         Ok(())
     }
 
-    fn send_down(&mut self, socket: usize, packet: Packet) {
+    pub(crate) fn send_down(&mut self, socket: usize, packet: Packet) {
         let (is_cut, delay) = (self.is_cut(socket).1, self.rng.within(1..self.plan.network_delay));
         let down = &mut self.sockets[socket].down;
         down.is_silent |= is_cut;

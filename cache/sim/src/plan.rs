@@ -4,6 +4,7 @@
 use flexlog_cache_core::Millis;
 use flexlog_testkit::simulation::Dice;
 
+use crate::erasure::MAX_ORDERS;
 use crate::faults::Fault;
 use crate::scenarios;
 use crate::users::{Grant, STRICT};
@@ -35,6 +36,12 @@ pub(crate) struct Plan {
     pub(crate) tasks: Vec<Task>,
     pub(crate) kinds: Vec<Kind>,
     pub(crate) has_lists: bool,
+    pub(crate) has_presence: bool,
+    pub(crate) has_erasures: bool,
+    /// Whether the first sites begin on an older release, and are upgraded one at a time.
+    pub(crate) has_upgrade: bool,
+    /// The number of edits above the log's record limit that the workload may still make.
+    pub(crate) large_edits: usize,
     pub(crate) names: Vec<usize>,
     pub(crate) faults: Vec<(Millis, Fault)>,
 }
@@ -64,6 +71,10 @@ impl Plan {
             tasks,
             kinds: rng.subset(&Kind::ALL, 40),
             has_lists: false,
+            has_presence: false,
+            has_erasures: false,
+            has_upgrade: false,
+            large_edits: 0,
             names,
             faults: Vec::new(),
         };
@@ -79,8 +90,59 @@ impl Plan {
         plan
     }
 
+    /// Adds the features that only some seeds have. The seed's number selects them, not a draw, so that the other seeds
+    /// keep finding the rare situations that tests know them for.
+    pub(crate) fn add_features(&mut self, seed: u64, rng: &mut Dice) {
+        match seed % 20 {
+            5 | 15 => self.add_lists(),
+            7 => self.has_presence = true,
+            12 => self.add_erasures(rng),
+            16 if seed % 200 == 56 => {
+                self.add_large_edits();
+                self.add_upgrade(rng);
+            }
+            16 => {
+                self.add_lists();
+                self.add_upgrade(rng);
+            }
+            _ => {}
+        }
+    }
+
+    fn add_erasures(&mut self, rng: &mut Dice) {
+        self.add_lists();
+        self.has_erasures = true;
+        // The procedure's counter must not be reset.
+        let names: Vec<usize> = self.names.iter().copied().filter(|name| *name != STRICT).collect();
+        // The command repeats an order within seconds, never after months, when sites have forgotten its run.
+        let skips_days = self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Days(_)));
+        for id in 0..MAX_ORDERS as u8 {
+            let order = Fault::Erase { site: rng.below(self.sites), name: rng.pick(&names), id };
+            let first = rng.within(2000..FAULT_PHASE);
+            self.faults.push((first, order));
+            let second = first + rng.within(1..3000);
+            if !skips_days {
+                self.faults.push((second, order));
+            }
+        }
+    }
+
+    fn add_upgrade(&mut self, rng: &mut Dice) {
+        self.has_upgrade = true;
+        for site in 0..self.sites {
+            let latest = rng.pick(&[300, FAULT_PHASE / 2, FAULT_PHASE]);
+            self.faults.push((rng.within(200..latest), Fault::Upgrade { site }));
+        }
+    }
+
+    fn add_large_edits(&mut self) {
+        self.large_edits = 2;
+        self.kinds.push(Kind::Type);
+        self.has_tight_limits = false;
+    }
+
     /// Adds lists and deletions. The model does not delete maxima or texts, so those are left out.
-    pub(crate) fn add_lists(&mut self) {
+    fn add_lists(&mut self) {
         self.has_lists = true;
         self.kinds.retain(|kind| !matches!(kind, Kind::Raise | Kind::Type));
         self.kinds.push(Kind::Count);

@@ -1,4 +1,4 @@
-//! The naive versions of the 37 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives
+//! The naive versions of the 41 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives
 //! them.
 
 use flexlog_cache_core::planted::Bug;
@@ -28,6 +28,14 @@ pub enum DriverBug {
     MoveByReinserting = 36,
     /// A counter is deleted by subtracting its value.
     DeleteBySubtracting = 37,
+    /// The history is not trimmed after an erasure.
+    NoTrimAfterErasure = 38,
+    /// Caches are not notified when a presence ends.
+    NoDepartures = 39,
+    /// An upgraded site does not wait for older ones.
+    NoUpgradeGate = 40,
+    /// A writer appends only the first part of a long record, and reports success.
+    FirstPartOnly = 41,
 }
 
 /// A bug to plant.
@@ -82,6 +90,10 @@ impl Plant {
             Driver(NoKeysOfRollback),
             Driver(MoveByReinserting),
             Driver(DeleteBySubtracting),
+            Driver(NoTrimAfterErasure),
+            Driver(NoDepartures),
+            Driver(NoUpgradeGate),
+            Driver(FirstPartOnly),
         ];
         all.into_iter().find(|plant| plant.number() == number)
     }

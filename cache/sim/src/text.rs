@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use flexlog_cache_core::{Blob, Scope};
+use flexlog_cache_core::{Blob, Scope, frame};
 
 use crate::commits::CommitSet;
 
@@ -46,9 +46,23 @@ pub(crate) fn update(characters: &[Character]) -> Blob {
     Blob(bytes.into())
 }
 
+/// An update with one character and a binary value of another client, which makes it longer than a record of the log.
+/// The model ignores that value, and a merge drops it.
+pub(crate) fn large_update(character: Character) -> Blob {
+    const PADDING_BYTES: usize = 1_100_000;
+    let small = update(&[character]);
+    let padding = [&[1, 0, 0, 3, 1, 1, b't'][..], &frame::encode(&PADDING_BYTES), &vec![0; PADDING_BYTES]].concat();
+    Blob([&number(2)[..], &small.0[2..2 + CHARACTER_BYTES], &padding, &[0]].concat().into())
+}
+
 pub(crate) fn characters(update: &Blob) -> impl Iterator<Item = Character> {
     let number = |low: u8, high: u8| u16::from(low & 0x7f) | u16::from(high) << 7;
-    let characters = update.0.get(2..).unwrap_or_default().chunks_exact(CHARACTER_BYTES);
+    let characters = update
+        .0
+        .get(2..)
+        .unwrap_or_default()
+        .chunks_exact(CHARACTER_BYTES)
+        .take_while(|bytes| bytes.ends_with(&CONTENT));
     characters.map(move |bytes| Character { client: number(bytes[1], bytes[2]), clock: number(bytes[3], bytes[4]) })
 }
 

@@ -59,6 +59,8 @@ pub(crate) struct Pending {
     values: Vec<(usize, Value)>,
     pins: Vec<Scope>,
     is_final_read: bool,
+    /// Whether its only write is an edit above the log's record limit.
+    is_large: bool,
 }
 
 impl World {
@@ -118,7 +120,11 @@ impl World {
             };
             pending.writes.extend(std::iter::repeat_n((name, effect), times));
         }
-        if plan.has_lists {
+        if plan.large_edits > 0 && matches!(pending.writes[..], [(_, Effect::Type(_))]) {
+            pending.is_large = true;
+            self.plan.large_edits -= 1;
+        }
+        if self.plan.has_lists {
             pending.actions = self.draw_actions();
         }
         pending
@@ -215,7 +221,10 @@ impl World {
                     let next = app.documents.get(place).ok_or(Stop::Closed)?.author.next;
                     *character = Character { clock: next.clock + typed[*place], ..next };
                     typed[*place] += 1;
-                    txn.edit(name, text::update(&[*character]))
+                    txn.edit(
+                        name,
+                        if pending.is_large { text::large_update(*character) } else { text::update(&[*character]) },
+                    )
                 }
             }?;
         }

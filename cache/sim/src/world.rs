@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_cache_core::site::{Input, Position};
+use flexlog_cache_core::site::{Erasure, Input, Position};
 use flexlog_cache_core::{Day, Millis};
 use flexlog_testkit::simulation::{Dice, Due, Scheduler};
 
 use crate::clients::{Client, Disk};
 use crate::faults::Fault;
 use crate::injection::Injection;
-use crate::invariants::{Check, convergent, k_safe, live};
+use crate::invariants::{Check, convergent, erased, k_safe, live, present};
 use crate::log::Log;
 use crate::model::Model;
 use crate::network::{Packet, Socket};
 use crate::plan::{FAULT_PHASE, Plan};
+use crate::presence::Publication;
 use crate::sites::{Process, Site};
 use crate::{DriverBug, Outcome, Plant, Violation};
 
@@ -39,6 +40,7 @@ pub(crate) enum Event {
     Store { client: usize, started_as: u32 },
     RestoreUser { client: usize },
     Work,
+    ChangePresence,
     Misbehave,
     Fault(Fault),
 }
@@ -64,6 +66,9 @@ pub(crate) struct World {
     /// The number of Yjs client ids assigned so far.
     pub(crate) yjs_clients: u16,
     pub(crate) injection: Injection,
+    /// The erasure orders so far, each with the index of its name.
+    pub(crate) orders: Vec<(Erasure, usize)>,
+    pub(crate) publications: Vec<Publication>,
     plant: Option<Plant>,
     events: Scheduler<Event>,
     outcome: Outcome,
@@ -74,10 +79,8 @@ impl World {
     pub(crate) fn new(seed: u64, plant: Option<Plant>, is_traced: bool) -> Self {
         let mut rng = Dice::new(seed);
         let mut plan = Plan::draw(&mut rng);
-        // Not drawn, so that the seeds that are known to find rare situations keep doing so.
-        if seed % 10 == 5 {
-            plan.add_lists();
-        }
+        plan.add_features(seed, &mut rng);
+        let budget = crate::commits::MAX_COMMITS - if plan.has_erasures { crate::erasure::MAX_ORDERS } else { 0 };
         Self {
             now: 1,
             today: Day(20_000),
@@ -93,9 +96,11 @@ impl World {
             backup: None,
             losses: k_safe::Losses::default(),
             hashes: convergent::Hashes::new(),
-            budget: crate::commits::MAX_COMMITS,
+            budget,
             yjs_clients: 0,
             injection: Injection::new(plant),
+            orders: Vec::new(),
+            publications: Vec::new(),
             plant,
             events: Scheduler::default(),
             outcome: Outcome { violation: None, counts: BTreeMap::new(), fingerprint: 0, trace: Vec::new() },
@@ -115,6 +120,9 @@ impl World {
         if self.plan.has_byzantine_client {
             self.after(0, Event::Misbehave);
         }
+        if self.plan.has_presence {
+            self.after(0, Event::ChangePresence);
+        }
         self.run_until(FAULT_PHASE)?;
         self.end_faults()?;
         if self.losses.is_single_tolerable_loss() {
@@ -122,6 +130,12 @@ impl World {
             self.run_to_goal(live::SERVED)?;
         }
         self.run_to_goal(live::SETTLED)?;
+        if self.plan.has_erasures {
+            self.run_to_goal(erased::TRIMMED)?;
+        }
+        if self.plan.has_presence {
+            self.run_to_goal(present::PEERS_CURRENT)?;
+        }
         k_safe::check_end(self)
     }
 
@@ -137,7 +151,7 @@ impl World {
             self.run_until(self.now + 500)?;
             match (goal.unmet)(self) {
                 None => return Ok(()),
-                Some(what) if self.now > start + RECOVERY_TIMEOUT => return crate::Invariant::Live.broken(what),
+                Some(what) if self.now > start + RECOVERY_TIMEOUT => return goal.invariant.broken(what),
                 Some(_) => {}
             }
         }
@@ -177,6 +191,7 @@ impl World {
             Event::Store { client, started_as } => self.store(client, started_as),
             Event::RestoreUser { client } => self.sign_in(client, self.clients[client].user),
             Event::Work => self.work(),
+            Event::ChangePresence => self.change_presence(),
             Event::Misbehave => self.misbehave(),
             Event::Fault(fault) => self.inject(fault),
         }

@@ -128,8 +128,9 @@ export class Tabs {
     });
   }
 
+  /** Whether this tab leads and has sent a snapshot. An offer may be in flight before its sender is known. */
   get hasFollowers() {
-    return Boolean(this.#leadership?.guests.size);
+    return Boolean(this.#leadership?.isShared);
   }
 
   get isFollowing() {

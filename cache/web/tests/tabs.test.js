@@ -190,7 +190,7 @@ test("a leader that freezes during a read does not block the disk", async (t) =>
   await tools.send("Debugger.resume");
 });
 
-test("a leader whose clock was set back gives way to a follower of a later term", async (t) => {
+test("a leader whose clock was set back yields to a follower of a later term", async (t) => {
   const context = await profile(t, browser);
   const frozen = await tab(context, ann, true);
   const tools = await context.newCDPSession(frozen);
@@ -207,7 +207,7 @@ test("a leader whose clock was set back gives way to a follower of a later term"
   for (const page of [frozen, late]) await page.waitForFunction(() => cache.status.unsent === 2, null, { polling: 20 });
 });
 
-test("a tab with another user's token is locked out, and the owner's tab goes on", async (t) => {
+test("a tab with another user's token is locked out, and the owner's tab continues", async (t) => {
   const context = await profile(t, browser);
   const owner = await tab(context, ann);
   await owner.evaluate(() => cache.hold("list/13/"));
@@ -239,7 +239,7 @@ test("the parts of tabs that had one each are merged offline", async (t) => {
   assert.deepEqual(await read(), [11, 0, 0]);
 });
 
-test("a full quota drops what was only read, and keeps held objects and writes", async (t) => {
+test("a full quota drops objects that are not held, and keeps held objects and writes", async (t) => {
   const writer = await openFor(t, { ...bob, disk: undefined });
   for (let at = 0; at < 8; at += 1) {
     const noise = randomBytes(200_000).toString("base64");

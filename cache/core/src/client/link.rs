@@ -257,6 +257,7 @@ impl CacheCore {
         for run in [self.run.map(|(run, _)| run), self.calls.open_run()].iter().flatten().chain(&self.tabs.calling) {
             runs.push(*run);
         }
+        runs.extend(self.reserve_run());
         let mut bytes = 0;
         let fits = |scope: &&Scope| {
             bytes += scope.as_str().len();

@@ -18,9 +18,9 @@ use super::journal::Journal;
 use super::state::{Change, Counts, Entry, Run, State};
 use super::{CacheCore, LoadError, Ticket};
 use crate::message::{Point, Update};
-use crate::{Access, Day, Millis, Name, Refusal, RunId, Scope, Stamp, frame};
+use crate::{Access, Day, Millis, Name, Refusal, RunId, Scope, Secret, Stamp, frame};
 
-/// The leader remembers so many runs in which followers have made calls.
+/// The most runs with calls of followers that the leader remembers.
 const MAX_CALLING_RUNS: usize = 1024;
 
 /// An update from the leader to its followers.
@@ -67,6 +67,10 @@ struct Offer {
 #[derive(Debug, Default)]
 pub(super) struct Tabs {
     pub(super) is_following: bool,
+    /// Whether this core leads, so that another one may take over its disk.
+    is_leading: bool,
+    /// The leader's next run, which it has named to the site in advance.
+    reserved_run: Option<Run>,
     /// Whether the leader writes notes.
     is_shared: bool,
     notes: Vec<u8>,
@@ -75,27 +79,27 @@ pub(super) struct Tabs {
     pub(super) head: Head,
     /// The transactions that the leader has queued.
     queued: Counts,
-    /// For a follower, those and its pending ones.
+    /// For a follower, `queued` and its pending transactions.
     seen: Counts,
     /// For a follower, the transactions that are on the disk.
     saved_counts: Counts,
-    /// For a follower, all up to this are on the disk. For the leader, that was announced.
+    /// For a follower, the last ticket known to be on the disk. For the leader, the last one announced as saved.
     pub(super) saved: Ticket,
-    /// A follower is saved once all up to this are. Other tabs may commit later ones without a pause.
+    /// A follower counts as saved once this ticket is. Other tabs may commit later ones without a pause.
     pub(super) committed: Ticket,
-    /// The leader asks the site about these at each connection, since an answer may be due.
+    /// Runs in which followers have made calls. The leader names them at each connection, since an answer may be due.
     pub(super) calling: VecDeque<Run>,
-    /// All up to this were offered in the current generation.
+    /// The last ticket that was offered in the current generation.
     offered: Ticket,
     /// Created names that were not offered yet.
     pub(super) created: Vec<Scope>,
-    /// The follower's point before the last snapshot, until the leader has what was committed on it.
+    /// The follower's point before the last snapshot, until the leader has the transactions committed on it.
     floor: Option<Point>,
-    /// All up to this were committed under an earlier leader.
+    /// The last ticket that was committed under an earlier leader.
     inherited: Ticket,
     /// Whether the run of an open call must still be sent to the current leader.
     owes_offer: bool,
-    /// From the [`Note::Stable`] of the snapshot that is being applied.
+    /// The [`Note::Stable`] counts of the snapshot that is being applied.
     stable: Counts,
 }
 
@@ -134,7 +138,7 @@ fn push_change(notes: &mut Vec<u8>, change: &Change) {
 }
 
 impl CacheCore {
-    /// Gives up the disk and the connection. The core shows what it has, and waits for a leader's snapshot.
+    /// Gives up the disk and the connection. The core keeps showing its state, and waits for a leader's snapshot.
     pub fn follow(&mut self) {
         if !self.tabs.is_following {
             self.reconnect();
@@ -167,9 +171,31 @@ impl CacheCore {
             }
             self.journal = Journal::replacing(self.tabs.saved, !self.state.queue.is_empty());
         }
-        self.tabs = Tabs::default();
+        self.tabs = Tabs { is_leading: true, ..Tabs::default() };
         self.reconnect();
         Ok(())
+    }
+
+    /// Returns the leader's next run, for the resume message.
+    ///
+    /// A successor may send a transaction from the disk while this core is frozen. The site reports it as stable only
+    /// to connections that have named its run. Any other would get it as a foreign write, and show it twice.
+    pub(super) fn reserve_run(&mut self) -> Option<Run> {
+        if self.tabs.is_leading && self.tabs.reserved_run.is_none() {
+            self.tabs.reserved_run = Some(Run::new(Secret(self.draw_random()), None));
+        }
+        self.tabs.reserved_run
+    }
+
+    /// Returns the secret of a new run. A leader that has used up its reserved run reconnects to name this one.
+    pub(super) fn next_run_secret(&mut self) -> Secret {
+        if let Some(run) = self.tabs.reserved_run.take() {
+            return run.secret;
+        }
+        if self.tabs.is_leading {
+            self.reconnect_if_resumed();
+        }
+        Secret(self.draw_random())
     }
 
     /// Returns the leader's state for a new follower, and makes it write notes from now on. Pending notes must be taken
@@ -362,7 +388,7 @@ impl CacheCore {
         });
     }
 
-    /// For a follower, all transactions up to this are on the disk or have left the queue.
+    /// For a follower, the ticket up to which all transactions are on the disk or have left the queue.
     pub(super) fn saved_by_leader(&self) -> Ticket {
         let unsaved = self.state.after(self.tabs.saved).find(|entry| !self.tabs.saved_counts.has(entry));
         unsaved.map_or(self.state.last, |entry| Ticket(entry.ticket.0 - 1))
@@ -426,7 +452,7 @@ impl CacheCore {
     /// Takes over the objects and transactions of another disk of the same user, which may be deleted once this cache
     /// is saved. Without `with_queue` it only copies objects.
     ///
-    /// Returns `false`, with no effect, if it takes a site to merge the two.
+    /// Returns `false`, with no effect, if only a site can merge the two.
     ///
     /// # Errors
     /// [`LoadError`].

@@ -1,19 +1,22 @@
 //! Live: once faults end, caches are served, also while a lost site is not removed. Once it is, all sites and caches
 //! come to the same dots, all of them stable, with no transaction, call or hold left waiting.
 
+use super::Invariant::{self, Live};
 use crate::world::World;
 
 /// A state that must be reached.
 #[derive(Clone, Copy)]
 pub(crate) struct Goal {
+    /// The invariant that fails if the goal is not reached in time.
+    pub(crate) invariant: Invariant,
     /// Whether lost sites must be removed for it.
     pub(crate) needs_operator: bool,
     /// Why the goal is not reached yet.
     pub(crate) unmet: fn(&World) -> Option<String>,
 }
 
-pub(crate) const SERVED: Goal = Goal { needs_operator: false, unmet: unserved };
-pub(crate) const SETTLED: Goal = Goal { needs_operator: true, unmet: unsettled };
+pub(crate) const SERVED: Goal = Goal { invariant: Live, needs_operator: false, unmet: unserved };
+pub(crate) const SETTLED: Goal = Goal { invariant: Live, needs_operator: true, unmet: unsettled };
 
 fn unserved(world: &World) -> Option<String> {
     world.clients.iter().enumerate().find_map(|(at, client)| {

@@ -1,6 +1,7 @@
 //! Rights: a site sends a connection only what its user may read, and accepts only that user's own, permitted
 //! writes.
 
+use flexlog_cache_core::Name;
 use flexlog_cache_core::message::{Body, Update};
 
 use super::Check;
@@ -10,10 +11,12 @@ use crate::users::{NAMES, STRICT, USERS, covers};
 
 pub(crate) fn check_sent(socket: &Socket, update: &Update) -> Check {
     let written = update.writes.iter().map(|(_, write)| &write.name);
-    written.chain(update.objects.iter().map(|(name, _)| name)).try_for_each(|name| {
-        let may = socket.user.as_ref().is_some_and(|user| covers(&user.read, name.as_str()));
-        Rights.require(may, || format!("'{name}' is sent to {:?}", socket.user))
-    })
+    written.chain(update.objects.iter().map(|(name, _)| name)).try_for_each(|name| check_readable(socket, name))
+}
+
+pub(crate) fn check_readable(socket: &Socket, name: &Name) -> Check {
+    let may = socket.user.as_ref().is_some_and(|user| covers(&user.read, name.as_str()));
+    Rights.require(may, || format!("'{name}' is sent to {:?}", socket.user))
 }
 
 pub(crate) fn check_accepted(socket: &Socket, body: &Body) -> Check {

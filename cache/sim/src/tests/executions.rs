@@ -1,4 +1,4 @@
-//! The 37 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without
+//! The 41 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without
 //! it.
 
 use flexlog_cache_core::planted::Bug::*;
@@ -12,7 +12,7 @@ use crate::run;
 const SEARCHED: u64 = 3000;
 
 /// The execution, its planted bug, a seed that is known to find it, and by which invariant.
-const EXECUTIONS: [(usize, Plant, u64, Invariant); 37] = [
+const EXECUTIONS: [(usize, Plant, u64, Invariant); 41] = [
     (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 11, Convergent),
     (3, Core(NoRelay), 4, Closed),
@@ -50,6 +50,10 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 37] = [
     (35, Driver(NoKeysOfRollback), 5, Notified),
     (36, Driver(MoveByReinserting), 5, Snapshot),
     (37, Driver(DeleteBySubtracting), 25, Snapshot),
+    (38, Driver(NoTrimAfterErasure), 12, Erased),
+    (39, Driver(NoDepartures), 27, Present),
+    (40, Driver(NoUpgradeGate), 16, Compatible),
+    (41, Driver(FirstPartOnly), 56, KSafe),
 ];
 
 #[test]

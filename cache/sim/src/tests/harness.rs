@@ -89,9 +89,14 @@ impl Site {
     }
 
     pub(super) fn enter(&mut self, who: &str) -> SessionId {
+        self.enter_with_rights(who, &["/"])
+    }
+
+    /// Opens a session that may read everything, and write these scopes.
+    pub(super) fn enter_with_rights(&mut self, who: &str, write: &[&str]) -> SessionId {
         self.sessions += 1;
         let (session, all) = (SessionId(self.sessions), users::scopes(&["/"]));
-        self.handle(Input::Entered(session, User { who: who.to_owned(), read: all.clone(), write: all }));
+        self.handle(Input::Entered(session, User { who: who.to_owned(), read: all, write: users::scopes(write) }));
         session
     }
 

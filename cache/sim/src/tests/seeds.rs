@@ -33,7 +33,8 @@ fn all_invariants_hold_and_rare_events_occur() {
     }
     let rare = "aliases, calls answered, catch-ups, compactions, deferrals, tolerated losses, recoveries, \
                 refused as denied, refused as dependent, refused as expired, refused as lost, rewinds, \
-                sites added, tabs, throttles, trims, writers deposed";
+                sites added, erasures, presences forwarded, records in parts, \
+                tabs, throttles, trims, writers deposed";
     rare.split(", ").for_each(|what| assert!(happened.contains(what), "no {what}"));
 }
 
@@ -61,6 +62,7 @@ fn a_site_that_is_added_during_a_trim_begins() {
         plan.sites = 1 + seed as usize % 2;
         plan.snapshot_bytes = 1;
         plan.log_delay = 120;
+        plan.has_upgrade = false;
         plan.faults = vec![(6000, Fault::Add { source: 0 })];
         assert_eq!(world.run(), Ok(()), "seed {seed}");
         assert!(world.sites.last().is_some_and(|site| site.source.is_some() && site.has_begun()), "seed {seed}");

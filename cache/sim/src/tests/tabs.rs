@@ -1,20 +1,25 @@
 //! A seeded simulation of tabs that are one cache. Messages, saves and replies are delayed; tabs crash, freeze and take
-//! over at any step; the network and the disk fail.
+//! over at any step; the network and the disk fail. Tabs make calls, the user loses a right, and in some seeds
+//! the site is restored from a backup, which rewinds the tabs.
 //!
 //! Each transaction adds 1 to a counter and its number to a set, so a reading shows what is missing or applied twice.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use flexlog_cache_core::client::{CacheCore, Config, Connection, Input, Output, Save, Ticket};
+use flexlog_cache_core::client::{CacheCore, CallId, Config, Connection, Event, Input, Output, Save, Ticket};
 use flexlog_cache_core::frame::{self, Assembler};
-use flexlog_cache_core::message::ToSite;
-use flexlog_cache_core::site::{self, SessionId};
-use flexlog_cache_core::{Draft, Millis, Scope, Secret, Source, Table, Txn};
+use flexlog_cache_core::message::{Body, ToSite};
+use flexlog_cache_core::site::{self, Beginning, Limits, Position, SessionId, SiteCore};
+use flexlog_cache_core::{Draft, Json, Millis, Op, Refusal, Scope, Secret, SiteId, Source, Stop, Table, Txn, Writes};
 use flexlog_testkit::simulation::Dice;
 
-use super::harness::{Site, config};
+use super::harness::{Site, TODAY, config};
+use crate::sites::{self, PROCEDURE};
+use crate::users::{NAMES, STRICT};
 
 const NAME: &str = "shared";
+/// Some transactions also write this name. The user's right to it comes and goes.
+const GUARDED: &str = "guarded";
 const TABS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +28,8 @@ enum Bug {
     NoFence,
     /// The leader's notes overtake each other.
     LateNotes,
+    /// A leader does not name its next run when it connects.
+    NoReservedRun,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +52,10 @@ struct Tab {
     term: u64,
     is_leader: bool,
     is_frozen: bool,
+    /// Whether it leads, and has sent a snapshot to another tab.
+    has_followers: bool,
+    /// Its calls without an outcome.
+    calls: BTreeSet<CallId>,
     inbox: VecDeque<Message>,
     saving: Option<Save>,
     dialed: Option<Connection>,
@@ -65,6 +76,19 @@ struct Browser {
     /// For each transaction, those that it saw.
     causes: Vec<BTreeSet<usize>>,
     saved: BTreeSet<usize>,
+    /// The transactions that a leader with a broken disk has sent without saving them.
+    sent_unsaved: BTreeSet<usize>,
+    may_write_guarded: bool,
+    /// The transactions that a tab has reported as rolled back.
+    refused: BTreeSet<usize>,
+    calls_made: i64,
+    /// The procedure's results so far.
+    answers: BTreeSet<Json>,
+    backup: Option<Beginning>,
+    /// Set by a restore, to the transactions that the lost site had.
+    before_restore: Option<BTreeSet<usize>>,
+    /// The kinds of rare events that have occurred.
+    events: BTreeSet<&'static str>,
 }
 
 fn scope() -> Scope {
@@ -78,12 +102,58 @@ fn read(source: &dyn Source) -> Option<(i64, BTreeSet<usize>)> {
     Some((txn.counter(NAME).ok()?, members.iter().map(|(member, _)| member.parse().unwrap()).collect()))
 }
 
+/// The number of the transaction with these writes; `None` for a call.
+fn number_of(writes: &Writes) -> Option<usize> {
+    writes.iter().flat_map(|write| &write.ops).find_map(|op| match op {
+        Op::Put { key, .. } => key.parse().ok(),
+        _ => None,
+    })
+}
+
 impl Browser {
+    fn new(seed: u64, bug: Option<Bug>) -> Self {
+        let mut browser = Self {
+            rng: Dice::new(seed),
+            bug,
+            now: 0,
+            site: Site::new(|_| {}),
+            tabs: Vec::new(),
+            term: 0,
+            disk: Vec::new(),
+            is_offline: false,
+            is_disk_failing: false,
+            causes: Vec::new(),
+            saved: BTreeSet::new(),
+            sent_unsaved: BTreeSet::new(),
+            may_write_guarded: true,
+            refused: BTreeSet::new(),
+            calls_made: 0,
+            answers: BTreeSet::new(),
+            backup: None,
+            before_restore: None,
+            events: BTreeSet::new(),
+        };
+        browser.tabs = (0..TABS).map(|_| browser.new_tab()).collect();
+        browser
+    }
+
     fn new_tab(&mut self) -> Tab {
         let mut core = CacheCore::open(Config { seed: Secret(self.rng.random()), ..config() }, &[[]; 0]).unwrap();
         core.follow();
-        let (inbox, saving, dialed, link, commits) = Default::default();
-        Tab { core, term: 0, is_leader: false, is_frozen: false, inbox, saving, dialed, link, commits }
+        let (inbox, saving, dialed, link, commits, calls) = Default::default();
+        Tab {
+            core,
+            term: 0,
+            is_leader: false,
+            is_frozen: false,
+            has_followers: false,
+            calls,
+            inbox,
+            saving,
+            dialed,
+            link,
+            commits,
+        }
     }
 
     fn post(&mut self, from: usize, kind: Kind, bytes: Vec<u8>) {
@@ -94,13 +164,25 @@ impl Browser {
     }
 
     fn lead(&mut self, at: usize) {
+        self.lead_alone(at);
+        self.post_snapshot(at);
+    }
+
+    fn post_snapshot(&mut self, leader: usize) {
+        self.tabs[leader].has_followers = true;
+        let snapshot = self.tabs[leader].core.snapshot();
+        self.post(leader, Kind::Snapshot, snapshot);
+    }
+
+    /// Takes over as a tab that knows of no others.
+    fn lead_alone(&mut self, at: usize) {
         while !self.tabs[at].inbox.is_empty() {
             self.receive(at);
         }
         self.resign(at);
-        // A driver that resumes after a pause drops its connection before it reads from it.
+        // A driver with followers that resumes after a pause drops its connection before it reads from it.
         for other in 0..TABS {
-            if self.tabs[other].is_leader {
+            if self.tabs[other].has_followers {
                 self.hang_up(other);
                 self.tabs[other].core.handle(self.now, Input::Reconnect);
             }
@@ -111,8 +193,6 @@ impl Browser {
         tab.core.hold(self.now, &scope());
         tab.term = self.term;
         tab.is_leader = true;
-        let snapshot = tab.core.snapshot();
-        self.post(at, Kind::Snapshot, snapshot);
     }
 
     fn resign(&mut self, at: usize) {
@@ -120,6 +200,7 @@ impl Browser {
         let tab = &mut self.tabs[at];
         tab.core.follow();
         tab.is_leader = false;
+        tab.has_followers = false;
         tab.saving = None;
     }
 
@@ -168,7 +249,8 @@ impl Browser {
                 tab.core.handle(self.now, Input::Closed(connection, "offline".to_owned()));
             }
         } else if let Some(connection) = tab.dialed.take() {
-            tab.link = Some((connection, self.site.enter("ann"), Assembler::default()));
+            let rights = if self.may_write_guarded { "/" } else { NAME };
+            tab.link = Some((connection, self.site.enter_with_rights("ann", &[rights]), Assembler::default()));
             tab.core.handle(self.now, Input::Opened(connection, "ann".to_owned()));
         } else if let Some((connection, session, _)) = tab.link {
             for frame in self.site.replies(session).iter().flat_map(frame::split) {
@@ -183,6 +265,10 @@ impl Browser {
         let mut draft = Draft::default();
         let mut txn = Txn::new(&tab.core, &mut draft);
         txn.count(NAME, 1).and_then(|()| txn.put(NAME, Table::Set, &number.to_string(), Some("".into()))).unwrap();
+        // This fails if the tab knows that the right is gone.
+        if self.rng.percent(20) && txn.count(GUARDED, 1).is_err() {
+            return;
+        }
         match tab.core.commit(draft) {
             Ok(ticket) => {
                 tab.commits.extend(ticket.map(|ticket| (ticket, number)));
@@ -190,6 +276,69 @@ impl Browser {
             }
             Err(stop) => assert_eq!(Some(stop.to_string()), tab.core.stall()),
         }
+    }
+
+    fn call(&mut self, at: usize) {
+        let tab = &mut self.tabs[at];
+        if let Ok(call) = tab.core.call(PROCEDURE, "0".into()) {
+            tab.calls.insert(call);
+            self.calls_made += 1;
+        }
+    }
+
+    /// Ends all connections, as the site does when tokens expire.
+    fn close_connections(&mut self) {
+        for at in 0..TABS {
+            if let Some((connection, ..)) = self.tabs[at].link {
+                self.hang_up(at);
+                self.tabs[at].core.handle(self.now, Input::Closed(connection, "closed by the site".to_owned()));
+            }
+        }
+    }
+
+    fn back_up(&mut self) {
+        self.backup = Some(Beginning { mark: self.site.core.mark().clone(), ledger: self.site.core.ledger().clone() });
+    }
+
+    /// Replaces the site by a new one that begins with the backup.
+    fn restore(&mut self) {
+        let Some(backup) = self.backup.take() else { return };
+        self.close_connections();
+        self.before_restore = read(self.site.core.ledger()).map(|(_, numbers)| numbers);
+        let Beginning { mark, ledger } = backup.alone(SiteId(2), 1, String::new());
+        self.site.core = SiteCore::new(sites::config(1, 1, Limits::default()), 0, (Position(0), mark), ledger);
+        self.site.log.clear();
+        self.site.handle(site::Input::Day(TODAY));
+    }
+
+    fn on_rollback(&mut self, at: usize, writes: &Writes, why: &Refusal) -> Result<(), String> {
+        match why {
+            Refusal::Denied(name) if name == GUARDED => self.events.insert("denied"),
+            Refusal::Lost if self.before_restore.is_some() => self.events.insert("lost"),
+            _ => return Err(format!("Notified: tab {at} has a refusal without a cause: {why}")),
+        };
+        self.refused.extend(number_of(writes));
+        Ok(())
+    }
+
+    fn on_answer(&mut self, at: usize, call: CallId, outcome: Result<Json, Stop>) -> Result<(), String> {
+        let is_valid = match &outcome {
+            // A restored site counts on from the backup, so its results may repeat the lost site's.
+            Ok(result) => self.answers.insert(result.clone()) || self.before_restore.is_some(),
+            Err(Stop::Offline(_)) => true,
+            Err(Stop::Refused(Refusal::Lost)) => self.before_restore.is_some(),
+            Err(_) => false,
+        };
+        self.events.extend(outcome.is_ok().then_some("answer"));
+        if !self.tabs[at].calls.remove(&call) || !is_valid {
+            return Err(format!("Once: {call:?} of tab {at} ends with {outcome:?}"));
+        }
+        Ok(())
+    }
+
+    /// Whether a transaction may be missing at the site, because it was refused or lost with a site.
+    fn may_be_missing(&self, number: usize) -> bool {
+        self.refused.contains(&number) || self.before_restore.as_ref().is_some_and(|lost| lost.contains(&number))
     }
 
     fn drive(&mut self, at: usize) -> Result<(), String> {
@@ -201,11 +350,26 @@ impl Browser {
                 (Output::Save(save), _) => tab.saving = Some(save),
                 (Output::Send(_, frame), Some((_, session, assembler))) => match assembler.push(&frame, usize::MAX) {
                     Ok(None | Some((ToSite::Hello { .. }, _))) | Err(_) => {}
-                    Ok(Some((message, length))) => {
+                    Ok(Some((mut message, length))) => {
+                        if let (Some(Bug::NoReservedRun), ToSite::Resume(resume)) = (self.bug, &mut message) {
+                            resume.runs.pop();
+                        }
+                        if let ToSite::Submit { body: Body::Writes(writes), .. } = &message {
+                            let status = tab.core.status();
+                            let is_unsaved = tab
+                                .core
+                                .queue()
+                                .any(|(ticket, .., body)| ticket > status.saved && body.writes() == &writes[..]);
+                            if is_unsaved && status.disk_problem.is_some() {
+                                self.sent_unsaved.extend(number_of(writes));
+                            }
+                        }
                         self.site.handle(site::Input::Message(*session, message, length));
                     }
                 },
-                (Output::Refused(_, why), _) => return Err(format!("tab {at} has a refusal: {why}")),
+                (Output::Event(Event::RolledBack { writes, why, .. }), _) => self.on_rollback(at, &writes, &why)?,
+                (Output::Event(Event::Rewound), _) => _ = self.events.insert("rewind"),
+                (Output::Answered(call, outcome), _) => self.on_answer(at, call, outcome)?,
                 _ => {}
             }
         }
@@ -220,11 +384,15 @@ impl Browser {
 
     fn check(&self, who: &str, source: &dyn Source) -> Result<(), String> {
         let Some((count, shown)) = read(source) else { return Ok(()) };
-        if count != shown.len() as i64 {
+        // The limit that the documentation states. It never applies to the site, and ends with convergence.
+        let undecidable = if who == "the site" { 0 } else { self.sent_unsaved.intersection(&shown).count() };
+        if !(shown.len() as i64..=(shown.len() + undecidable) as i64).contains(&count) {
             return Err(format!("Once: {who} counts {count} for {shown:?}"));
         }
         // A takeover from a disk may hide what is stable until the site is reached, so only the site is checked.
-        match shown.iter().find(|number| who == "the site" && !self.causes[**number].is_subset(&shown)) {
+        let lacks_cause =
+            |number: usize| self.causes[number].difference(&shown).any(|cause| !self.may_be_missing(*cause));
+        match shown.iter().find(|number| who == "the site" && lacks_cause(**number)) {
             Some(number) => Err(format!("Closed: {who} has {number} without its causes")),
             None => Ok(()),
         }
@@ -244,8 +412,7 @@ impl Browser {
     fn greet(&mut self, at: usize) -> Result<(), String> {
         let Some(leader) = self.leader().filter(|_| self.tabs[at].term == 0) else { return Ok(()) };
         self.drive(leader)?;
-        let snapshot = self.tabs[leader].core.snapshot();
-        self.post(leader, Kind::Snapshot, snapshot);
+        self.post_snapshot(leader);
         Ok(())
     }
 
@@ -269,31 +436,39 @@ impl Browser {
             191..193 => self.tabs[at].is_frozen = true,
             193..195 => self.is_offline = !self.is_offline,
             195 => self.is_disk_failing = !self.is_disk_failing,
-            _ => {}
+            196 => {
+                self.may_write_guarded = !self.may_write_guarded;
+                self.close_connections();
+            }
+            _ => self.call(at),
         }
         self.drive(at)
     }
+
+    /// Runs one tab until it has handled all messages, saves and replies, for 100 ms of its time.
+    fn run_tab(&mut self, at: usize) -> Result<(), String> {
+        for _ in 0..10 {
+            self.now += 10;
+            for action in [Self::receive, Self::store, Self::use_network] {
+                action(self, at);
+                self.drive(at)?;
+            }
+        }
+        Ok(())
+    }
 }
 
-fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
-    let (tabs, disk, causes, saved) = Default::default();
-    let (rng, site) = (Dice::new(seed), Site::new(|_| {}));
-    let mut browser = Browser {
-        rng,
-        bug,
-        now: 0,
-        site,
-        tabs,
-        term: 0,
-        disk,
-        is_offline: false,
-        is_disk_failing: false,
-        causes,
-        saved,
-    };
-    browser.tabs = (0..TABS).map(|_| browser.new_tab()).collect();
+/// Returns the kinds of rare events that occurred.
+fn run(seed: u64, bug: Option<Bug>) -> Result<BTreeSet<&'static str>, String> {
+    let mut browser = Browser::new(seed, bug);
     browser.lead(0);
-    (0..600).try_for_each(|_| browser.step(true))?;
+    for step in 0..600 {
+        match step {
+            200 if seed % 4 == 3 => browser.back_up(),
+            400 => browser.restore(),
+            _ => browser.step(true)?,
+        }
+    }
     browser.is_offline = false;
     browser.is_disk_failing = false;
     // In half of the seeds the browser ends, and only the disk is left.
@@ -304,28 +479,115 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     expected.extend(browser.tabs.iter().flat_map(|tab| &tab.commits).map(|(_, number)| number));
     for _ in 0..100 {
         (0..100).try_for_each(|_| browser.step(false))?;
+        expected.retain(|number| !browser.may_be_missing(*number));
         let at_site = read(browser.site.core.ledger());
-        let is_settled = |tab: &Tab| read(&tab.core) == at_site && tab.core.status().undurable == 0;
+        let is_settled =
+            |tab: &Tab| read(&tab.core) == at_site && tab.core.status().undurable == 0 && tab.calls.is_empty();
         if browser.tabs.iter().all(is_settled) && at_site.is_some_and(|(_, shown)| expected.is_subset(&shown)) {
-            return Ok(());
+            let executions =
+                Txn::new(browser.site.core.ledger(), &mut Draft::default()).counter(NAMES[STRICT]).unwrap();
+            if executions > browser.calls_made {
+                return Err(format!("Once: {} calls ran {executions} times", browser.calls_made));
+            }
+            return Ok(browser.events);
         }
     }
-    let statuses: Vec<_> = browser.tabs.iter().map(|tab| (tab.core.status(), read(&tab.core))).collect();
+    let statuses: Vec<_> = browser.tabs.iter().map(|tab| (&tab.calls, tab.core.status(), read(&tab.core))).collect();
     Err(format!("Kept: the site has {:?} of {expected:?}; {statuses:?}", read(browser.site.core.ledger())))
 }
 
 #[test]
 fn tabs_keep_each_write_once_and_in_order() {
     let seeds = std::env::var("FLEXLOG_TAB_SEEDS").map_or(100, |seeds| seeds.parse().unwrap());
-    // In these, a replaced leader connects with transactions that its successor has sent.
-    let seeds = (0..seeds).chain([201, 219]);
-    let failures: Vec<_> = seeds.filter_map(|seed| Some((seed, run(seed, None).err()?))).take(5).collect();
-    assert_eq!(failures, []);
+    let mut events = BTreeSet::new();
+    let mut failures = Vec::new();
+    // In the last two, a tab shows a write twice that was sent unsaved.
+    for seed in (0..seeds).chain([901, 935]) {
+        match run(seed, None) {
+            Ok(occurred) => events.extend(occurred),
+            Err(violation) => failures.push(format!("seed {seed}: {violation}")),
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for event in ["answer", "denied", "rewind"] {
+        assert!(events.contains(event), "no seed has the event '{event}'");
+    }
 }
 
 #[test]
 fn the_planted_bugs_of_tabs_are_found() {
     for bug in [Bug::NoFence, Bug::LateNotes] {
         assert!((0..2000).any(|seed| run(seed, Some(bug)).is_err()), "no seed finds {bug:?}");
+    }
+}
+
+/// A leader without followers saves a write and freezes. A new tab takes over and sends it. The first tab then reads
+/// from its old connection, or from a new one, before it learns of the takeover.
+fn thaw_after_takeover(bug: Option<Bug>, reconnects: bool) -> Result<(), String> {
+    let mut browser = Browser::new(0, bug);
+    browser.lead_alone(0);
+    browser.run_tab(0)?;
+    browser.commit(0);
+    browser.drive(0)?;
+    let save = browser.tabs[0].saving.take().unwrap();
+    browser.disk.retain(|_| !save.is_whole);
+    browser.disk.push(save.bytes);
+
+    browser.lead(1);
+    browser.run_tab(1)?;
+    assert_eq!(read(browser.site.core.ledger()), Some((1, [0].into())));
+
+    if reconnects {
+        browser.tabs[0].core.handle(browser.now, Input::Reconnect);
+    }
+    for _ in 0..5 {
+        browser.drive(0)?;
+        browser.use_network(0);
+    }
+    browser.run_tab(0)?;
+    assert_eq!(read(&browser.tabs[0].core), Some((1, [0].into())));
+    Ok(())
+}
+
+#[test]
+fn a_frozen_leader_without_followers_shows_a_write_once_that_its_successor_has_sent() {
+    assert_eq!(thaw_after_takeover(None, false), Ok(()));
+    assert_eq!(thaw_after_takeover(None, true), Ok(()));
+    assert_eq!(thaw_after_takeover(Some(Bug::NoReservedRun), false), Err("Once: tab 0 counts 2 for {0}".to_owned()));
+}
+
+/// The limit that `docs/internals/cache-protocol.md` states under "Tabs".
+#[test]
+fn a_write_that_was_sent_unsaved_counts_once_at_the_site_and_in_tabs_after_the_next_welcome() {
+    let mut browser = Browser::new(0, None);
+    browser.lead(0);
+    browser.run_tab(0).unwrap();
+    browser.is_disk_failing = true;
+    browser.commit(0);
+    // Once the disk counts as broken, the leader sends the write. It ends before it reads the reply.
+    while read(browser.site.core.ledger()) != Some((1, [0].into())) {
+        assert!(browser.now < 60_000, "the write is never sent");
+        browser.now += 100;
+        browser.store(0);
+        browser.use_network(0);
+        browser.drive(0).unwrap();
+    }
+    browser.hang_up(0);
+    browser.tabs[0] = browser.new_tab();
+    browser.is_disk_failing = false;
+
+    // Tab 1 is frozen with the write, so the new leader fetches objects that contain it without knowing its run.
+    browser.lead(0);
+    browser.run_tab(0).unwrap();
+    while !browser.tabs[1].inbox.is_empty() {
+        browser.receive(1);
+    }
+    assert_eq!(read(&browser.tabs[1].core), Some((2, [0].into())));
+
+    for at in [0, 1].repeat(20) {
+        browser.run_tab(at).unwrap();
+    }
+    for source in [&browser.tabs[0].core as &dyn Source, &browser.tabs[1].core, browser.site.core.ledger()] {
+        assert_eq!(read(source), Some((1, [0].into())));
     }
 }
