@@ -93,6 +93,11 @@ impl Links {
         }
     }
 
+    /// Whether the site has been sent the cache's runs, and its welcome is outstanding.
+    pub(super) fn is_resuming(&self) -> bool {
+        self.main.as_ref().is_some_and(|link| matches!(link.phase, Phase::Resuming(_)))
+    }
+
     pub(super) fn is_offline(&self, sites: usize) -> bool {
         self.ready().is_none() && self.failures >= sites
     }

@@ -296,10 +296,13 @@ impl CacheCore {
         }
         let is_current = offer.generation == self.tabs.generation;
         let is_lost = is_current && !self.raise_point(now, offer.point);
-        let needs_welcome = offer.is_repeated && (is_current || offer.entries.is_empty() || new_caller.is_some());
+        let mut needs_welcome = offer.is_repeated && (is_current || offer.entries.is_empty() || new_caller.is_some());
         let last = self.state.last;
         for entry in offer.entries {
             if is_current && !self.tabs.queued.has(&entry) && !self.state.stable.has(&entry) {
+                // The pending welcome will not report on this run, yet may contain what a successor has sent of it.
+                let is_same_run = |other: &Entry| other.run.id == entry.run.id;
+                needs_welcome |= self.links.is_resuming() && !self.state.queue.iter().rev().any(is_same_run);
                 self.append(entry);
             }
         }
