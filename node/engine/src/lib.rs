@@ -240,6 +240,7 @@ impl<S: LogStore> Engine<S> {
     /// Reports a shard's view from the metadata. No leader tells a member that it was removed, so without this its
     /// readers would wait forever. Call [`Engine::run`] next.
     pub fn view_known(&mut self, shard: ShardId, view: &View) {
+        self.cores.iter_mut().for_each(|cores| cores.note_view(shard, view));
         for (index, Member { id, replica, .. }) in self.members.iter().enumerate() {
             let is_newer = replica.view().is_some_and(|known| known.number < view.number);
             if replica.shard() == shard && is_newer && !view.members.contains(id) && !replica.is_outside() {
@@ -374,14 +375,20 @@ impl<S: LogStore> Engine<S> {
     /// Reports that a peer restarted, was replaced or lost messages, so the state that it needs must be sent again.
     pub fn replaced(&mut self, peer: Peer) {
         match (peer, &self.cores) {
-            (Peer::Replica(replica), cores) => match cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
-                Some(shard) => {
+            (Peer::Replica(replica), cores) => {
+                if let Some(shard) = cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
                     self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Lost(replica)));
                     // The replica may still be connected, and can then rejoin.
                     self.present(replica);
                 }
-                None => self.broadcast(|| Input::PeerReplaced(replica)),
-            },
+                self.broadcast(|| Input::PeerReplaced(replica));
+            }
+            (Peer::Position(position), Some(cores)) if cores.config.position == position => {
+                // While the leader is here, the members do not use the link to it.
+                if cores.incarnation().is_none() {
+                    self.broadcast(|| Input::LeaderReplaced(position));
+                }
+            }
             (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ParentReplaced));
             }

@@ -154,6 +154,14 @@ impl PositionCores {
         }
     }
 
+    /// Records a shard's view from the metadata, unless a newer one is known. A standby has no other source.
+    pub(crate) fn note_view(&mut self, shard: ShardId, view: &View) {
+        if let Some(led) = self.config.shards.iter_mut().find(|led| led.shard == shard && led.view.number < view.number)
+        {
+            led.view = view.clone();
+        }
+    }
+
     /// The incarnation that holds the position.
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.held.as_ref().map(|(me, _)| *me)

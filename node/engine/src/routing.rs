@@ -88,7 +88,9 @@ impl<S: LogStore> Engine<S> {
             ToLeader::Acked(_) => self.trace(Mark::Acked),
             _ => {}
         }
-        if self.holds(message.leader.position) {
+        // A server that has a member and only stands by for the leaf must reach the leader in another process.
+        let held = self.cores.as_ref().and_then(PositionCores::incarnation);
+        if held.is_some_and(|me| me.position == message.leader.position && me.epoch >= message.leader.epoch) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
         } else {
             push_remote(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
