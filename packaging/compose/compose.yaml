@@ -1,0 +1,67 @@
+# Three nodes on one machine, for trying a cluster. See docs/operate/install.md#compose.
+name: flexlog
+
+x-container: &container
+  # Built by `docker build --tag flexlog`, and never pulled.
+  image: flexlog
+  pull_policy: never
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  secrets: [secret]
+
+x-node: &node
+  <<: *container
+  command: [serve]
+  restart: unless-stopped
+  # Longer than the 20 seconds that a node may take to hand over its work.
+  stop_grace_period: 30s
+
+# For `init`, and for commands by `docker compose exec`.
+x-admin-variables: &admin-variables
+  FLEXLOG_CLUSTER: node1:7480,node2:7480,node3:7480
+  FLEXLOG_TOKEN_FILE: /run/secrets/secret
+
+x-node-variables: &node-variables
+  <<: *admin-variables
+  FLEXLOG_DIR: /data/node
+  FLEXLOG_LISTEN: 0.0.0.0:7480
+  FLEXLOG_HTTP: 0.0.0.0:8480
+  FLEXLOG_PEERS: node1:7480,node2:7480,node3:7480
+  FLEXLOG_ACCESS: rights
+  FLEXLOG_SECRET_FILE: /run/secrets/secret
+  FLEXLOG_AREA_LIMIT: 1GiB
+  # The nodes share the machine.
+  FLEXLOG_CORES: "1"
+
+services:
+  node1:
+    <<: *node
+    environment: {<<: *node-variables, FLEXLOG_NAME: node1, FLEXLOG_ADVERTISE: "node1:7480"}
+    volumes: ["node1:/data"]
+    ports: ["127.0.0.1:8481:8480"]
+  node2:
+    <<: *node
+    environment: {<<: *node-variables, FLEXLOG_NAME: node2, FLEXLOG_ADVERTISE: "node2:7480"}
+    volumes: ["node2:/data"]
+    ports: ["127.0.0.1:8482:8480"]
+  node3:
+    <<: *node
+    environment: {<<: *node-variables, FLEXLOG_NAME: node3, FLEXLOG_ADVERTISE: "node3:7480"}
+    volumes: ["node3:/data"]
+    ports: ["127.0.0.1:8483:8480"]
+  # Changes nothing if the cluster exists.
+  init:
+    <<: *container
+    command: [cluster, init, --timeout=5m]
+    environment: *admin-variables
+    depends_on: [node1, node2, node3]
+
+volumes:
+  node1:
+  node2:
+  node3:
+
+secrets:
+  secret:
+    file: private/secret

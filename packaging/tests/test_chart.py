@@ -1,0 +1,267 @@
+"""The Helm chart, installed by Helm into a real control plane."""
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from control_plane import CHART, CORE, NAMESPACE, ZONES, ControlPlane, Json
+from hosts import PATIENCE, PROGRAM, TEST_VARIABLES, Host, Network, run, wait
+from kubelet import Kubelet
+from load import Load
+
+IMAGE = {"image": {"repository": "flexlog"}}
+WAIT = ["--wait", "--wait-for-jobs", f"--timeout={PATIENCE}s"]
+
+
+@pytest.fixture(scope="module")
+def api(network: Network) -> Iterator[ControlPlane]:
+    control_plane = ControlPlane(network.folder)
+    # The kinds of cert-manager and of the Prometheus operator, without their schemas.
+    for group, kind in ("cert-manager.io", "Certificate"), ("monitoring.coreos.com", "ServiceMonitor"):
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        spec = {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        }
+        definition = {"metadata": {"name": f"{kind.lower()}s.{group}"}, "spec": spec}
+        control_plane.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    control_plane.kubectl("wait", "--for=condition=Established", "crd", "--all", f"--timeout={PATIENCE}s")
+    yield control_plane
+    control_plane.stop()
+
+
+@pytest.fixture
+def kubelet(api: ControlPlane, network: Network) -> Iterator[Kubelet]:
+    kubelet = Kubelet(api, network)
+    yield kubelet
+    # Or the controllers would replace the pods.
+    api.call("DELETE", f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets")
+    api.call("DELETE", f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", {"propagationPolicy": "Background"})
+    kubelet.stop()
+    api.call("DELETE", f"{CORE}/pods", {"gracePeriodSeconds": 0})
+    assert kubelet.faults == []
+
+
+def small(**values: object) -> Json:
+    """Values for a small cluster on a busy machine."""
+    variables = dict(TEST_VARIABLES)
+    storage = {"areaLimit": variables.pop("FLEXLOG_AREA_LIMIT")}
+    env = [{"name": name, "value": value} for name, value in variables.items()]
+    return {**IMAGE, "storage": storage, "env": env, **values}
+
+
+def client_of(network: Network, admin: Host, release: str) -> Host:
+    """An application's pod, which knows only the service and its own token."""
+    admin.run("flexlog", "role", "grant", "shop", "read,append", "*")
+    client = Host(network, "client")
+    client.variables["FLEXLOG_TOKEN"] = admin.run("flexlog", "token", "create", "shop").strip()
+    client.variables["FLEXLOG_CLUSTER"] = f"{release}.{NAMESPACE}.svc.cluster.local:7480"
+    return client
+
+
+def nodes(admin: Host) -> dict[str, Json]:
+    return {node["name"]: node for node in json.loads(admin.run("flexlog", "node", "ls", "--json"))["nodes"]}
+
+
+def wait_for_nodes(kubelet: Kubelet, count: int) -> None:
+    """Waits until the cluster is well, and consists of the first `count` pods, each with replicas."""
+
+    def is_settled() -> bool:
+        admin = kubelet.pod("flexlog-0").host
+        listed = nodes(admin)
+        assert sorted(listed) == [f"flexlog-{index}" for index in range(count)]
+        assert all(node["replicas"] for node in listed.values()), listed
+        admin.run("flexlog", "status", "--check")
+        return True
+
+    wait(f"{count} nodes", is_settled, interval=1)
+    assert kubelet.faults == []
+
+
+def replace_pod(api: ControlPlane, kubelet: Kubelet, name: str) -> None:
+    """Fails a pod's machine, and waits until the next pod of that name is ready."""
+    lost = kubelet.pod(name)
+    lost.lose()
+    wait(f"a new {name}", lambda: kubelet.pod(name) is not lost)
+    api.kubectl("wait", "--for=condition=Ready", f"pod/{name}", f"--timeout={PATIENCE}s")
+    assert kubelet.pod(name).host.address != lost.host.address
+
+
+def issue_certificate(api: ControlPlane, folder: Path, spec: Json) -> None:
+    """Does what cert-manager does for a Certificate, with a new CA."""
+    folder.mkdir()
+    request = [
+        "openssl",
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-days",
+        "90",
+    ]
+    run(*request, "-subj", "/CN=ca", "-keyout", folder / "ca.key", "-out", folder / "ca.crt")
+    usages = [usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth")]
+    run(
+        *(*request, "-subj", f"/CN={spec['commonName']}", "-keyout", folder / "tls.key", "-out", folder / "tls.crt"),
+        *("-CA", folder / "ca.crt", "-CAkey", folder / "ca.key", "-addext", "basicConstraints=critical,CA:FALSE"),
+        *("-addext", "subjectAltName=" + ",".join(f"DNS:{name}" for name in spec["dnsNames"])),
+        *("-addext", "extendedKeyUsage=" + ",".join(usages)),
+    )
+    files = {name: (folder / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
+    api.call("POST", f"{CORE}/secrets", {"metadata": {"name": spec["secretName"]}, "stringData": files})
+
+
+def test_the_chart_passes_lint_and_names_this_version(network: Network) -> None:
+    run("helm", "lint", "--strict", CHART, "--values", "-", stdin=json.dumps(IMAGE))
+    version = run(PROGRAM, "-V").split()[1]
+    assert f'appVersion: "{version}"' in (CHART / "Chart.yaml").read_text()
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("image.repository=", "image.repository is not set"),
+        ("nodes=0", "nodes"),
+        ("replicas=5", "replicas"),
+        ("access=none", "access"),
+        ("tls.existingSecret=a,tls.issuerRef.name=b", "exclude each other"),
+        ("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret"),
+    ],
+)
+def test_wrong_values_are_refused(network: Network, setting: str, message: str) -> None:
+    with pytest.raises(AssertionError, match=f"(?s)Error: .*{message}"):
+        run("helm", "template", "flexlog", CHART, "--set=image.repository=flexlog", f"--set={setting}")
+
+
+def test_the_api_server_accepts_every_option(api: ControlPlane) -> None:
+    values = {
+        "image": {"repository": "flexlog", "tag": "1", "pullSecrets": [{"name": "registry"}]},
+        "nodes": 1,
+        "init": {"replicas": 1, "shards": 2},
+        "access": "open",
+        "secret": {"existingSecret": "mine"},
+        "tls": {"existingSecret": "my-tls"},
+        "storage": {"className": "fast"},
+        "resources": None,
+        "zoneFieldPath": "metadata.annotations['zone']",
+        "spread": {"hosts": "preferred", "zones": "required"},
+        "bindAddress": "[::]",
+        "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
+        "env": [{"name": "FLEXLOG_LOG", "value": "info"}],
+        "envFrom": [{"secretRef": {"name": "bucket"}}],
+        "serviceAccountName": "archive",
+        "priorityClassName": "high",
+        "podAnnotations": {"note": "a: 'b'"},
+        "podLabels": {"team": "1"},
+        "nodeSelector": {"disk": "ssd"},
+        "tolerations": [{"key": "storage", "operator": "Exists"}],
+    }
+    objects = api.helm("template", "a" * 40, CHART, values=values)
+    create = [
+        "create",
+        "--dry-run=server",
+        "--validate=strict",
+        "--warnings-as-errors",
+        "--output=name",
+        "--filename=-",
+    ]
+    kinds = sorted(line.split("/")[0].split(".")[0] for line in api.kubectl(*create, stdin=objects).splitlines())
+    assert kinds == ["job", "poddisruptionbudget", "service", "service", "servicemonitor", "statefulset"]
+
+
+def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
+    api: ControlPlane, kubelet: Kubelet, network: Network
+) -> None:
+    def upgrade(**values: object) -> None:
+        api.helm("upgrade", "flexlog", CHART, *WAIT, "--reuse-values", values=dict(values))
+
+    api.helm("install", "flexlog", CHART, *WAIT, values=small())
+    wait_for_nodes(kubelet, 3)
+    first_pods = [kubelet.pod(f"flexlog-{index}") for index in range(3)]
+    zones = {name: node["zone"] for name, node in nodes(first_pods[0].host).items()}
+    assert zones == {pod.name: pod.machine[0] for pod in first_pods}
+    assert sorted(zones.values()) == ZONES
+    client = client_of(network, first_pods[0].host, "flexlog")
+    load = Load(client)
+    load.wait_for_progress()
+
+    print("a rolling update")
+    secret = api.call("GET", f"{CORE}/secrets/flexlog-secret")["data"]
+    upgrade(podAnnotations={"update": "1"})
+    assert all(kubelet.pod(pod.name) is not pod for pod in first_pods)
+    assert api.call("GET", f"{CORE}/secrets/flexlog-secret")["data"] == secret
+    assert [pod.name for pod in kubelet.pods if "-init-2" in pod.name] == []
+    load.wait_for_progress()
+
+    print("a pod with a new address, after a crash")
+    replace_pod(api, kubelet, "flexlog-1")
+    wait_for_nodes(kubelet, 3)
+    load.wait_for_progress()
+
+    print("a pod on a new volume")
+    api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-flexlog-0")
+    replace_pod(api, kubelet, "flexlog-0")
+    wait_for_nodes(kubelet, 3)
+    load.wait_for_progress()
+
+    print("five nodes")
+    staying = [kubelet.pod(f"flexlog-{index}") for index in range(3)]
+    upgrade(nodes=5)
+    wait_for_nodes(kubelet, 5)
+    assert len({kubelet.pod(f"flexlog-{index}").machine for index in range(5)}) == 5
+    load.wait_for_progress()
+
+    print("three nodes")
+    upgrade(nodes=3)
+    assert sorted(nodes(staying[0].host)) == [pod.name for pod in staying]
+    api.kubectl("wait", "--for=delete", "pod/flexlog-3", "pod/flexlog-4", f"--timeout={PATIENCE}s")
+    wait_for_nodes(kubelet, 3)
+    assert all(kubelet.pod(pod.name) is pod for pod in staying), "scaling restarted a pod"
+    load.finish()
+    client.power_off()
+
+    print("the disruption budget")
+    budget = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/flexlog"
+    expected = {"expectedPods": 3, "disruptionsAllowed": 1}
+    wait("the budget", lambda: expected.items() <= api.call("GET", budget)["status"].items())
+
+
+def test_a_cluster_with_certificates_serves_and_is_scraped(
+    api: ControlPlane, kubelet: Kubelet, network: Network
+) -> None:
+    release = "flexlog-b"
+    monitor = {"enabled": True, "tokenSecret": "prometheus"}
+    values = small(tls={"issuerRef": {"name": "ca"}}, serviceMonitor=monitor, init={"shards": 1})
+    # As on a Kubernetes that does not label pods with their zones.
+    values["zoneFieldPath"] = "metadata.labels['missing']"
+    certificate = api.helm("template", release, CHART, "--show-only=templates/certificate.yaml", values=values)
+    accepted = api.kubectl("create", "--dry-run=server", "--output=json", "--filename=-", stdin=certificate)
+    issued = network.folder / "issued"
+    issue_certificate(api, issued, json.loads(accepted)["spec"])
+
+    api.helm("install", release, CHART, *WAIT, values=values)
+    admin = kubelet.pod(f"{release}-0").host
+    client = client_of(network, admin, release)
+    client.mount(issued / "ca.crt", "/ca.crt")
+    client.variables["FLEXLOG_CA"] = "/ca.crt"
+    Load(client).finish()
+    client.power_off()
+
+    monitors = f"/apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/servicemonitors"
+    [endpoint] = api.call("GET", f"{monitors}/{release}")["spec"]["endpoints"]
+    name = endpoint["tlsConfig"]["serverName"]
+    scrape: list[str | Path] = [
+        *("curl", "--silent", "--fail", "--cacert", issued / endpoint["tlsConfig"]["ca"]["secret"]["key"]),
+        *("--resolve", f"{name}:8480:{admin.address}", f"{endpoint['scheme']}://{name}:8480{endpoint['path']}"),
+    ]
+    assert "flexlog_ready" in run(*scrape, "--oauth2-bearer", client.variables["FLEXLOG_TOKEN"])
+    http_error = 22
+    assert subprocess.run(scrape, capture_output=True).returncode == http_error
