@@ -110,7 +110,8 @@ def issue_certificate(api: ControlPlane, folder: Path, spec: Json) -> None:
     run(*request, "-subj", "/CN=ca", "-keyout", folder / "ca.key", "-out", folder / "ca.crt")
     usages = [usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth")]
     run(
-        *(*request, "-subj", f"/CN={spec['commonName']}", "-keyout", folder / "tls.key", "-out", folder / "tls.crt"),
+        *request,
+        *("-subj", f"/CN={spec['commonName']}", "-keyout", folder / "tls.key", "-out", folder / "tls.crt"),
         *("-CA", folder / "ca.crt", "-CAkey", folder / "ca.key", "-addext", "basicConstraints=critical,CA:FALSE"),
         *("-addext", "subjectAltName=" + ",".join(f"DNS:{name}" for name in spec["dnsNames"])),
         *("-addext", "extendedKeyUsage=" + ",".join(usages)),
