@@ -1,13 +1,14 @@
 //! Record fields that exist once a cluster is [prepared](crate::operations::prepare) for changes. They are stored in
 //! [`More`].
 
-use flexlog_protocol::{Color, Epoch, ShardId};
+use flexlog_protocol::{Color, Epoch, ReplicaId, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::name::ColorName;
+use crate::nodes::{Node, Settings};
 use crate::operations::Reservation;
-use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ShardRecord};
+use crate::record::{ClusterRecord, ColorRecord, More, PositionRecord, ReplicaRecord, ShardRecord};
 
 /// The lifecycle stage of a position or shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -116,6 +117,24 @@ fields! {
         served_epoch, with_served_epoch: Epoch;
         /// The last epoch in which it served while shards were missing, and those shards.
         served_without, with_served_without: (Epoch, Vec<ShardId>);
+        /// In the root's record: the cluster's nodes, ordered by name. They are not in the cluster's record, because
+        /// every new color rewrites that.
+        nodes, with_nodes: Vec<Node>;
+        /// In the root's record: the settings of a cluster of nodes.
+        settings, with_settings: Settings;
+        /// In the root's record: a copy of [`ClusterRecord::next_replica`] that is never newer than the replicas of a
+        /// tree, because the root is read first.
+        next_replica, with_next_replica: ReplicaId;
+        /// The nodes that may hold it, if it leads no shard.
+        hosts, with_hosts: Vec<String>;
+        /// The zone in which its holder, and those of the positions below it, should run.
+        zone, with_zone: Option<String>;
+    }
+    ReplicaRecord {
+        /// The name of its node, in a cluster of nodes.
+        node, with_node: Option<String>;
+        /// The replica that is retired once this one is in the view.
+        replaces, with_replaces: Option<ReplicaId>;
     }
     ShardRecord {
         /// Its lifecycle stage.

@@ -11,6 +11,7 @@
 //! | the check of a replica's store | [`identity`] |
 //! | changes to the cluster | [`operations`] |
 //! | the topology file | [`topology`], [`plan`] |
+//! | clusters of `flexlog serve` | [`nodes`], [`placement`] |
 //! | the implementations of the store | [`stores`] |
 //!
 //! Only [`stores`] needs a runtime. The other modules do no I/O, except to read the topology file.
@@ -24,7 +25,9 @@ pub mod key;
 pub mod metadata;
 pub mod monotonic;
 pub mod name;
+pub mod nodes;
 pub mod operations;
+pub mod placement;
 pub mod plan;
 pub mod record;
 pub mod stores;

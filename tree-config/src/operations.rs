@@ -36,6 +36,7 @@ pub use self::delete::{
 };
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
+pub(crate) use self::layout::create_with_record;
 pub use self::layout::{Layout, create_cluster};
 pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, reset_shard, served_for_transfers};
 pub use self::naming::{DeletionBound, epoch_to_pass};
@@ -158,7 +159,7 @@ pub enum OperationError {
 }
 
 /// A type of record that a [`Value`] holds.
-trait Stored: TryFrom<Value> + Into<Value> + Clone + PartialEq {
+pub(crate) trait Stored: TryFrom<Value> + Into<Value> + Clone + PartialEq {
     /// The record that was found under `key`.
     fn found(key: &Key, value: Value) -> Result<Self, OperationError> {
         Self::try_from(value).map_err(|_| OperationError::Misplaced(key.clone()))
@@ -173,12 +174,12 @@ async fn find<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<Option<(Revi
 }
 
 /// The record under `key`, which must be there.
-async fn read<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<(Revision, T), OperationError> {
+pub(crate) async fn read<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<(Revision, T), OperationError> {
     find(store, key).await?.ok_or_else(|| OperationError::Missing(key.clone()))
 }
 
 /// Commits; `false` after a conflict.
-async fn try_commit(store: &dyn Metadata, transaction: Transaction) -> Result<bool, OperationError> {
+pub(crate) async fn try_commit(store: &dyn Metadata, transaction: Transaction) -> Result<bool, OperationError> {
     match store.commit(transaction).await {
         Ok(_) => Ok(true),
         Err(CommitError::Conflict { .. }) => Ok(false),

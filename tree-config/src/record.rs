@@ -35,8 +35,11 @@ pub const CHANGES_FORMAT: u32 = 7;
 /// The version in the record of a cluster that [forgets](crate::operations::forget_colors) deleted colors. An earlier
 /// program would take the metadata for an older copy, and reuse the numbers of those colors.
 pub const FORGETTING_FORMAT: u32 = 8;
+/// The version in the record of a cluster of [nodes](crate::nodes). It includes what the lower versions mean. An earlier
+/// program would understand neither the addresses of its servers nor its placement.
+pub const NODES_FORMAT: u32 = 9;
 /// The versions that a cluster's record may name.
-const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, FORGETTING_FORMAT);
+const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, NODES_FORMAT);
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
@@ -55,7 +58,7 @@ pub type More = BTreeMap<String, serde_json::Value>;
 pub struct ClusterRecord {
     /// The cluster id.
     pub id: ClusterId,
-    /// [`FORMAT_VERSION`] of its records, [`SHARDED_FORMAT`], [`ACCESS_FORMAT`] or [`CHANGES_FORMAT`].
+    /// The format version, from [`FORMAT_VERSION`] to [`NODES_FORMAT`].
     pub format: u32,
     /// The epoch for the next claim of any position.
     pub next_epoch: Epoch,
@@ -90,7 +93,7 @@ const VOTERS: &str = "voters";
 /// A process that has a copy of the replicated metadata.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Voter {
-    /// The process's name in the topology file.
+    /// The name of its node, or of its process in the topology file.
     pub name: String,
     /// The listen address, as `host:port`.
     pub address: String,
@@ -479,7 +482,7 @@ mod tests {
     fn an_unknown_format_is_refused() {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
-        for found in [1, 2, 9] {
+        for found in [1, 2, NODES_FORMAT + 1] {
             let of_another = ClusterRecord { format: found, ..cluster.clone() };
             assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }

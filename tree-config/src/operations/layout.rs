@@ -94,13 +94,22 @@ pub async fn create_cluster(
     id: ClusterId,
     layout: &Layout,
 ) -> Result<ClusterRecord, OperationError> {
+    create_with_record(store, ClusterRecord::new(id), layout).await
+}
+
+/// Like [`create_cluster`], for a cluster whose record has more than an id.
+pub(crate) async fn create_with_record(
+    store: &dyn Metadata,
+    cluster: ClusterRecord,
+    layout: &Layout,
+) -> Result<ClusterRecord, OperationError> {
     layout.check()?;
     let highest = layout.replicas.iter().map(|r| r.replica.0).max().unwrap_or(0);
     let next_replica = highest
         .checked_add(1)
         .map(ReplicaId)
         .ok_or_else(|| OperationError::Layout(format!("replica {highest}: the id is too large")))?;
-    let cluster = ClusterRecord { next_replica, ..ClusterRecord::new(id) };
+    let cluster = ClusterRecord { next_replica, ..cluster };
     let records = layout.records();
 
     // Most layouts fit into one transaction. Every creation writes the root first, so if the root is absent, no earlier

@@ -1,0 +1,132 @@
+//! Spreads the leaders of shards over the nodes, and keeps each inner position on a suitable host.
+
+use super::Action;
+use super::load::marginal_cost;
+use super::pacing::Pacing;
+use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
+use super::voters::wanted_hosts;
+use crate::fields::Stage;
+
+/// The most leaders that one plan moves for the sake of balance.
+const MAX_HANDOVERS: usize = 4;
+
+// Each weight exceeds the largest possible sum of the costs below it.
+const HANDOVER_COST: i64 = 1;
+const OUTSIDE_HOME_COST: i64 = 1 << 8;
+const LOAD_WEIGHT: i64 = 1 << 16;
+
+pub(super) fn plan(survey: &Survey, is_growing: bool, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+    // `flexlog cluster balance leaders` moves holders by their measured load, and must not be undone here.
+    let is_balanced_by_load = survey.cluster.balance().leaders;
+    place_inner(survey, is_balanced_by_load, pacing, actions);
+    let is_joining = |shard: &ShardInfo| shard.leaf.stage() == Stage::Joining && shard.can_copy();
+    if is_balanced_by_load || is_growing || !survey.is_calm() || survey.shards.iter().any(is_joining) {
+        return;
+    }
+
+    let shards: Vec<(&ShardInfo, &ReplicaInfo)> =
+        survey.shards.iter().filter_map(|it| Some((it, it.leader()?))).collect();
+    let choices: Vec<Vec<Choice>> = shards.iter().map(|(shard, leader)| choices(survey, shard, leader)).collect();
+    let mut handovers = 0;
+    for ((shard, leader), node) in shards.iter().zip(assign(survey, &choices)) {
+        let position = shard.record.leaf;
+        let target = shard.kept().find(|replica| Some(replica.node) == node && replica.is_good());
+        if let Some(target) = target.filter(|target| target.node != leader.node)
+            && handovers < MAX_HANDOVERS
+            && !actions.iter().any(|it| matches!(it, Action::MoveLeader { position: moved, .. } if *moved == position))
+            && pacing.try_hand_over(position, &survey.nodes[target.node])
+        {
+            handovers += 1;
+            actions.push(Action::MoveLeader { position, to: target.address.clone() });
+        }
+    }
+}
+
+/// Moves inner positions off hosts that are being dropped, and back to their zones.
+fn place_inner(survey: &Survey, is_balanced_by_load: bool, pacing: &mut Pacing, actions: &mut Vec<Action>) {
+    for record in survey.inner_positions() {
+        let Some(holder) = survey.holder_of(record) else { continue };
+        let zone = record.zone();
+        let is_home = |node: NodeIndex| survey.nodes[node].is_in(zone.as_ref());
+        let wanted = wanted_hosts(survey, record);
+        let ready = wanted.iter().copied().filter(|node| {
+            let node = &survey.nodes[*node];
+            node.is_stable() && node.runs(&record.name)
+        });
+        let Some(best) = ready.min_by_key(|node| !is_home(*node)) else { continue };
+        let should_return = !is_balanced_by_load && is_home(best) && !is_home(holder);
+        if (should_return || !wanted.contains(&holder)) && pacing.try_hand_over(record.position, &survey.nodes[best]) {
+            let to = survey.nodes[best].record.server_address(&record.name);
+            actions.push(Action::MoveLeader { position: record.position, to });
+        }
+    }
+}
+
+/// A node that could lead a shard, and the cost of that apart from the node's load.
+#[derive(Clone, Copy, Debug)]
+struct Choice {
+    node: NodeIndex,
+    cost: i64,
+}
+
+fn choices(survey: &Survey, shard: &ShardInfo, leader: &ReplicaInfo) -> Vec<Choice> {
+    let choice = |replica: &ReplicaInfo| {
+        let is_home = survey.nodes[replica.node].is_in(shard.home.as_ref());
+        let cost = i64::from(replica.node != leader.node) * HANDOVER_COST + i64::from(!is_home) * OUTSIDE_HOME_COST;
+        Choice { node: replica.node, cost }
+    };
+    let members: Vec<Choice> = shard.kept().filter(|replica| replica.is_good()).map(choice).collect();
+    // A new leader would restart a copy, and must not be the replica that is about to be retired.
+    let is_busy = shard.copying().any(|replica| replica.is_running) || shard.kept().count() > survey.wanted_replicas;
+    if members.is_empty() || (is_busy && leader.is_member) { vec![choice(leader)] } else { members }
+}
+
+/// The cheapest known way to give a node one more leader.
+#[derive(Clone, Copy)]
+struct Path {
+    cost: i64,
+    /// The shard that moves to the node, and the choice that it makes.
+    shard: usize,
+    choice: Choice,
+}
+
+/// Assigns each shard to one of its choices at the least total cost, by successive shortest paths. Moving single
+/// leaders is not enough: a node may share no shard with the node that has too few.
+fn assign(survey: &Survey, choices: &[Vec<Choice>]) -> Vec<Option<NodeIndex>> {
+    let mut assigned: Vec<Option<Choice>> = vec![None; choices.len()];
+    let mut counts = vec![0; survey.nodes.len()];
+    for next in 0..choices.len() {
+        // Bellman-Ford. The assignment so far is optimal, so there are no negative cycles.
+        let mut paths: Vec<Option<Path>> = vec![None; survey.nodes.len()];
+        let mut has_improved = true;
+        while has_improved {
+            has_improved = false;
+            for shard in (0..=next).rev() {
+                let base = match assigned[shard] {
+                    None => Some(0),
+                    Some(current) => paths[current.node].map(|path| path.cost - current.cost),
+                };
+                let Some(base) = base else { continue };
+                for &choice in &choices[shard] {
+                    let cost = base + choice.cost;
+                    if paths[choice.node].is_none_or(|path| cost < path.cost) {
+                        paths[choice.node] = Some(Path { cost, shard, choice });
+                        has_improved = true;
+                    }
+                }
+            }
+        }
+        let total = |path: &Path| {
+            let node = path.choice.node;
+            path.cost + LOAD_WEIGHT * marginal_cost(&survey.nodes[node], counts[node] + 1)
+        };
+        let mut step = paths.iter().flatten().copied().min_by_key(total);
+        if let Some(last) = step {
+            counts[last.choice.node] += 1;
+        }
+        while let Some(path) = step {
+            step = assigned[path.shard].replace(path.choice).and_then(|previous| paths[previous.node]);
+        }
+    }
+    assigned.into_iter().map(|choice| Some(choice?.node)).collect()
+}

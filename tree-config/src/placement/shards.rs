@@ -1,0 +1,104 @@
+//! Adds shards and the positions of zones, and activates them in the order that keeps their parents serving:
+//!
+//! ```text
+//! add shard and leaf, both joining ─▶ replicas run ─▶ activate the shard ─▶ the leaf serves ─▶ activate the leaf
+//! ```
+
+use std::collections::BTreeSet;
+
+use super::Action;
+use super::action::is_ready_to_activate;
+use super::load::{Load, marginal_cost};
+use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
+use super::voters::hosts_for_zone;
+use crate::fields::Stage;
+use crate::nodes::{MAX_NODES, MAX_SHARDS, ROOT};
+
+/// Adds the positions and shards that are missing. Returns whether there were any.
+pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) -> bool {
+    let usable = survey.nodes_where(|node| node.is_usable());
+    if !survey.is_calm() || usable.len() < survey.wanted_replicas {
+        return false;
+    }
+    let by_cores = || usable.iter().map(|node| survey.nodes[*node].record.share()).sum();
+    let wanted = survey.settings.shards.unwrap_or_else(by_cores).min(MAX_SHARDS) as usize;
+    let zones: BTreeSet<&String> = usable.iter().filter_map(|node| survey.nodes[*node].record.zone.as_ref()).collect();
+    let zone_positions: Vec<_> =
+        survey.tree.positions.iter().filter_map(|it| Some((it.zone()?, it.position))).collect();
+    let position_of = |zone: &String| zone_positions.iter().find(|(name, _)| name == zone).map(|(_, id)| *id);
+
+    let mut leaders = vec![0; survey.nodes.len()];
+    for shard in &survey.shards {
+        if let Some(leader) = shard.leader().or(shard.replicas.first()) {
+            leaders[leader.node] += 1;
+        }
+    }
+    // All leaders are chosen first, so that the other replicas fill the space that they leave.
+    let mut new_leaders = Vec::new();
+    for _ in survey.tree.shards.len()..wanted {
+        let rank = |node: &&NodeIndex| {
+            let cost = marginal_cost(&survey.nodes[**node], leaders[**node] + 1);
+            (cost, survey.same_domain(**node, &new_leaders))
+        };
+        let Some(&leader) = usable.iter().min_by_key(rank) else { break };
+        leaders[leader] += 1;
+        new_leaders.push(leader);
+    }
+
+    // A zone gets a position together with its first shard. One zone alone needs none.
+    let homes: BTreeSet<&String> = new_leaders.iter().filter_map(|it| survey.nodes[*it].record.zone.as_ref()).collect();
+    let missing: Vec<&String> = homes.into_iter().filter(|zone| position_of(zone).is_none()).collect();
+    if zones.len() > 1 && !missing.is_empty() && zone_positions.len() < MAX_NODES {
+        for zone in missing {
+            let hosts = survey.names(&hosts_for_zone(survey, Some(zone), &[]));
+            actions.push(Action::AddZone { zone: zone.clone(), hosts });
+        }
+        return true;
+    }
+
+    new_leaders.iter().for_each(|leader| load.add(*leader));
+    for (shards, leader) in (survey.tree.shards.len()..).zip(&new_leaders) {
+        let mut nodes = vec![*leader];
+        while nodes.len() < survey.wanted_replicas {
+            let free = usable.iter().copied().filter(|node| !nodes.contains(node));
+            // Ties go to the nodes that follow the leader, so that no node is left over for the last shards.
+            let distance = |node: NodeIndex| (node + survey.nodes.len() - leader) % survey.nodes.len();
+            let Some(node) = free.min_by_key(|it| (load.of_new(survey, *it, &nodes, None), distance(*it))) else {
+                break;
+            };
+            load.add(node);
+            nodes.push(node);
+        }
+        let parent = survey.nodes[*leader].record.zone.as_ref().and_then(position_of).unwrap_or(ROOT);
+        actions.push(Action::AddShard { shards, parent, nodes: survey.names(&nodes) });
+    }
+    !new_leaders.is_empty()
+}
+
+/// Takes the next step for each shard and position that is joining.
+pub(super) fn activate(survey: &Survey, actions: &mut Vec<Action>) {
+    for shard in survey.shards.iter().filter(|shard| shard.leaf.stage() == Stage::Joining) {
+        let members = || shard.replicas.iter().filter(|replica| replica.is_member);
+        let will_not_run = |replica: &ReplicaInfo| !replica.is_running && !replica.is_kept;
+        if !shard.replicas.is_empty() && members().all(will_not_run) {
+            actions.push(Action::DiscardShard(shard.id()));
+        } else if shard.record.stage() != Stage::Active {
+            // Only an active shard can replace a member.
+            if members().any(ReplicaInfo::is_good) && members().all(|it| it.is_running || !it.is_kept) {
+                actions.push(Action::ActivateShard(shard.id()));
+            }
+        } else if is_ready_to_activate(survey.tree, shard.leaf) && is_serving(shard) {
+            actions.push(Action::ActivatePosition(shard.record.leaf));
+        }
+    }
+    for record in survey.inner_positions() {
+        if is_ready_to_activate(survey.tree, record) && survey.holder_of(record).is_some() {
+            actions.push(Action::ActivatePosition(record.position));
+        }
+    }
+}
+
+fn is_serving(shard: &ShardInfo) -> bool {
+    let good = shard.replicas.iter().filter(|replica| replica.is_good()).count();
+    shard.leader().is_some() && good >= shard.record.min_view as usize
+}
