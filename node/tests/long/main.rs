@@ -32,6 +32,7 @@ mod replicated;
 mod reshape;
 mod retention;
 mod round_trip;
+mod serve;
 mod sessions;
 mod shards;
 mod shared_memory;

@@ -515,22 +515,25 @@ impl Drop for Fleet {
             slot.child = None;
         }
         if std::thread::panicking() {
-            let log = self.folder.path().join("logs");
-            for entry in fs::read_dir(&log).into_iter().flatten().flatten() {
-                let all = fs::read_to_string(entry.path()).unwrap_or_default();
-                let last = last_lines(&all, LINES_SHOWN);
-                eprintln!("--- {} logged:\n{last}", entry.file_name().to_string_lossy());
-            }
-            if let Some(keep) = std::env::var_os("FLEXLOG_CHAOS_KEEP") {
-                let _ = fs::remove_dir_all(&keep);
-                crate::copy_folder(&log, Path::new(&keep));
-            }
+            show_logs(&self.folder.path().join("logs"));
         }
     }
 }
 
+/// Prints the end of each log in a folder, and copies them all to `FLEXLOG_CHAOS_KEEP` if that is set.
+pub(crate) fn show_logs(folder: &Path) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let all = fs::read_to_string(entry.path()).unwrap_or_default();
+        eprintln!("--- {} logged:\n{}", entry.file_name().to_string_lossy(), last_lines(&all, LINES_SHOWN));
+    }
+    if let Some(keep) = std::env::var_os("FLEXLOG_CHAOS_KEEP") {
+        let _ = fs::remove_dir_all(&keep);
+        crate::copy_folder(folder, Path::new(&keep));
+    }
+}
+
 /// Measures the slowness of this machine: the worst of several samples.
-fn slowness() -> u32 {
+pub(crate) fn slowness() -> u32 {
     let measure = || {
         let begun = Instant::now();
         let status = Command::new(binary()).arg("--version").stdout(Stdio::null()).status().unwrap();

@@ -53,6 +53,8 @@ pub mod fleet;
 pub mod history;
 #[cfg(feature = "cluster")]
 pub mod load;
+#[cfg(feature = "cluster")]
+pub mod nodes;
 
 #[cfg(feature = "s3")]
 pub mod s3;

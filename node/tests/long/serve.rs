@@ -1,0 +1,1 @@
+//! Clusters of `flexlog serve` nodes, as real processes.

@@ -1,0 +1,588 @@
+//! A cluster of `flexlog serve` processes, with its data on tmpfs.
+//!
+//! Methods take a node by its zero-based index; node 0 is named `node-1`. They block, and take `&self`, so that a
+//! workload can run on other threads meanwhile. Each node's output goes to a file, whose end is shown when the test
+//! fails.
+
+use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use flexlog_client::Client;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::fleet::{show_logs, slowness};
+use crate::namespaces::Net;
+use crate::process::{Guard, Signal};
+use crate::wait::{Check, PATIENCE};
+use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outcome, until};
+
+/// The most nodes that a cluster in network namespaces can ever have, including removed ones.
+pub const MAX_PARTITIONABLE: usize = 12;
+/// The pause between two commands of a wait. Each one starts a process and asks every node.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The timeout of one connection attempt. It is short, so that a client soon tries another node.
+const CONNECT: Duration = Duration::from_secs(2);
+
+/// The configuration of a cluster.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Plan {
+    count: usize,
+    zones: Vec<String>,
+    options: Vec<String>,
+    client_options: Vec<String>,
+    program: PathBuf,
+    is_partitionable: bool,
+}
+
+impl Plan {
+    /// A cluster of `count` nodes on loopback. Each claims one core, which gives one shard for each node.
+    pub fn new(count: usize) -> Self {
+        Self {
+            count,
+            zones: Vec::new(),
+            options: Vec::new(),
+            client_options: Vec::new(),
+            program: binary().into(),
+            is_partitionable: false,
+        }
+    }
+
+    /// Assigns these zones to the nodes in turn, also to those that are added later.
+    pub fn zones(mut self, zones: &[&str]) -> Self {
+        self.zones = owned(zones);
+        self
+    }
+
+    /// Adds options for every `serve`. They replace the kit's values of the same options.
+    pub fn options(mut self, options: &[&str]) -> Self {
+        self.options.extend(owned(options));
+        self
+    }
+
+    /// Adds options for every client command, such as a token or certificates.
+    pub fn client_options(mut self, options: &[&str]) -> Self {
+        self.client_options.extend(owned(options));
+        self
+    }
+
+    /// Runs the nodes with another `flexlog` program. Client commands still use this build.
+    pub fn program(mut self, program: &Path) -> Self {
+        self.program = program.to_owned();
+        self
+    }
+
+    /// Gives each node a network namespace, if the machine allows it, and a shared secret. Library clients and HTTP
+    /// requests must then come from a thread that has called [`Net::enter_client`].
+    pub fn partitionable(mut self) -> Self {
+        self.is_partitionable = true;
+        self
+    }
+
+    /// Starts the nodes, and waits until they listen. They have no cluster yet.
+    pub fn launch(self) -> Nodes {
+        let nodes = self.prepare();
+        for node in nodes.all() {
+            nodes.restart(node);
+        }
+        for node in nodes.all() {
+            nodes.wait_until_listening(node);
+        }
+        nodes
+    }
+
+    /// Starts the nodes, runs `cluster init` with these options, and waits until the cluster has settled.
+    pub fn start(self, init_options: &[&str]) -> Nodes {
+        let nodes = self.launch();
+        nodes.run(&[&["cluster", "init"], init_options].concat());
+        nodes.wait_until_settled();
+        nodes
+    }
+
+    /// Chooses the addresses and folders, and starts nothing. [`Nodes::restart`] starts a node.
+    pub fn prepare(self) -> Nodes {
+        let folder = memory_folder();
+        fs::create_dir(folder.path().join("logs")).unwrap();
+        fs::write(folder.path().join("secret"), "the shared secret of a test cluster\n").unwrap();
+        let names: Vec<String> = (0..MAX_PARTITIONABLE).map(name).collect();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let net = if self.is_partitionable { Net::new(&names) } else { None };
+        let nodes = Nodes { plan: self, slots: Mutex::default(), net, slowness: slowness(), folder };
+        let founders: Vec<String> = (0..nodes.plan.count).map(|_| nodes.address(nodes.add_slot())).collect();
+        for slot in nodes.slots().iter_mut() {
+            slot.peers = founders.join(",");
+        }
+        nodes
+    }
+}
+
+/// The name of a node, as `node ls` shows it.
+pub fn name(node: usize) -> String {
+    format!("node-{}", node + 1)
+}
+
+fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+/// The settings of a node, which outlive its processes.
+struct Slot {
+    address: String,
+    http: String,
+    peers: String,
+    program: PathBuf,
+    options: Vec<String>,
+    process: Option<Guard>,
+    /// The length of the log when the process was last started.
+    log_start: usize,
+    /// Whether the node is frozen or cut off.
+    is_unreachable: bool,
+}
+
+/// A running cluster. Its processes are killed when it is dropped.
+pub struct Nodes {
+    plan: Plan,
+    slots: Mutex<Vec<Slot>>,
+    /// The network namespaces of a [partitionable](Plan::partitionable) cluster.
+    pub net: Option<Net>,
+    /// The factor by which this machine is currently slower than an idle one, from 1 to 10.
+    pub slowness: u32,
+    folder: TempDir,
+}
+
+impl Nodes {
+    /// A settled cluster of `count` nodes with the default settings.
+    pub fn start(count: usize) -> Self {
+        Plan::new(count).start(&[])
+    }
+
+    fn slots(&self) -> MutexGuard<'_, Vec<Slot>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_slot(&self) -> usize {
+        let mut slots = self.slots();
+        let node = slots.len();
+        let [address, http] = match &self.net {
+            Some(net) => [7481, 8481].map(|port| format!("{}:{port}", net.host(&name(node)))),
+            None => free_addresses(2).try_into().unwrap(),
+        };
+        slots.push(Slot {
+            address,
+            http,
+            peers: String::new(),
+            program: self.plan.program.clone(),
+            options: self.plan.options.clone(),
+            process: None,
+            log_start: 0,
+            is_unreachable: false,
+        });
+        node
+    }
+
+    /// All nodes that the cluster has ever had.
+    pub fn all(&self) -> std::ops::Range<usize> {
+        0..self.slots().len()
+    }
+
+    /// The nodes that were started, and not killed or stopped since.
+    pub fn running(&self) -> Vec<usize> {
+        let slots = self.slots();
+        (0..slots.len()).filter(|node| slots[*node].process.is_some()).collect()
+    }
+
+    /// The address of a node.
+    pub fn address(&self, node: usize) -> String {
+        self.slots()[node].address.clone()
+    }
+
+    /// The address of a node's HTTP port.
+    pub fn http(&self, node: usize) -> String {
+        self.slots()[node].http.clone()
+    }
+
+    /// The zone of a node, if the plan has zones.
+    pub fn zone(&self, node: usize) -> Option<&str> {
+        self.plan.zones.iter().cycle().nth(node).map(String::as_str)
+    }
+
+    /// A node's `--dir`.
+    pub fn dir(&self, node: usize) -> PathBuf {
+        self.folder.path().join(name(node))
+    }
+
+    /// A folder for the test's own files, which is deleted with the cluster.
+    pub fn scratch(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The addresses of all nodes for `--cluster`. Those that should answer come first.
+    pub fn addresses(&self) -> String {
+        let slots = self.slots();
+        let mut sorted: Vec<&Slot> = slots.iter().collect();
+        sorted.sort_by_key(|slot| slot.process.is_none() || slot.is_unreachable);
+        sorted.iter().map(|slot| slot.address.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Starts a new node that names `peer` in `--peers`, and returns its index without waiting for it to join.
+    pub fn add(&self, peer: usize) -> usize {
+        let node = self.prepare_node(peer);
+        self.restart(node);
+        node
+    }
+
+    /// Like [`Nodes::add`], but does not start the node.
+    pub fn prepare_node(&self, peer: usize) -> usize {
+        let node = self.add_slot();
+        let peers = self.address(peer);
+        self.slots()[node].peers = peers;
+        node
+    }
+
+    /// Adds options for the later starts of one node. They replace the kit's values of the same options.
+    pub fn add_options(&self, node: usize, options: &[&str]) {
+        self.slots()[node].options.extend(owned(options));
+    }
+
+    /// Sets the program for the later starts of one node.
+    pub fn set_program(&self, node: usize, program: &Path) {
+        self.slots()[node].program = program.to_owned();
+    }
+
+    /// Gives a node on loopback a new address for its later starts.
+    pub fn change_address(&self, node: usize) {
+        self.slots()[node].address = free_addresses(1).remove(0);
+    }
+
+    /// The command that runs a node.
+    pub fn serve_command(&self, node: usize) -> Command {
+        let slots = self.slots();
+        let slot = &slots[node];
+        let mut defaults = vec![
+            ("--dir", self.dir(node).display().to_string()),
+            ("--name", name(node)),
+            ("--listen", slot.address.clone()),
+            ("--http", slot.http.clone()),
+            ("--peers", slot.peers.clone()),
+            ("--cores", "1".to_owned()),
+            ("--area-limit", "64MiB".to_owned()),
+            ("--segment", "8MiB".to_owned()),
+            // On a busy machine, a process that waits for the processor must not be declared dead all the time.
+            ("--detect", format!("{}ms", 500 * self.slowness)),
+            ("--replica-timeout", format!("{}ms", 1000 * self.slowness)),
+        ];
+        defaults.extend(self.zone(node).map(|zone| ("--zone", zone.to_owned())));
+        let mut command = match &self.net {
+            Some(net) => {
+                defaults.push(("--access", "open".to_owned()));
+                defaults.push(("--secret-file", self.secret_file().display().to_string()));
+                net.command(&name(node), slot.program.to_str().unwrap())
+            }
+            None => Command::new(&slot.program),
+        };
+        command.arg("serve").args(&slot.options);
+        for (option, value) in defaults {
+            if !slot.options.iter().any(|given| given == option) {
+                command.args([option, &value]);
+            }
+        }
+        command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
+        command
+    }
+
+    /// A file with a secret. The nodes use it if they run in network namespaces.
+    pub fn secret_file(&self) -> PathBuf {
+        self.folder.path().join("secret")
+    }
+
+    /// Starts a node that is not running, without waiting for it.
+    pub fn restart(&self, node: usize) {
+        let log = File::options().create(true).append(true).open(self.log_file(node)).unwrap();
+        let log_start = log.metadata().unwrap().len() as usize;
+        let mut command = self.serve_command(node);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        let slot = &mut self.slots()[node];
+        assert!(slot.process.is_none(), "{} is already running", name(node));
+        slot.log_start = log_start;
+        slot.process = Some(Guard::spawn(&mut command));
+    }
+
+    /// Asserts that no node has exited by itself.
+    pub fn assert_running(&self) {
+        for (node, slot) in self.slots().iter_mut().enumerate() {
+            if let Some(status) = slot.process.as_mut().and_then(|process| process.try_wait().unwrap()) {
+                panic!("{} exited by itself: {status}", name(node));
+            }
+        }
+    }
+
+    /// Sends SIGKILL, and waits for the exit.
+    pub fn kill(&self, node: usize) {
+        self.assert_running();
+        self.take_process(node).kill();
+    }
+
+    fn take_process(&self, node: usize) -> Guard {
+        self.slots()[node].process.take().unwrap_or_else(|| panic!("{} is not running", name(node)))
+    }
+
+    /// Sends SIGTERM to these nodes at once, and asserts that they exit cleanly.
+    pub fn stop(&self, nodes: &[usize]) {
+        self.assert_running();
+        let processes: Vec<Guard> = nodes.iter().map(|node| self.take_process(*node)).collect();
+        for process in &processes {
+            process.signal(Signal::TERM);
+        }
+        for (node, mut process) in nodes.iter().zip(processes) {
+            let status = until("the exit after SIGTERM", || process.try_wait().unwrap());
+            // A process that has just started has no handler yet.
+            let died_at_start = status.signal() == Some(Signal::TERM.as_raw()) && !self.was_ready(*node);
+            assert!(status.success() || died_at_start, "{} ended with {status} on SIGTERM", name(*node));
+        }
+    }
+
+    /// Sends a signal to a running node.
+    pub fn signal(&self, node: usize, signal: Signal) {
+        self.slots()[node].process.as_ref().unwrap().signal(signal);
+    }
+
+    /// Waits for a node that is expected to exit.
+    pub fn wait_for_exit(&self, node: usize) -> ExitStatus {
+        let mut process = self.take_process(node);
+        until("the node's exit", || process.try_wait().unwrap())
+    }
+
+    /// Sends SIGSTOP, and waits until all threads of the node have stopped.
+    pub fn freeze(&self, node: usize) {
+        let slot = &mut self.slots()[node];
+        slot.process.as_ref().unwrap().pause();
+        slot.is_unreachable = true;
+    }
+
+    /// Resumes a frozen node.
+    pub fn thaw(&self, node: usize) {
+        self.signal(node, Signal::CONT);
+        self.slots()[node].is_unreachable = false;
+    }
+
+    /// Partitions a node from all others and from the clients. Needs [`Nodes::net`].
+    pub fn cut_off(&self, node: usize) {
+        self.net.as_ref().unwrap().link(&name(node), "down");
+        self.slots()[node].is_unreachable = true;
+    }
+
+    /// Ends the partition of a node.
+    pub fn reconnect(&self, node: usize) {
+        self.net.as_ref().unwrap().link(&name(node), "up");
+        self.slots()[node].is_unreachable = false;
+    }
+
+    /// Deletes the folder of a node that is not running.
+    pub fn wipe(&self, node: usize) {
+        assert!(!self.running().contains(&node), "{} is running", name(node));
+        if self.dir(node).exists() {
+            fs::remove_dir_all(self.dir(node)).unwrap();
+        }
+    }
+
+    /// Copies a node's folder, and returns the copy. A running node is frozen meanwhile, as by a volume snapshot.
+    pub fn snapshot(&self, node: usize) -> TempDir {
+        let copy = memory_folder();
+        let is_running = self.running().contains(&node);
+        if is_running {
+            self.freeze(node);
+        }
+        copy_folder(&self.dir(node), copy.path());
+        if is_running {
+            self.thaw(node);
+        }
+        copy
+    }
+
+    /// Replaces the folder of a node that is not running by a [snapshot](Nodes::snapshot).
+    pub fn restore(&self, node: usize, snapshot: &TempDir) {
+        self.wipe(node);
+        copy_folder(snapshot.path(), &self.dir(node));
+    }
+
+    /// The folders of a node's replicas, sorted.
+    pub fn stores(&self, node: usize) -> Vec<PathBuf> {
+        fn collect(folder: &Path, stores: &mut Vec<PathBuf>) {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let name = entry.file_name();
+                let id = name.to_str().and_then(|name| name.strip_prefix("replica-"));
+                if id.is_some_and(|id| id.parse::<u32>().is_ok()) {
+                    stores.push(entry.path());
+                } else {
+                    collect(&entry.path(), stores);
+                }
+            }
+        }
+        let mut stores = Vec::new();
+        collect(&self.dir(node), &mut stores);
+        stores.sort();
+        stores
+    }
+
+    fn log_file(&self, node: usize) -> PathBuf {
+        self.folder.path().join("logs").join(name(node))
+    }
+
+    /// Both output streams of a node since its last start.
+    pub fn log(&self, node: usize) -> String {
+        crate::text(&fs::read(self.log_file(node)).unwrap()[self.slots()[node].log_start..])
+    }
+
+    fn was_ready(&self, node: usize) -> bool {
+        self.log(node).lines().any(|line| line.starts_with("ready "))
+    }
+
+    /// A client command for all nodes.
+    pub fn command(&self, words: &[&str]) -> Command {
+        self.command_at(&self.addresses(), words)
+    }
+
+    /// A client command for these addresses.
+    pub fn command_at(&self, addresses: &str, words: &[&str]) -> Command {
+        let mut command = match &self.net {
+            Some(net) => net.command("client", binary()),
+            None => Command::new(binary()),
+        };
+        command.args(words).args(["--cluster", addresses]).args(&self.plan.client_options);
+        if self.net.is_some() && self.plan.client_options.is_empty() {
+            command.arg("--token-file").arg(self.secret_file());
+        }
+        command
+    }
+
+    /// Runs a client command. Returns its standard output, or both output streams as the error if it fails.
+    pub fn try_run(&self, words: &[&str]) -> Result<String, String> {
+        outcome(self.command(words), "")
+    }
+
+    /// Runs a client command that must succeed, and returns its standard output.
+    #[track_caller]
+    pub fn run(&self, words: &[&str]) -> String {
+        self.run_with(words, "")
+    }
+
+    /// Like [`Nodes::run`], with this standard input.
+    #[track_caller]
+    pub fn run_with(&self, words: &[&str], input: &str) -> String {
+        match outcome(self.command(words), input) {
+            Ok(output) => output,
+            Err(output) => panic!("{words:?} failed: {output}"),
+        }
+    }
+
+    /// The output of `status --json`.
+    pub fn status(&self) -> Result<Value, String> {
+        Ok(json_lines(&self.try_run(&["status", "--json", "--interval", "0"])?).remove(0))
+    }
+
+    /// The output of `node ls --json`.
+    pub fn list(&self) -> Result<Value, String> {
+        Ok(json_lines(&self.try_run(&["node", "ls", "--json"])?).remove(0))
+    }
+
+    /// Like [`until`], for checks that run commands: it polls less often, and fails as soon as a node exits.
+    #[track_caller]
+    pub fn wait_until<C: Check>(&self, what: &str, mut check: impl FnMut() -> C) -> C::Value {
+        let start = Instant::now();
+        loop {
+            self.assert_running();
+            match check().into_result() {
+                Ok(value) => return value,
+                Err(state) => assert!(start.elapsed() < PATIENCE, "waited {PATIENCE:?} for '{what}': {state}"),
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until the node's output since its last start contains `text`.
+    #[track_caller]
+    pub fn wait_for_log(&self, node: usize, text: &str) {
+        self.wait_until(&format!("{} logs '{text}'", name(node)), || self.log(node).contains(text));
+    }
+
+    /// Waits until a node accepts connections.
+    #[track_caller]
+    pub fn wait_until_listening(&self, node: usize) {
+        let address = self.address(node);
+        self.as_client(|| self.wait_until("the node listens", || std::net::TcpStream::connect(&address).map(drop)));
+    }
+
+    /// Waits until a node's `/ready` answers 200.
+    #[track_caller]
+    pub fn wait_until_ready(&self, node: usize) {
+        let is_ready = || match crate::http::request(&self.http(node), "GET /ready", "", b"") {
+            Ok(response) if response.status == 200 => Ok(()),
+            Ok(response) => Err(crate::text(&response.body)),
+            Err(error) => Err(error.to_string()),
+        };
+        self.as_client(|| self.wait_until(&format!("{} is ready", name(node)), is_ready));
+    }
+
+    /// Runs `action` on a thread in the clients' network namespace.
+    fn as_client(&self, action: impl FnOnce() + Send) {
+        let Some(net) = &self.net else { return action() };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                net.enter_client();
+                action();
+            });
+        });
+    }
+
+    /// Waits until the cluster lists every running node, has nothing left to move or repair, and passes
+    /// `status --check`. Stop a node after `node remove`. Returns the output of `node ls --json`.
+    #[track_caller]
+    pub fn wait_until_settled(&self) -> Value {
+        self.wait_until("the cluster has settled", || {
+            let list = self.list()?;
+            let listed = list["nodes"].as_array().ok_or_else(|| list.to_string())?;
+            let is_listed = |node: usize| listed.iter().any(|listed| listed["name"] == name(node));
+            if list["settled"] != true || !self.running().into_iter().all(is_listed) {
+                return Err(list.to_string());
+            }
+            self.try_run(&["status", "--check", "--interval", "0"])?;
+            Ok(list)
+        })
+    }
+
+    /// A client without credentials, with `timeout` for its appends and requests.
+    pub async fn client(&self, timeout: Duration) -> Client {
+        crate::wait::eventually("a client connects", async || {
+            let builder = Client::builder().append_timeout(timeout).request_timeout(timeout);
+            builder.connect_timeout(CONNECT * self.slowness).connect(self.addresses()).await
+        })
+        .await
+    }
+
+    /// Stops all nodes, and runs `flexlog verify` on each of their stores. Returns the report of each store.
+    pub fn stop_and_verify(&self) -> Vec<Value> {
+        let running = self.running();
+        self.stop(&running);
+        let verify = |store: PathBuf| {
+            let mut command = Command::new(binary());
+            command.arg("verify").arg(&store).arg("--json");
+            let output = outcome(command, "").unwrap_or_else(|output| panic!("{}: {output}", store.display()));
+            json_lines(&output).pop().unwrap()["replicas"][0].clone()
+        };
+        running.into_iter().flat_map(|node| self.stores(node)).map(verify).collect()
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        self.slots().clear();
+        if std::thread::panicking() {
+            show_logs(&self.folder.path().join("logs"));
+        }
+    }
+}
