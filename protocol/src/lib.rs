@@ -22,6 +22,7 @@
 //! | `disk` | `disk` | durable files and folders |
 
 pub mod access;
+pub mod address;
 pub mod api;
 pub mod checksum;
 pub mod conditions;

@@ -1,10 +1,10 @@
 //! Transports: how two sides of a connection exchange messages.
 //!
 //! A [`Connection`] is a [`Sender`] of one message type and a [`Receiver`] of another, so it can be read and written
-//! concurrently. There are four transports: `quic` between machines (behind the feature of that name), [`tcp`], [`shm`]
-//! in place of TCP on one machine, and [`in_process`], which passes messages without encoding them. All begin with the
-//! same handshake ([`Hello`], [`Welcome`](crate::api::Welcome)) and pass the same conformance tests. They need a tokio
-//! runtime with its I/O and time drivers enabled.
+//! concurrently. There are five transports: [`tcp`], the encrypted `tls` and `quic` (both behind the feature `quic`),
+//! [`shm`] in place of TCP on one machine, and [`in_process`], which passes messages without encoding them. All begin
+//! with the same handshake ([`Hello`], [`Welcome`](crate::api::Welcome)) and pass the same conformance tests. They need
+//! a tokio runtime with its I/O and time drivers enabled. Every dialer accepts a [server address](address).
 //!
 //! Messages arrive once and in order, or the connection ends. Both halves are cancellation safe: the next call sends
 //! the messages that a cancelled [`Sender::send`] had taken, and a cancelled [`Receiver::recv`] loses nothing.
@@ -19,6 +19,8 @@ pub mod quic;
 pub mod shm;
 mod stream;
 pub mod tcp;
+#[cfg(feature = "quic")]
+pub mod tls;
 
 use std::io;
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::access::AccessRefusal;
 use crate::api::{Answer, Hello, Request};
 use crate::wire::WireError;
 
-pub use crate::link;
+pub use crate::{address, link};
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
 
@@ -126,8 +128,14 @@ impl ConnectError {
 pub struct Shown<'a> {
     /// Sent by a node that checks rights: its cluster's node key, or an empty slice.
     pub node_key: Option<&'a [u8]>,
-    /// The name in its certificate, which TLS has checked.
+    /// The name in its verified certificate: the common name, or else the first host.
     pub certificate: Option<&'a str>,
+    /// Whether that certificate is a node's: it may act as a server, and names a host. Loopback hosts count only if the
+    /// accepting side's own certificate has no others.
+    pub has_node_certificate: bool,
+    /// The server's name in the [address] that it dialed; empty for a plain `HOST:PORT`. `None` for a program of a
+    /// release without server addresses.
+    pub server: Option<&'a str>,
 }
 
 /// The sending half of a connection.

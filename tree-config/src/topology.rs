@@ -7,11 +7,11 @@
 //!
 //! ```toml
 //! cluster = "demo"               # a name to show; optional
-//! transport = "tcp"              # or "quic": see [certificates]
-//! # access = "rights"            # or "open": addresses beyond loopback need one of them, or quic
+//! transport = "tcp"              # or "tls" or "quic": see [certificates]
+//! # access = "rights"            # or "open": addresses beyond loopback need one of them, or certificates
 //! data = "flexlog-cluster"       # the parent of the processes' data folders
 //!
-//! [certificates]                 # for quic
+//! [certificates]                 # for tls and quic
 //! directory = "certs"            # ca.pem, and NAME.pem and NAME.key of each process
 //!
 //! [metadata]
@@ -112,6 +112,7 @@ pub struct Topology {
     /// How long a replica with a pending request may make no progress before it is dropped from the view, in
     /// milliseconds: in [`REPLICA_TIMEOUT_MS`].
     pub replica_timeout_ms: u64,
+    is_tls_over_tcp: bool,
     revision: Option<u64>,
     access: Option<AccessMode>,
     voters: Vec<Voter>,
@@ -124,7 +125,7 @@ pub struct Topology {
 pub enum Transport {
     /// Neither encrypted nor authenticated: one host, or a network that is trusted.
     Tcp,
-    /// TLS with certificates on both sides.
+    /// TLS with certificates on both sides: over QUIC, or over TCP if [`Topology::is_tls_over_tcp`].
     Quic {
         /// A folder with `ca.pem`, and `NAME.pem` and `NAME.key` of each process.
         certificates: PathBuf,
@@ -276,6 +277,12 @@ impl Topology {
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.revision
+    }
+
+    /// Whether the file says `transport = "tls"`. [`Topology::transport`] then has the certificates, as for QUIC.
+    #[must_use]
+    pub fn is_tls_over_tcp(&self) -> bool {
+        self.is_tls_over_tcp && self.transport != Transport::Tcp
     }
 
     /// The access mode, if the file sets one.

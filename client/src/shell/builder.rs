@@ -7,8 +7,8 @@ use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
 #[cfg(feature = "quic")]
-use flexlog_protocol::net::quic::{self, Authority};
-use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, tcp};
+use flexlog_protocol::net::tls::{self, Authority, Credentials};
+use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, address, tcp};
 
 use super::shared::{Config, Settings};
 use super::{Client, Dialer, Handle};
@@ -24,6 +24,8 @@ pub struct ClientBuilder {
     dialer: Option<Arc<dyn Dialer>>,
     #[cfg(feature = "quic")]
     authority: Option<Authority>,
+    #[cfg(feature = "quic")]
+    credentials: Option<Credentials>,
     token: Option<Secret>,
 }
 
@@ -40,6 +42,8 @@ impl Default for ClientBuilder {
             dialer: None,
             #[cfg(feature = "quic")]
             authority: None,
+            #[cfg(feature = "quic")]
+            credentials: None,
             token: None,
         }
     }
@@ -60,7 +64,7 @@ impl ClientBuilder {
         self
     }
 
-    /// How long one attempt to connect by TCP may take. 5 s by default.
+    /// How long one attempt to connect may take. 5 s by default.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
@@ -99,8 +103,8 @@ impl ClientBuilder {
     /// The access token for a cluster that checks rights: a secret from `flexlog token create`. It takes precedence
     /// over a certificate's name. With an empty token the client is anonymous, whatever certificate it presents.
     ///
-    /// An unknown token fails the first connection; a cluster without rights accepts any. Over TCP the token is sent
-    /// unencrypted.
+    /// An unknown token fails the first connection; a cluster without rights accepts any. Over plain TCP the token is
+    /// sent unencrypted.
     ///
     /// ```no_run
     /// # async fn example(secret: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -119,8 +123,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Connects by QUIC to nodes whose certificates this CA signed, without a client certificate. For a cluster that
-    /// checks rights. A [`ClientBuilder::dialer`] takes precedence.
+    /// Encrypts connections, to nodes whose certificates this CA signed, without a client certificate. The client finds
+    /// out whether they speak TLS over TCP or QUIC. A [`ClientBuilder::dialer`] takes precedence.
     #[cfg(feature = "quic")]
     #[must_use]
     pub fn tls(mut self, authority: Authority) -> Self {
@@ -128,12 +132,27 @@ impl ClientBuilder {
         self
     }
 
+    /// Like [`ClientBuilder::tls`], with a client certificate. It takes precedence over that method.
+    #[cfg(feature = "quic")]
+    #[must_use]
+    pub fn certificate(mut self, credentials: Credentials) -> Self {
+        self.credentials = Some(credentials);
+        self
+    }
+
     fn chosen_dialer(&self) -> Arc<dyn Dialer> {
-        #[cfg(feature = "quic")]
-        if let (None, Some(authority)) = (&self.dialer, &self.authority) {
-            return Arc::new(TlsDialer { authority: authority.clone(), timeout: self.connect_timeout });
+        if let Some(dialer) = &self.dialer {
+            return Arc::clone(dialer);
         }
-        self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_timeout }))
+        #[cfg(feature = "quic")]
+        if let Some(credentials) = &self.credentials {
+            return Arc::new(tls::Dialer::new(credentials.clone(), self.connect_timeout));
+        }
+        #[cfg(feature = "quic")]
+        if let Some(authority) = &self.authority {
+            return Arc::new(tls::Dialer::without_certificate(authority.clone(), self.connect_timeout));
+        }
+        Arc::new(TcpDialer { timeout: self.connect_timeout })
     }
 
     /// Like [`ClientBuilder::connect_any`], for one address or a comma-separated list.
@@ -206,18 +225,10 @@ impl ClientBuilder {
     }
 }
 
-/// QUIC without a client certificate.
 #[cfg(feature = "quic")]
-#[derive(Debug)]
-struct TlsDialer {
-    authority: Authority,
-    timeout: Duration,
-}
-
-#[cfg(feature = "quic")]
-impl Dialer for TlsDialer {
+impl Dialer for tls::Dialer {
     fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(quic::Connector::without_certificate(with_port(address), self.authority.clone(), self.timeout))
+        Box::new(self.connector(with_port(address)))
     }
 }
 
@@ -234,5 +245,6 @@ impl Dialer for TcpDialer {
 }
 
 fn with_port(address: &str) -> String {
-    if address.contains(':') { address.to_owned() } else { format!("{address}:{DEFAULT_PORT}") }
+    let (node, server) = address::split(address);
+    if node.contains(':') { address.to_owned() } else { address::join(&format!("{node}:{DEFAULT_PORT}"), server) }
 }

@@ -295,7 +295,8 @@ impl<'a> Process<'a> {
             topology::Transport::Tcp => Transport::Tcp,
             #[cfg(feature = "quic")]
             topology::Transport::Quic { certificates } => {
-                Transport::Quic(flexlog_protocol::net::quic::Credentials::load(certificates, &name)?)
+                let credentials = flexlog_protocol::net::tls::Credentials::load(certificates, &name)?;
+                if topology.is_tls_over_tcp() { Transport::Tls(credentials) } else { Transport::Quic(credentials) }
             }
             #[cfg(not(feature = "quic"))]
             topology::Transport::Quic { .. } => {

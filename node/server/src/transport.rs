@@ -1,19 +1,24 @@
-//! The transport between a cluster's processes: TCP on one host or a trusted network, and QUIC with mutual certificates
-//! elsewhere. A whole cluster uses one of them.
+//! The transport between a cluster's processes: plain TCP on one host or a trusted network, and elsewhere TLS over TCP
+//! or QUIC, with mutual certificates. A whole cluster uses one of them.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+#[cfg(feature = "quic")]
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, Dialer};
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
+use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, address, shm, tcp};
 use flexlog_protocol::wire::Message;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 #[cfg(feature = "quic")]
-use flexlog_protocol::net::quic::{self, ClientCertificate, Credentials};
+use flexlog_protocol::net::quic;
+#[cfg(feature = "quic")]
+use flexlog_protocol::net::tls::{self, ClientCertificate, Credentials, CredentialsError};
 
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
@@ -32,39 +37,112 @@ const WARN_EVERY: Duration = Duration::from_secs(86_400);
 pub enum Transport {
     Tcp,
     #[cfg(feature = "quic")]
+    Tls(Credentials),
+    #[cfg(feature = "quic")]
     Quic(Credentials),
+    /// Another transport, with a shortcut to the node's own address. See [`Transport::with_local_route`].
+    Routed(Arc<LocalRoute>),
+}
+
+/// The way from a node to its own servers.
+#[derive(Debug)]
+pub struct LocalRoute {
+    transport: Transport,
+    advertised: String,
+    local: String,
 }
 
 impl Transport {
-    /// Connects to another process, in the role that `hello` names.
+    /// TLS over TCP, with a node's PEM files from any CA. They are reloaded when they change.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid, or the certificate is not a node's.
+    #[cfg(feature = "quic")]
+    pub fn tls(certificate: &Path, key: &Path, ca: &Path) -> Result<Self, CredentialsError> {
+        let credentials = Credentials::from_files(certificate, key, ca)?;
+        if !credentials.is_for_node() {
+            let why = "this is a client's certificate. A node's names its host, and has the extended key usages \
+                       serverAuth and clientAuth: `flexlog cert issue NAME --host HOST` makes one";
+            return Err(CredentialsError::Useless { path: certificate.to_owned(), why: why.to_owned() });
+        }
+        Ok(Self::Tls(credentials))
+    }
+
+    /// Returns a transport that reaches the servers at `advertised` (`HOST:PORT`) through the listener at `listening`.
+    /// The advertised address may not resolve yet, or be behind a NAT that does not route it back. Certificates are
+    /// still verified for the advertised host.
+    #[must_use]
+    pub fn with_local_route(self, advertised: &str, mut listening: SocketAddr) -> Self {
+        if listening.ip().is_unspecified() {
+            listening.set_ip(if listening.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        }
+        let route = LocalRoute { transport: self, advertised: advertised.to_owned(), local: listening.to_string() };
+        Self::Routed(Arc::new(route))
+    }
+
+    /// The certificate, key and CAs, unless the transport is plain TCP.
+    #[cfg(feature = "quic")]
+    #[must_use]
+    pub fn credentials(&self) -> Option<&Credentials> {
+        match self {
+            Self::Tcp => None,
+            Self::Tls(credentials) | Self::Quic(credentials) => Some(credentials),
+            Self::Routed(route) => route.transport.credentials(),
+        }
+    }
+
+    /// Connects to another process or server, in the role that `hello` names.
     pub(crate) async fn dial<Out: Message, In: Message>(
         &self,
         address: &str,
         hello: &Hello,
         key: &NodeKey,
     ) -> Result<Connection<Out, In>, ConnectError> {
-        match self {
-            Self::Tcp => tcp::connect_with_key(address, hello, Some(key.read()), DIAL_TIMEOUT).await,
-            #[cfg(feature = "quic")]
-            Self::Quic(credentials) => {
-                // The certificate is the proof, so the node key is not sent.
-                quic::connect_with_key(address, credentials, hello, Some(bytes::Bytes::new()), DIAL_TIMEOUT).await
+        // A certificate is the proof, so the node key is not sent with one.
+        let key = Some(if self.has_certificates() { bytes::Bytes::new() } else { key.read() });
+        let (mut via, _) = address::split(address);
+        let mut transport = self;
+        loop {
+            match transport {
+                Self::Tcp => return tcp::connect_via(address, via, hello, key, DIAL_TIMEOUT).await,
+                #[cfg(feature = "quic")]
+                Self::Tls(own) => return tls::connect_via(address, via, own, hello, key, DIAL_TIMEOUT).await,
+                #[cfg(feature = "quic")]
+                Self::Quic(own) => return quic::connect_via(address, via, own, hello, key, DIAL_TIMEOUT).await,
+                Self::Routed(route) => {
+                    if via == route.advertised {
+                        via = &route.local;
+                    }
+                    transport = &route.transport;
+                }
             }
         }
     }
 
     /// Whether nodes authenticate with certificates.
     pub(crate) fn has_certificates(&self) -> bool {
-        !matches!(self, Self::Tcp)
+        match self {
+            Self::Routed(route) => route.transport.has_certificates(),
+            _ => !matches!(self, Self::Tcp),
+        }
     }
 
     /// Warnings about certificates that need attention before connections fail.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        match self {
-            Self::Tcp => Vec::new(),
-            #[cfg(feature = "quic")]
-            Self::Quic(credentials) => credentials.warnings(),
+        #[cfg(feature = "quic")]
+        if let Some(credentials) = self.credentials() {
+            return credentials.warnings();
         }
+        Vec::new()
+    }
+
+    /// The warnings about certificates that expire soon.
+    fn expiry_warnings(&self) -> Vec<String> {
+        #[cfg(feature = "quic")]
+        if let Some(credentials) = self.credentials() {
+            return credentials.due();
+        }
+        Vec::new()
     }
 
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener, StartError> {
@@ -76,9 +154,14 @@ impl Transport {
                 Ok(Listener::Tcp(listener, shared))
             }
             #[cfg(feature = "quic")]
+            Self::Tls(credentials) => {
+                Ok(Listener::Tls(TcpListener::bind(address).await.map_err(listen_error)?, credentials.clone()))
+            }
+            #[cfg(feature = "quic")]
             Self::Quic(credentials) => {
                 Ok(Listener::Quic(quic::Listener::bind(address, credentials.clone()).await.map_err(listen_error)?))
             }
+            Self::Routed(route) => Box::pin(route.transport.listen(address)).await,
         }
     }
 
@@ -90,11 +173,7 @@ impl Transport {
         }
         let mut logged: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            let warnings: Vec<String> = match &self {
-                Self::Tcp => Vec::new(),
-                #[cfg(feature = "quic")]
-                Self::Quic(credentials) => credentials.due(),
-            };
+            let warnings = self.expiry_warnings();
             logged.retain(|warning, since| warnings.contains(warning) && since.elapsed() < WARN_EVERY);
             for warning in warnings {
                 logged.entry(warning).or_insert_with_key(|warning| {
@@ -159,6 +238,8 @@ fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
 pub(crate) enum Listener {
     Tcp(TcpListener, Option<UnixListener>),
     #[cfg(feature = "quic")]
+    Tls(TcpListener, Credentials),
+    #[cfg(feature = "quic")]
     Quic(quic::Listener),
 }
 
@@ -167,6 +248,8 @@ pub(crate) enum Incoming {
     Tcp(TcpStream),
     SharedMemory(UnixStream),
     #[cfg(feature = "quic")]
+    Tls(TcpStream, Credentials),
+    #[cfg(feature = "quic")]
     Quic(quic::Incoming),
 }
 
@@ -174,6 +257,8 @@ impl Listener {
     pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(listener, _) => listener.local_addr().ok(),
+            #[cfg(feature = "quic")]
+            Self::Tls(listener, _) => listener.local_addr().ok(),
             #[cfg(feature = "quic")]
             Self::Quic(listener) => Some(listener.local_addr()),
         }
@@ -187,6 +272,8 @@ impl Listener {
                 accepted = listener.accept() => Ok(Incoming::Tcp(accepted?.0)),
                 accepted = shared.accept() => Ok(Incoming::SharedMemory(accepted?.0)),
             },
+            #[cfg(feature = "quic")]
+            Self::Tls(listener, credentials) => Ok(Incoming::Tls(listener.accept().await?.0, credentials.clone())),
             #[cfg(feature = "quic")]
             Self::Quic(listener) => Ok(Incoming::Quic(listener.accept().await?)),
         }
@@ -204,14 +291,15 @@ impl Incoming {
         has_rights: bool,
         refusal: impl Fn(&Hello, Shown<'_>) -> Option<String>,
     ) -> Result<Accepted, ConnectError> {
+        #[cfg(feature = "quic")]
+        let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };
         match self {
             Self::Tcp(stream) => tcp::accept_shown(stream, hello, timeout, refusal).await,
             Self::SharedMemory(socket) => shm::accept_shown(socket, hello, timeout, refusal).await,
             #[cfg(feature = "quic")]
-            Self::Quic(incoming) => {
-                let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };
-                quic::accept_shown(incoming, hello, timeout, certificate, refusal).await
-            }
+            Self::Tls(stream, own) => tls::accept_shown(stream, &own, hello, timeout, certificate, refusal).await,
+            #[cfg(feature = "quic")]
+            Self::Quic(incoming) => quic::accept_shown(incoming, hello, timeout, certificate, refusal).await,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Arg, Args};
 #[cfg(feature = "quic")]
-use flexlog_client::{Authority, Connect, Credentials, Dialer, QuicConnector};
+use flexlog_client::{Authority, Credentials};
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_text::encoding::read_secret;
 
@@ -67,7 +67,7 @@ pub struct ClusterArgs {
 /// How a client authenticates itself and the cluster.
 #[derive(Args, Clone)]
 pub struct CredentialArgs {
-    /// Connect to the cluster by QUIC, with the certificates in this folder: see `flexlog cert`.
+    /// Connect by TLS or QUIC, with the certificates in this folder: see `flexlog cert`.
     #[cfg(feature = "quic")]
     #[arg(long = "certs", env = "FLEXLOG_CERTS", value_name = "DIR",
           value_parser = OsStringValueParser::new().try_map(parse_folder))]
@@ -82,7 +82,7 @@ pub struct CredentialArgs {
     /// A file that holds the token.
     #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Connect to the cluster by QUIC without a client certificate, trusting the CA in this file, a copy of ca.pem.
+    /// Connect by TLS or QUIC without a client certificate, trusting the CA in this file, a copy of ca.pem.
     #[cfg(feature = "quic")]
     #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
@@ -104,7 +104,7 @@ impl CredentialArgs {
         }
         #[cfg(feature = "quic")]
         if let Some(credentials) = self.certificate()? {
-            builder = builder.dialer(QuicDialer { credentials, timeout });
+            builder = builder.certificate(credentials);
         }
         Ok(builder)
     }
@@ -145,22 +145,7 @@ impl CredentialArgs {
     }
 }
 
-/// Connects to nodes by QUIC, with a client certificate.
-#[cfg(feature = "quic")]
-#[derive(Debug)]
-struct QuicDialer {
-    credentials: Credentials,
-    timeout: Duration,
-}
-
-#[cfg(feature = "quic")]
-impl Dialer for QuicDialer {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.credentials.clone(), self.timeout))
-    }
-}
-
-/// Checks a comma-separated list of `HOST:PORT` or `HOST`, as the client accepts it.
+/// Checks a comma-separated list of `HOST:PORT`, `HOST` or `HOST:PORT/SERVER`, as the client accepts it.
 ///
 /// # Errors
 /// The list is empty, or an address is malformed.
@@ -170,6 +155,10 @@ pub fn parse_addresses(text: &str) -> Result<String, String> {
         return Err("it is empty: is a variable not set? Write HOST:PORT, such as 127.0.0.1:7480".to_owned());
     }
     for part in parts {
+        let part = match part.split_once('/') {
+            Some((node, server)) if node.contains(':') && !server.is_empty() => node,
+            _ => part,
+        };
         let with_port = if part.contains(':') { part.to_owned() } else { format!("{part}:1") };
         parse_address(&with_port)?;
     }
@@ -271,10 +260,10 @@ mod tests {
 
     #[test]
     fn address_lists_are_checked() {
-        for valid in ["a", "a:1", "a:1, b,", "[::1]:7480"] {
+        for valid in ["a", "a:1", "a:1, b,", "[::1]:7480", "a:1/replica-4"] {
             assert_eq!(parse_addresses(valid).as_deref(), Ok(valid));
         }
-        for invalid in ["", " , ", ":1", "a:port", "a:70000", "http://a:1", "a:1,b c"] {
+        for invalid in ["", " , ", ":1", "a:port", "a:70000", "http://a:1", "a:1/", "a/b", "a:1,b c"] {
             assert!(parse_addresses(invalid).unwrap_err().contains("HOST:PORT"), "{invalid}");
         }
     }

@@ -1,5 +1,5 @@
-//! `flexlog cert`: the certificates by which machines of a cluster know one another. A folder holds the cluster's CA and
-//! what it has issued; each machine gets `ca.pem` and its own two files, and `ca.key` stays where it was made.
+//! `flexlog cert`: creates a cluster's CA, and issues certificates for nodes and clients. One folder holds the CA and
+//! what it has issued. Each machine gets `ca.pem` and its own two files, and `ca.key` stays in the folder.
 
 mod staging;
 
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use flexlog_protocol::net::pem::read_pem;
-use flexlog_protocol::net::quic::Credentials;
-use flexlog_protocol::net::quic::certificate::{Certificate, Moment};
-use flexlog_protocol::net::quic::credentials::{CA_FILE, check_name, read_certificate};
+use flexlog_protocol::net::tls::Credentials;
+use flexlog_protocol::net::tls::certificate::{Certificate, Moment};
+use flexlog_protocol::net::tls::credentials::{CA_FILE, check_name, read_certificate};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
@@ -25,32 +25,32 @@ use super::{Stop, absolute, amount};
 
 /// The file with the CA's key.
 const CA_KEY: &str = "ca.key";
-/// Certificates are valid from a little before they are made: the clocks of machines differ.
-const BEFORE: Duration = Duration::hours(1);
+/// Certificates are backdated by this much, since the clocks of machines differ.
+const BACKDATING: Duration = Duration::hours(1);
 /// A hundred years.
 const MAX_DAYS: u64 = 36_524;
 
 /// Commands of `flexlog cert`.
 #[derive(Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make the CA of a cluster. Its key, ca.key, is what lets others in: keep it away from the nodes.
+    /// Make the CA of a cluster. Whoever has its key, ca.key, can admit others: keep it away from the nodes.
     Init(InitArgs),
     /// Make certificates for nodes and clients, signed by the CA.
     Issue(IssueArgs),
-    /// List the certificates of a folder, and whether they are good.
+    /// List the certificates of a folder, and whether they are valid.
     Show(ShowArgs),
 }
 
 /// Arguments of `flexlog cert init`.
 #[derive(Args)]
 pub(crate) struct InitArgs {
-    /// The folder for the CA; made if need be.
+    /// The folder for the CA; created if it is missing.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// The name of the CA, for messages.
     #[arg(long, value_name = "CLUSTER", default_value = "FlexLog")]
     name: String,
-    /// How many days the CA is valid: ten years unless told otherwise.
+    /// How many days the CA is valid: ten years by default.
     #[arg(long, value_name = "N", default_value_t = 3652, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
 }
@@ -68,10 +68,13 @@ pub(crate) struct IssueArgs {
     /// [default: localhost, 127.0.0.1 and ::1, or with --renew the hosts of the old certificate].
     #[arg(long = "host", value_name = "ADDRESS")]
     hosts: Vec<String>,
+    /// Make certificates for clients only: they name no host, and cannot join a cluster as a node.
+    #[arg(long, conflicts_with = "hosts")]
+    client: bool,
     /// How long the certificates are valid; never longer than the CA is.
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
-    /// Replace certificates that are there.
+    /// Replace existing certificates.
     #[arg(long)]
     renew: bool,
 }
@@ -132,7 +135,7 @@ fn print(lines: impl IntoIterator<Item = String>) -> Result<(), Stop> {
     Output::new(false).result(&Value::Null, lines)
 }
 
-/// The CA of a folder, with its key.
+/// Loads a folder's CA and its key.
 fn ca(dir: &Path) -> Result<(Certificate, Issuer<'static, KeyPair>), Stop> {
     let certificate = read_certificate(dir, "ca")?;
     let (path, key) = (dir.join(CA_FILE), dir.join(CA_KEY));
@@ -165,7 +168,7 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
     args.hosts.iter().try_for_each(|host| check_host(host))?;
     args.names.iter().try_for_each(|name| check_name(name)).map_err(|error| Stop::Usage(error.to_string()))?;
     let (ca, issuer) = ca(&dir)?;
-    // All is looked at before anything is made.
+    // Validate all names before creating any file.
     let mut wanted = Vec::new();
     for name in args.names.iter().collect::<BTreeSet<_>>() {
         let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
@@ -178,6 +181,7 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
             )));
         }
         let hosts = match (args.hosts.as_slice(), certificate.exists()) {
+            _ if args.client => Vec::new(),
             ([], true) => read_certificate(&dir, name)?.hosts,
             ([], false) => ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec(),
             (given, _) => given.to_vec(),
@@ -196,20 +200,23 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
         let ca_until = OffsetDateTime::from_unix_timestamp(ca.until.0)?;
         params.not_after = params.not_after.min(ca_until);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        if !hosts.is_empty() {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         params.use_authority_key_identifier_extension = true;
         let made = params.signed_by(&pair, &issuer)?;
         staging.write(&format!("{name}.key"), pair.serialize_pem().as_bytes(), 0o600)?;
         staging.write(&format!("{name}.pem"), made.pem().as_bytes(), 0o644)?;
-        // As a node will see it.
+        // Load it as a node will.
         let made = Credentials::load(staging.stage(), name).map_err(|error| staging.wrong(&error))?;
         let until = made.certificate().until;
-        lines.push(format!("made {}: '{name}' at {}, valid until {until}", certificate.display(), hosts.join(", ")));
+        lines.push(format!("made {}: '{name}' {}, valid until {until}", certificate.display(), describe_hosts(hosts)));
     }
     for (name, _, key, _) in &wanted {
         let (certificate, key_file) = (format!("{name}.pem"), format!("{name}.key"));
         if key.exists() {
-            // With both keys there the certificate is good at any moment, the old one and the new.
+            // While the file holds both keys, it matches the old certificate and the new one.
             let both = [read(key)?, read(&staging.stage().join(&key_file))?].concat();
             staging.write("keys", &both, 0o600)?;
             staging.put("keys", &key_file, true)?;
@@ -222,7 +229,11 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
     print(lines)
 }
 
-/// Refuses a clock that is behind that by which a certificate of the folder was made: what it dates may have expired already.
+fn describe_hosts(hosts: &[String]) -> String {
+    if hosts.is_empty() { "for a client".to_owned() } else { format!("at {}", hosts.join(", ")) }
+}
+
+/// Refuses to issue if the clock is earlier than a certificate in the folder: a new one might already have expired.
 fn check_clock(dir: &Path) -> Result<(), Stop> {
     let now = Moment::now();
     let certificates = names_in(dir)?.into_iter().chain(["ca".to_owned()]);
@@ -236,7 +247,7 @@ fn check_clock(dir: &Path) -> Result<(), Stop> {
     }
 }
 
-/// Whose certificates are in a folder, beside that of the CA.
+/// The names of the certificates in a folder, except the CA's.
 fn names_in(dir: &Path) -> Result<Vec<String>, Stop> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(|error| cannot("read", dir, &error))? {
@@ -266,10 +277,10 @@ fn show(args: &ShowArgs) -> Result<(), Stop> {
         match (read_certificate(&dir, &name), args.json) {
             (Ok(shown), true) => output.object(&as_json(&shown, &name, fault))?,
             (Ok(shown), false) => {
-                let hosts = shown.hosts.join(", ");
+                let hosts = describe_hosts(&shown.hosts);
                 let state = if fault.is_none() { "good" } else { "NOT GOOD" };
                 let Certificate { from, until, .. } = shown;
-                output.line(&format!("{name:<10}  {state}: at {hosts}, valid from {from} until {until}"))?;
+                output.line(&format!("{name:<10}  {state}: {hosts}, valid from {from} until {until}"))?;
                 if let Some(fault) = fault {
                     output.line(&format!("            {fault}"))?;
                 }
@@ -291,13 +302,13 @@ fn as_json(certificate: &Certificate, file: &str, fault: Option<String>) -> Valu
     )
 }
 
-/// What all certificates have: a name and a time.
+/// The parameters common to all certificates: the name and the validity period.
 fn params(name: &str, days: i64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = OffsetDateTime::now_utc();
-    params.not_before = now - BEFORE;
+    params.not_before = now - BACKDATING;
     params.not_after = now + Duration::days(days);
     params
 }
@@ -307,7 +318,8 @@ fn check_host(host: &str) -> Result<(), Stop> {
         let fits = label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
         fits && !label.is_empty() && label.len() <= 63 && !label.starts_with('-') && !label.ends_with('-')
     };
-    if host.parse::<std::net::IpAddr>().is_ok() || (host.len() <= 253 && host.split('.').all(label)) {
+    let domain = host.strip_prefix("*.").filter(|domain| domain.contains('.')).unwrap_or(host);
+    if host.parse::<std::net::IpAddr>().is_ok() || (host.len() <= 253 && domain.split('.').all(label)) {
         return Ok(());
     }
     Err(Stop::Usage(format!("--host {host}: give a host name or an IP address alone, without a port")))

@@ -120,7 +120,9 @@ fn describe(topology: &Topology) -> Vec<String> {
         format!("cluster {}: {}", topology.cluster.as_deref().unwrap_or("without a name"), census(topology)),
         match &topology.transport {
             Transport::Tcp => "transport tcp".to_owned(),
-            Transport::Quic { certificates } => format!("transport quic, certificates in {}", certificates.display()),
+            Transport::Quic { certificates } => {
+                format!("transport {}, certificates in {}", encrypted_transport(topology), certificates.display())
+            }
         },
         match &topology.metadata {
             MetadataPlace::Embedded if !topology.voters().is_empty() => {
@@ -164,10 +166,17 @@ fn describe(topology: &Topology) -> Vec<String> {
     lines
 }
 
+/// The name of the transport in a file that has certificates.
+fn encrypted_transport(topology: &Topology) -> &'static str {
+    if topology.is_tls_over_tcp() { "tls" } else { "quic" }
+}
+
 fn as_json(topology: &Topology) -> Value {
     let transport = match &topology.transport {
         Transport::Tcp => json!({ "kind": "tcp" }),
-        Transport::Quic { certificates } => json!({ "kind": "quic", "certificates": certificates }),
+        Transport::Quic { certificates } => {
+            json!({ "kind": encrypted_transport(topology), "certificates": certificates })
+        }
     };
     let metadata = match &topology.metadata {
         MetadataPlace::Embedded => {

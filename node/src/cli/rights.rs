@@ -26,10 +26,23 @@ pub(crate) struct SecurityArgs {
     /// Who may use the cluster. Choose one for an address beyond loopback, unless rights are on already.
     #[arg(long, env = "FLEXLOG_ACCESS", value_enum, value_name = "MODE", ignore_case = true)]
     access: Option<Mode>,
-    /// Listen by QUIC, with the certificate `root` in this folder: see `flexlog cert`.
+    /// Encrypt connections, with the certificate `root` in this folder: see `flexlog cert`.
     #[cfg(feature = "quic")]
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
+    /// The encrypted transport, with --certs [default: quic]. Clients find it out by themselves.
+    #[cfg(feature = "quic")]
+    #[arg(long, value_enum, value_name = "NAME", ignore_case = true, requires = "certs")]
+    transport: Option<EncryptedTransport>,
+}
+
+#[cfg(feature = "quic")]
+#[derive(Clone, Copy, ValueEnum)]
+enum EncryptedTransport {
+    /// TLS over TCP.
+    Tls,
+    /// QUIC, over UDP.
+    Quic,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -55,7 +68,11 @@ impl SecurityArgs {
         #[cfg(feature = "quic")]
         if let Some(folder) = &self.certs {
             let credentials = flexlog_client::Credentials::load(&super::absolute(folder), "root")?;
-            return Ok(Security { transport: flexlog_server::transport::Transport::Quic(credentials), ..security });
+            let transport = match self.transport {
+                Some(EncryptedTransport::Tls) => flexlog_server::transport::Transport::Tls(credentials),
+                Some(EncryptedTransport::Quic) | None => flexlog_server::transport::Transport::Quic(credentials),
+            };
+            return Ok(Security { transport, ..security });
         }
         Ok(security)
     }

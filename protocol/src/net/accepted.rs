@@ -5,29 +5,33 @@ use std::fmt;
 #[cfg(feature = "quic")]
 use super::quic::QuicHalves;
 use super::shm::{self, ShmHalves};
+use super::stream::Greeting;
 use super::tcp::{self, TcpHalves};
+#[cfg(feature = "quic")]
+use super::tls::{self, TlsHalves};
 use super::{Connection, Hello, NetError};
 use crate::wire::Message;
 
 /// An accepted connection whose handshake is complete. The caller chooses the message types from the peer's role.
 pub struct Accepted {
-    pub(super) hello: Hello,
+    pub(super) greeting: Greeting,
     pub(super) stream: Stream,
 }
 
 pub(super) enum Stream {
     Tcp(TcpHalves),
     SharedMemory(ShmHalves),
-    /// Includes the name in the peer's certificate, if it presented one.
     #[cfg(feature = "quic")]
-    Quic(QuicHalves, Option<String>),
+    Tls(TlsHalves),
+    #[cfg(feature = "quic")]
+    Quic(QuicHalves),
 }
 
 impl Accepted {
     /// The hello of the side that dialed.
     #[must_use]
     pub fn hello(&self) -> &Hello {
-        &self.hello
+        &self.greeting.hello
     }
 
     /// The peer's human-readable address.
@@ -37,18 +41,28 @@ impl Accepted {
             Stream::Tcp(halves) => halves.peer(),
             Stream::SharedMemory(halves) => halves.peer(),
             #[cfg(feature = "quic")]
-            Stream::Quic(halves, _) => halves.peer(),
+            Stream::Tls(halves) => halves.peer(),
+            #[cfg(feature = "quic")]
+            Stream::Quic(halves) => halves.peer(),
         }
     }
 
-    /// The common name in the peer's certificate. `None` unless the peer presented a certificate over QUIC.
+    /// See [`Shown::certificate`](super::Shown::certificate).
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
-        match &self.stream {
-            Stream::Tcp(_) | Stream::SharedMemory(_) => None,
-            #[cfg(feature = "quic")]
-            Stream::Quic(_, name) => name.as_deref(),
-        }
+        self.greeting.certificate.as_ref().map(|certificate| certificate.name.as_str())
+    }
+
+    /// See [`Shown::has_node_certificate`](super::Shown::has_node_certificate).
+    #[must_use]
+    pub fn has_node_certificate(&self) -> bool {
+        self.greeting.certificate.as_ref().is_some_and(|certificate| certificate.is_node)
+    }
+
+    /// See [`Shown::server`](super::Shown::server).
+    #[must_use]
+    pub fn server(&self) -> Option<&str> {
+        self.greeting.server.as_deref()
     }
 
     /// Waits for the first message without consuming it. Returns `None` on failure; the next receive reports the cause.
@@ -57,7 +71,9 @@ impl Accepted {
             Stream::Tcp(halves) => halves.peek().await,
             Stream::SharedMemory(halves) => halves.peek().await,
             #[cfg(feature = "quic")]
-            Stream::Quic(halves, _) => halves.peek().await,
+            Stream::Tls(halves) => halves.peek().await,
+            #[cfg(feature = "quic")]
+            Stream::Quic(halves) => halves.peek().await,
         };
         let mut messages = Vec::new();
         In::decode(frame?, &mut messages).ok()?;
@@ -76,7 +92,9 @@ impl Accepted {
                 Ok(Self { stream: Stream::SharedMemory(shm::register_here(halves)?), ..self })
             }
             #[cfg(feature = "quic")]
-            Stream::Quic(..) => Ok(self),
+            Stream::Tls(halves) => Ok(Self { stream: Stream::Tls(tls::register_here(halves)?), ..self }),
+            #[cfg(feature = "quic")]
+            Stream::Quic(_) => Ok(self),
         }
     }
 
@@ -84,10 +102,12 @@ impl Accepted {
     #[must_use]
     pub fn into_connection<Out: Message, In: Message>(self) -> Connection<Out, In> {
         match self.stream {
-            Stream::Tcp(halves) => halves.connection(self.hello),
-            Stream::SharedMemory(halves) => halves.connection(self.hello),
+            Stream::Tcp(halves) => halves.connection(self.greeting.hello),
+            Stream::SharedMemory(halves) => halves.connection(self.greeting.hello),
             #[cfg(feature = "quic")]
-            Stream::Quic(halves, _) => halves.connection(self.hello),
+            Stream::Tls(halves) => halves.connection(self.greeting.hello),
+            #[cfg(feature = "quic")]
+            Stream::Quic(halves) => halves.connection(self.greeting.hello),
         }
     }
 }
@@ -97,7 +117,7 @@ impl fmt::Debug for Accepted {
         let name = self.certificate_name();
         f.debug_struct("Accepted")
             .field("peer", &self.peer())
-            .field("hello", &self.hello)
+            .field("hello", &self.greeting.hello)
             .field("certificate_name", &name)
             .finish_non_exhaustive()
     }

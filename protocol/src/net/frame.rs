@@ -221,7 +221,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
             // Keep the allocation for the next batch.
             self.buffer.clear();
         }
-        Ok(())
+        // TLS holds back its last records until now.
+        Ok(self.stream.flush().await?)
     }
 
     /// Flushes the buffer, then shuts the stream down.

@@ -1,5 +1,5 @@
-//! Connections over QUIC, for nodes and clients on different machines. They use mutual TLS 1.3 with certificates from
-//! the cluster's own CA.
+//! Connections over QUIC, for nodes and clients on different machines. They use mutual TLS 1.3, with the same
+//! certificates as [`tls`].
 //!
 //! A connection carries one bidirectional stream, with the same frames and handshake as TCP. A peer without a valid
 //! certificate is refused, and both sides learn why ([`ConnectError`]). A QUIC listener also binds the TCP port, to
@@ -7,13 +7,8 @@
 //! resumption are disabled. A node that checks rights may also accept clients that have only an [`Authority`] and no
 //! certificate.
 
-mod authority;
-pub mod certificate;
-pub mod credentials;
-mod renewal;
 #[cfg(test)]
 pub(super) mod tests;
-mod verify;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -24,6 +19,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
@@ -33,20 +29,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-pub use self::authority::Authority;
-use self::certificate::Certificate;
-use self::credentials::Side;
-pub use self::credentials::{Credentials, CredentialsError};
 use super::accepted::Stream;
-use super::stream::{Halves, with_timeout};
+use super::stream::{Halves, PeerCertificate, with_timeout};
+use super::tls::credentials::Side;
+use super::tls::{self, Identity, verify};
+pub use super::tls::{Authority, ClientCertificate, Credentials, CredentialsError, certificate, credentials};
 use super::{
-    Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, tcp,
+    Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown,
+    address, tcp,
 };
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
-/// The ALPN identifier. It is the same for all protocol versions, which the handshake negotiates.
-const ALPN: &[u8] = b"flexlog/1";
 /// The flow control window: the most bytes in flight or buffered in each direction.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// The interval between keepalive packets on an idle connection.
@@ -79,18 +73,27 @@ fn transport() -> Arc<quinn::TransportConfig> {
     Arc::new(transport)
 }
 
-/// Connects to a node by QUIC.
+fn client_config(side: &Side) -> io::Result<quinn::ClientConfig> {
+    let crypto = QuicClientConfig::try_from(Arc::clone(&side.client)).map_err(io::Error::other)?;
+    let mut client = quinn::ClientConfig::new(Arc::new(crypto));
+    client.transport_config(transport());
+    Ok(client)
+}
+
+fn server_config(credentials: &Credentials, certificate: ClientCertificate) -> io::Result<quinn::ServerConfig> {
+    let crypto = QuicServerConfig::try_from(credentials.server_config(certificate)).map_err(io::Error::other)?;
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
+    server.transport_config(transport());
+    server.max_incoming(BACKLOG);
+    Ok(server)
+}
+
+/// Connects to a node by QUIC. A [`tls::Dialer`] also reaches nodes that speak TLS over TCP.
 #[derive(Debug, Clone)]
 pub struct Connector {
     address: String,
     identity: Identity,
     patience: Duration,
-}
-
-#[derive(Debug, Clone)]
-enum Identity {
-    Certificate(Credentials),
-    None(Authority),
 }
 
 impl Connector {
@@ -102,18 +105,15 @@ impl Connector {
 
     /// As [`Connector::new`] for a client that has no certificate. Only a node that checks rights lets it in.
     pub fn without_certificate(address: impl Into<String>, authority: Authority, patience: Duration) -> Self {
-        Self { address: address.into(), identity: Identity::None(authority), patience }
+        Self { address: address.into(), identity: Identity::Anonymous(authority), patience }
     }
 }
 
 #[async_trait]
 impl Connect for Connector {
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
-        let side = match &self.identity {
-            Identity::Certificate(credentials) => Arc::new(credentials.current().side()),
-            Identity::None(authority) => authority.side(),
-        };
-        connect(&self.address, &side, hello, None, self.patience).await
+        let (node, _) = address::split(&self.address);
+        connect(&self.address, node, &self.identity.side(), hello, None, self.patience).await
     }
 
     fn address(&self) -> String {
@@ -146,11 +146,28 @@ pub async fn connect_with_key<Out: Message, In: Message>(
     node_key: Option<Bytes>,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
-    connect(address, &credentials.current().side(), hello, node_key, patience).await
+    connect_via(address, address::split(address).0, credentials, hello, node_key, patience).await
+}
+
+/// Like [`connect_with_key`], but connects to the socket address `via`. The certificate must still name the host of
+/// `address`.
+///
+/// # Errors
+/// As those of [`connect_as`].
+pub async fn connect_via<Out: Message, In: Message>(
+    address: &str,
+    via: &str,
+    credentials: &Credentials,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+    patience: Duration,
+) -> Result<Connection<Out, In>, ConnectError> {
+    connect(address, via, &credentials.current().side(), hello, node_key, patience).await
 }
 
 async fn connect<Out: Message, In: Message>(
     address: &str,
+    via: &str,
     side: &Side,
     hello: &Hello,
     node_key: Option<Bytes>,
@@ -159,31 +176,40 @@ async fn connect<Out: Message, In: Message>(
     // Reserve part of the timeout for diagnosing a missing answer.
     let probe_timeout = (patience / 4).min(Duration::from_secs(1));
     let handshake = async {
-        let connection = dial(address, side).await?;
-        let exchange = async {
-            let stream = connection.open_bi().await.map_err(|error| connect_error(address, side, &error))?;
-            let mut halves = halves(stream, address, connection.clone());
-            let theirs = halves.dial(hello, node_key).await?;
-            Ok(halves.connection(theirs))
-        };
-        // In TLS 1.3, the refusal of a client certificate may arrive this late.
-        exchange.await.map_err(|error| refusal(address, side, connection.close_reason().as_ref()).unwrap_or(error))
+        let connection = dial(address, via, side).await?;
+        exchange_hellos(address, connection, side, hello, node_key).await
     };
     match timeout(patience - probe_timeout, handshake).await {
         Ok(done) => done,
-        Err(_) => Err(diagnose_timeout(address, patience, probe_timeout).await),
+        Err(_) => Err(diagnose_timeout(address, via, patience, probe_timeout).await),
     }
 }
 
+pub(super) async fn exchange_hellos<Out: Message, In: Message>(
+    address: &str,
+    connection: quinn::Connection,
+    side: &Side,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+) -> Result<Connection<Out, In>, ConnectError> {
+    let exchange = async {
+        let stream = connection.open_bi().await.map_err(|error| connect_error(address, side, &error))?;
+        let mut halves = halves(stream, address, connection.clone());
+        let theirs = halves.dial(hello, node_key).await?;
+        Ok(halves.connection(theirs))
+    };
+    // In TLS 1.3, the refusal of a client certificate may arrive this late.
+    exchange.await.map_err(|error| refusal(address, side, connection.close_reason().as_ref()).unwrap_or(error))
+}
+
 /// Probes the TCP port for up to `probe_timeout`, to explain why QUIC got no answer.
-async fn diagnose_timeout(address: &str, patience: Duration, probe_timeout: Duration) -> ConnectError {
-    match timeout(probe_timeout, TcpStream::connect(address)).await {
+async fn diagnose_timeout(address: &str, via: &str, patience: Duration, probe_timeout: Duration) -> ConnectError {
+    match timeout(probe_timeout, TcpStream::connect(via)).await {
         Ok(Ok(_)) => ConnectError::Refused {
             address: address.to_owned(),
-            reason:
-                "nobody answers by QUIC, and somebody does by TCP: is it a node without certificates (connect without \
-                     them), or does something in between hold UDP back?"
-                    .to_owned(),
+            reason: "nobody answers by QUIC, and somebody does by TCP: is it a node without certificates (connect \
+                     without them) or one that uses TLS over TCP, or does a firewall block UDP?"
+                .to_owned(),
         },
         Ok(Err(source)) if source.kind() == io::ErrorKind::ConnectionRefused => {
             ConnectError::Unreachable { address: address.to_owned(), source }
@@ -192,26 +218,38 @@ async fn diagnose_timeout(address: &str, patience: Duration, probe_timeout: Dura
     }
 }
 
-/// The host of `host:port`, without the brackets of an IPv6 address.
-fn host(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+/// Completes once it is certain that nothing listens at the UDP port of `node`, and otherwise never. The QUIC library
+/// ignores the ICMP message that says so.
+pub(super) async fn port_is_closed(node: &str) {
+    let Ok(found) = tokio::net::lookup_host(node).await else { return };
+    for target in found.take(MAX_ADDRESSES) {
+        let probe = async {
+            let socket = tokio::net::UdpSocket::bind(unspecified(target)).await?;
+            socket.connect(target).await?;
+            // A QUIC endpoint ignores a packet this short.
+            socket.send(&[0]).await?;
+            socket.recv(&mut [0]).await
+        };
+        if probe.await.is_ok() {
+            return std::future::pending().await;
+        }
+    }
 }
 
 /// Connects to the first resolved address that presents a valid certificate.
-async fn dial(address: &str, side: &Side) -> Result<quinn::Connection, ConnectError> {
+pub(super) async fn dial(address: &str, via: &str, side: &Side) -> Result<quinn::Connection, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
-    let found = tokio::net::lookup_host(address).await.map_err(unreachable)?;
+    let found = tokio::net::lookup_host(via).await.map_err(unreachable)?;
     let mut attempts = JoinSet::new();
     for (nth, socket) in (0..).zip(found.take(MAX_ADDRESSES)) {
-        let (peer, host) = (address.to_owned(), host(address).to_owned());
+        let (peer, host) = (address.to_owned(), address::host(address).to_owned());
         let side = side.clone();
         attempts.spawn(async move {
             tokio::time::sleep(DIAL_STAGGER * nth).await;
             let unreachable = |source| ConnectError::Unreachable { address: peer.clone(), source };
             let endpoint = Endpoint::client(unspecified(socket)).map_err(unreachable)?;
             let connecting = endpoint
-                .connect_with(side.client.clone(), socket, &host)
+                .connect_with(client_config(&side).map_err(unreachable)?, socket, &host)
                 .map_err(|error| unreachable(io::Error::new(io::ErrorKind::InvalidInput, error.to_string())))?;
             connecting.await.map_err(|error| connect_error(&peer, &side, &error))
         });
@@ -312,13 +350,14 @@ impl Listener {
 fn listen(address: SocketAddr, credentials: &Credentials) -> io::Result<Endpoint> {
     let socket = UdpSocket::bind(address)?;
     let local = socket.local_addr()?;
-    let derive = |purpose: &str| hmac::sign(&credentials.parts.secret, format!("{purpose} at {local}").as_bytes());
+    let derive = |purpose: &str| hmac::sign(credentials.secret(), format!("{purpose} at {local}").as_bytes());
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, derive("stateless resets").as_ref());
     let id_key = derive("connection ids").as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
     config.min_reset_interval(RESET_INTERVAL);
-    Endpoint::new(config, Some(credentials.parts.server.clone()), socket, Arc::new(TokioRuntime))
+    let server = server_config(credentials, ClientCertificate::Required)?;
+    Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))
 }
 
 /// Checks the peer's certificate and does the handshake, both within `patience`. A peer that is refused is told why.
@@ -342,16 +381,6 @@ pub async fn accept_if(
     accept_shown(incoming, hello, patience, ClientCertificate::Required, move |theirs, _| judge(theirs)).await
 }
 
-/// Selects whether the dialing side must present a certificate. A presented certificate is always verified.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum ClientCertificate {
-    /// TLS refuses a peer without a certificate.
-    Required,
-    /// The `judge` callback decides about a peer without a certificate.
-    Optional,
-}
-
 /// Like [`accept_if`], but `judge` also receives the peer's credentials.
 ///
 /// # Errors
@@ -365,37 +394,23 @@ pub async fn accept_shown(
 ) -> Result<Accepted, ConnectError> {
     let (incoming, credentials) = match incoming.0 {
         Kind::Quic(incoming, credentials) => (incoming, credentials),
-        Kind::Tcp(stream) => {
-            let refuse = |_: &Hello| {
-                Some(
-                    "it came by plain TCP, and this port is for QUIC: connect with certificates (--certs DIR), or with \
-                     --ca FILE and a token"
-                        .to_owned(),
-                )
-            };
-            return tcp::accept_if(stream, hello, patience, refuse).await;
-        }
+        Kind::Tcp(stream) => return refuse_tcp(stream, hello, patience).await,
     };
     let (peer, side) = (incoming.remote_address().to_string(), credentials.side());
     let handshake = async {
         // Use the current credentials: the files may have been renewed since the endpoint was created.
-        let server = Arc::new(match certificate {
-            ClientCertificate::Required => credentials.parts.server.clone(),
-            ClientCertificate::Optional => credentials.parts.lenient_server.clone(),
-        });
+        let server = server_config(&credentials, certificate);
+        let server = Arc::new(server.map_err(|source| NetError::Io { peer: peer.clone(), source })?);
         let connected = async { incoming.accept_with(server)?.await }.await;
         let connection = connected.map_err(|error| connect_error(&peer, &side, &error))?;
-        let name = name_of(&peer, &connection)?;
+        let certified = identify(&peer, &connection, &credentials)?;
         let stream = connection.accept_bi().await.map_err(|error| connect_error(&peer, &side, &error))?;
         let mut halves = halves(stream, &peer, connection.clone());
-        let certified = name.clone();
-        let judge =
-            move |theirs: &Hello, shown: Shown<'_>| judge(theirs, Shown { certificate: certified.as_deref(), ..shown });
-        let theirs = halves.welcome(hello, judge).await.map_err(|error| match error {
+        let greeting = halves.welcome(hello, certified, judge).await.map_err(|error| match error {
             ConnectError::Broken(_) => refusal(&peer, &side, connection.close_reason().as_ref()).unwrap_or(error),
             other => other,
         })?;
-        Ok(Accepted { hello: theirs, stream: Stream::Quic(halves, name) })
+        Ok(Accepted { greeting, stream: Stream::Quic(halves) })
     };
     with_timeout(patience, &peer, handshake).await
 }
@@ -412,21 +427,29 @@ pub async fn accept_client(
     Ok(accept_if(incoming, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
-/// The name in the peer's verified certificate, if it presented one.
-fn name_of(peer: &str, connection: &quinn::Connection) -> Result<Option<String>, ConnectError> {
-    let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let refused = |reason| ConnectError::Refused { address: peer.to_owned(), reason };
-    let Some(der) = shown.as_ref().and_then(|shown| shown.first()) else {
-        return Ok(None);
+/// Answers a peer at the TCP port with a refusal. Always fails.
+async fn refuse_tcp(stream: TcpStream, hello: &Hello, patience: Duration) -> Result<Accepted, ConnectError> {
+    let peer = tcp::peer_of(&stream);
+    let refuse = async {
+        let is_tls = tls::starts_with_tls(&stream).await;
+        let refused = tls::refuse_plain(stream, hello, patience, "QUIC").await;
+        // Clients try TLS beside QUIC, which is no protocol violation.
+        if is_tls { Err(NetError::Closed { peer: peer.clone() }.into()) } else { refused }
     };
-    match Certificate::parse(der) {
-        Ok(certificate) => Ok(Some(certificate.name)),
-        Err(fault) => {
-            let reason = format!("its certificate names nobody: {fault}");
-            connection.close(VarInt::from_u32(0), reason.as_bytes());
-            Err(refused(reason))
-        }
-    }
+    with_timeout(patience, &peer, refuse).await
+}
+
+/// Reads the peer's verified certificate, if it presented one.
+fn identify(
+    peer: &str,
+    connection: &quinn::Connection,
+    credentials: &Credentials,
+) -> Result<Option<PeerCertificate>, ConnectError> {
+    let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
+    credentials.identify(&chain.unwrap_or_default()).map_err(|reason| {
+        connection.close(VarInt::from_u32(0), reason.as_bytes());
+        ConnectError::Refused { address: peer.to_owned(), reason }
+    })
 }
 
 /// Converts a QUIC error during the handshake into a refusal or a broken connection.
@@ -436,7 +459,7 @@ fn connect_error(peer: &str, side: &Side, error: &ConnectionError) -> ConnectErr
 
 /// Returns a refusal if the connection has `ended` because of a certificate.
 fn refusal(peer: &str, side: &Side, ended: Option<&ConnectionError>) -> Option<ConnectError> {
-    let reason = verify::refusal(ended?, side.own.as_ref(), &side.trust)?;
+    let reason = verify::quic_refusal(ended?, side.own.as_ref(), &side.trust)?;
     Some(ConnectError::Refused { address: peer.to_owned(), reason })
 }
 

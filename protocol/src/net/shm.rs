@@ -71,15 +71,15 @@ pub async fn accept_shown(
     let handshake = async {
         let (read, write) = offer(socket).await.map_err(|source| NetError::Io { peer: peer.clone(), source })?;
         let mut halves = Halves::new(read, write, &peer, tcp::map_io_error);
-        let theirs = halves.welcome(hello, judge).await?;
-        Ok(Accepted { hello: theirs, stream: Stream::SharedMemory(halves) })
+        let greeting = halves.welcome(hello, None, judge).await?;
+        Ok(Accepted { greeting, stream: Stream::SharedMemory(halves) })
     };
     with_timeout(patience, &peer, handshake).await
 }
 
-/// Connects to the node at `address`; `None` if it offers this process no shared memory.
-pub(super) async fn dial(address: &str) -> Option<ShmHalves> {
-    for resolved in lookup_host(address).await.ok()? {
+/// Connects to the server at `address` through `via`; `None` if the node offers this process no shared memory.
+pub(super) async fn dial(address: &str, via: &str) -> Option<ShmHalves> {
+    for resolved in lookup_host(via).await.ok()? {
         if let Ok(socket) = UnixStream::connect(socket_name(resolved)).await
             && let Ok((read, write)) = take_offer(socket).await
         {

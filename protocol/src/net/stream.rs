@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::frame::{FrameError, FrameReader, FrameWriter};
-use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown};
+use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown, address};
 use crate::api::{Hello, Role, Welcome};
-use crate::wire::{self, MAX_HANDSHAKE_BYTES, Message};
+use crate::wire::{self, HelloExtras, MAX_HANDSHAKE_BYTES, Message};
 
 /// Gives up on a handshake with `address` after `patience`.
 pub(super) async fn with_timeout<T>(
@@ -23,6 +23,19 @@ pub(super) async fn with_timeout<T>(
 ) -> Result<T, ConnectError> {
     let timed_out = |_| ConnectError::TimedOut { address: address.to_owned(), after: patience };
     timeout(patience, handshake).await.map_err(timed_out)?
+}
+
+/// What a peer's verified certificate says about it.
+pub(super) struct PeerCertificate {
+    pub(super) name: String,
+    pub(super) is_node: bool,
+}
+
+/// What the accepting side has learned about the dialer.
+pub(super) struct Greeting {
+    pub(super) hello: Hello,
+    pub(super) server: Option<String>,
+    pub(super) certificate: Option<PeerCertificate>,
 }
 
 /// The peer's address and the transport's error mapping.
@@ -66,9 +79,10 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         &self.context.peer
     }
 
-    /// The dialing side's handshake; returns the peer's hello.
+    /// The dialing side's handshake, which asks for the server in the peer's address. Returns the peer's hello.
     pub(super) async fn dial(&mut self, hello: &Hello, node_key: Option<Bytes>) -> Result<Hello, ConnectError> {
-        wire::encode_keyed_hello(hello, node_key, self.writer.buffer());
+        let server = Some(address::split(self.peer()).1.to_owned());
+        wire::encode_dialer_hello(hello, HelloExtras { node_key, server }, self.writer.buffer());
         self.flush().await?;
         let frame = self.frame().await?;
         let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
@@ -84,36 +98,44 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         }
     }
 
-    /// The accepting side's handshake; returns the peer's hello. A peer that does not match, or for which `judge` gives
-    /// a reason, is refused and told why. For an empty reason it is disconnected without an answer, and may try again.
+    /// The accepting side's handshake. A peer that does not match, or for which `judge` gives a reason, is refused and
+    /// told why. For an empty reason it is disconnected without an answer, and may try again.
     pub(super) async fn welcome(
         &mut self,
         hello: &Hello,
+        certificate: Option<PeerCertificate>,
         judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
-    ) -> Result<Hello, ConnectError> {
+    ) -> Result<Greeting, ConnectError> {
         let frame = self.frame().await;
-        match frame.and_then(|frame| wire::decode_keyed_hello(frame).map_err(|source| self.context.net_error(source))) {
-            Ok((theirs, key)) => match wire::mismatch(hello, &theirs)
-                .or_else(|| judge(&theirs, Shown { node_key: key.as_deref(), certificate: None }))
-            {
-                None => {
-                    let chosen = Hello { version: theirs.version, ..hello.clone() };
-                    wire::encode_welcome(&Welcome::Accepted(chosen), self.writer.buffer());
-                    self.flush().await?;
-                    Ok(theirs)
-                }
-                Some(reason) if reason.is_empty() => Err(NetError::Closed { peer: self.peer().to_owned() }.into()),
-                Some(reason) => {
-                    self.refuse(reason.clone()).await?;
-                    Err(ConnectError::Refused { address: self.peer().to_owned(), reason })
-                }
-            },
+        let decode = |frame| wire::decode_dialer_hello(frame).map_err(|source| self.context.net_error(source));
+        let (theirs, extras) = match frame.and_then(decode) {
+            Ok(decoded) => decoded,
             // The peer may still be a FlexLog process that can read the refusal.
             Err(NetError::Wire { source, peer }) => {
                 self.refuse(source.to_string()).await?;
-                Err(NetError::Wire { source, peer }.into())
+                return Err(NetError::Wire { source, peer }.into());
             }
-            Err(error) => Err(error.into()),
+            Err(error) => return Err(error.into()),
+        };
+        let shown = Shown {
+            node_key: extras.node_key.as_deref(),
+            certificate: certificate.as_ref().map(|certificate| certificate.name.as_str()),
+            has_node_certificate: certificate.as_ref().is_some_and(|certificate| certificate.is_node),
+            server: extras.server.as_deref(),
+        };
+        let refusal = wire::mismatch(hello, &theirs).or_else(|| judge(&theirs, shown));
+        match refusal {
+            None => {
+                let chosen = Hello { version: theirs.version, ..hello.clone() };
+                wire::encode_welcome(&Welcome::Accepted(chosen), self.writer.buffer());
+                self.flush().await?;
+                Ok(Greeting { hello: theirs, server: extras.server, certificate })
+            }
+            Some(reason) if reason.is_empty() => Err(NetError::Closed { peer: self.peer().to_owned() }.into()),
+            Some(reason) => {
+                self.refuse(reason.clone()).await?;
+                Err(ConnectError::Refused { address: self.peer().to_owned(), reason })
+            }
         }
     }
 

@@ -12,7 +12,9 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use super::accepted::Stream;
 use super::presence::{Monitored, enable_keepalive};
 use super::stream::{Halves, with_timeout};
-use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, shm};
+use super::{
+    Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, shm,
+};
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
@@ -72,14 +74,28 @@ pub async fn connect_with_key<Out: Message, In: Message>(
     node_key: Option<Bytes>,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
+    connect_via(address, address::split(address).0, hello, node_key, patience).await
+}
+
+/// Like [`connect_with_key`], but connects to the socket address `via` instead of the `HOST:PORT` of `address`.
+///
+/// # Errors
+/// As those of [`connect_as`].
+pub async fn connect_via<Out: Message, In: Message>(
+    address: &str,
+    via: &str,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+    patience: Duration,
+) -> Result<Connection<Out, In>, ConnectError> {
     let handshake = async {
         if shm::is_wanted()
-            && let Some(mut halves) = shm::dial(address).await
+            && let Some(mut halves) = shm::dial(address, via).await
         {
             let theirs = halves.dial(hello, node_key).await?;
             return Ok(halves.connection(theirs));
         }
-        let stream = TcpStream::connect(address)
+        let stream = TcpStream::connect(via)
             .await
             .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
         let mut halves = halves(stream, address)?;
@@ -120,11 +136,11 @@ pub async fn accept_shown(
     patience: Duration,
     judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
-    let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string());
+    let peer = peer_of(&stream);
     let handshake = async {
         let mut halves = halves(stream, &peer)?;
-        let theirs = halves.welcome(hello, judge).await?;
-        Ok(Accepted { hello: theirs, stream: Stream::Tcp(halves) })
+        let greeting = halves.welcome(hello, None, judge).await?;
+        Ok(Accepted { greeting, stream: Stream::Tcp(halves) })
     };
     with_timeout(patience, &peer, handshake).await
 }
@@ -141,14 +157,27 @@ pub async fn accept_client(
     Ok(accept_if(stream, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
+pub(super) type ReadHalf = Monitored<OwnedReadHalf>;
+pub(super) type WriteHalf = Monitored<OwnedWriteHalf>;
 /// Both directions of a socket.
-pub(super) type TcpHalves = Halves<Monitored<OwnedReadHalf>, Monitored<OwnedWriteHalf>>;
+pub(super) type TcpHalves = Halves<ReadHalf, WriteHalf>;
+
+/// The human-readable address of an accepted socket's peer.
+pub(super) fn peer_of(stream: &TcpStream) -> String {
+    stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string())
+}
+
+/// Sets the socket's options, and splits it.
+pub(super) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
+    stream.set_nodelay(true)?;
+    enable_keepalive(&stream)?;
+    let (read, write) = stream.into_split();
+    Ok((Monitored::new(read), Monitored::new(write)))
+}
 
 fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
-    let set_up = stream.set_nodelay(true).and_then(|()| enable_keepalive(&stream));
-    set_up.map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
-    let (read, write) = stream.into_split();
-    Ok(Halves::new(Monitored::new(read), Monitored::new(write), peer, map_io_error))
+    let (read, write) = split(stream).map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
+    Ok(Halves::new(read, write, peer, map_io_error))
 }
 
 /// Converts an I/O error on the stream to `peer` into a connection error.
@@ -162,9 +191,12 @@ pub(super) fn map_io_error(peer: String, source: io::Error) -> NetError {
 
 /// Moves the socket to the calling thread's runtime.
 pub(super) fn register_here(halves: TcpHalves) -> Result<TcpHalves, NetError> {
-    halves.replace_handles(|read, write| {
-        let stream = read.into_half().reunite(write.into_half()).map_err(io::Error::other)?;
-        let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
-        Ok((Monitored::new(read), Monitored::new(write)))
-    })
+    halves.replace_handles(move_socket)
+}
+
+/// Registers a socket with the calling thread's runtime.
+pub(super) fn move_socket(read: ReadHalf, write: WriteHalf) -> io::Result<(ReadHalf, WriteHalf)> {
+    let stream = read.into_half().reunite(write.into_half()).map_err(io::Error::other)?;
+    let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
+    Ok((Monitored::new(read), Monitored::new(write)))
 }

@@ -50,7 +50,7 @@ impl Fixture {
         #[async_trait]
         impl Connect for Connector {
             async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
-                let mut halves = shm::dial(&self.address()).await.unwrap();
+                let mut halves = shm::dial(&self.address(), &self.address()).await.unwrap();
                 let theirs = halves.dial(hello, None).await?;
                 Ok(halves.connection(theirs))
             }
@@ -91,6 +91,27 @@ impl Fixture {
             }
         });
         Self { connector: Box::new(quic::Connector::new(address, ca.credentials("client"), TIMEOUT)), accepted }
+    }
+
+    #[cfg(feature = "quic")]
+    async fn tls() -> Self {
+        let ca = quic::tests::Ca::new("FlexLog test");
+        let node = ca.credentials("node");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (send, accepted) = mpsc::channel(8);
+        tokio::spawn(async move {
+            let hello = Hello::node(cluster());
+            while let Ok((stream, _)) = listener.accept().await {
+                let judge = |theirs: &Hello, _: Shown<'_>| wire::not_a_client(theirs);
+                let required = tls::ClientCertificate::Required;
+                let accepted = tls::accept_shown(stream, &node, &hello, TIMEOUT, required, judge).await;
+                if send.send(accepted.map(Accepted::into_connection)).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Self { connector: Box::new(tls::Dialer::new(ca.credentials("client"), TIMEOUT).connector(address)), accepted }
     }
 
     fn in_process() -> Self {
@@ -261,6 +282,13 @@ macro_rules! conformance {
                 super::$name(super::Fixture::quic().await).await;
             })*
         }
+        #[cfg(feature = "quic")]
+        mod over_tls {
+            $(#[tokio::test]
+            async fn $name() {
+                super::$name(super::Fixture::tls().await).await;
+            })*
+        }
         mod over_shared_memory {
             $(#[tokio::test]
             async fn $name() {
@@ -374,6 +402,29 @@ async fn message_types_depend_on_the_role() {
         dialed.sender.send(&mut vec![Answer::Hole { id: 3 }]).await.unwrap();
         assert_eq!(recv_exactly(&mut *accepted.receiver, 1).await, [Answer::Hole { id: 3 }]);
     }
+}
+
+#[tokio::test]
+async fn the_handshake_carries_the_server_name() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = listener.local_addr().unwrap().to_string();
+    let hello = Hello::node(cluster());
+    let accept = async |expected: Option<&str>| {
+        let judge = |_: &Hello, shown: Shown<'_>| (shown.server != expected).then(|| "another server".to_owned());
+        let accepted = tcp::accept_shown(listener.accept().await.unwrap().0, &hello, TIMEOUT, judge).await.unwrap();
+        assert_eq!(accepted.server(), expected);
+    };
+    for server in ["replica-4", ""] {
+        let address = address::join(&node, server);
+        let (dialed, ()) = tokio::join!(tcp::connect(&address, &hello, TIMEOUT), accept(Some(server)));
+        assert_eq!(dialed.unwrap().peer, address);
+    }
+    // A program of an earlier release sends no name.
+    let mut earlier = TcpStream::connect(&node).await.unwrap();
+    let mut out = bytes::BytesMut::new();
+    wire::encode_hello(&hello, &mut out);
+    earlier.write_all(&out).await.unwrap();
+    accept(None).await;
 }
 
 /// Programs that speak more versions than this one, or none of its own.

@@ -15,6 +15,9 @@ pub struct Hello {
     /// from a node that checks rights: its cluster's node key, or empty
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub node_key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// from the dialer: NAME of the address HOST:PORT/NAME, or empty
+    #[prost(string, optional, tag = "6")]
+    pub server: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {

@@ -34,6 +34,7 @@ fn to_proto(hello: &Hello, offered: Versions) -> proto::Hello {
         cluster: hello.cluster.to_wire(),
         role: role.into(),
         node_key: None,
+        server: None,
     }
 }
 
@@ -53,12 +54,22 @@ fn frame(message: &impl prost::Message, out: &mut BytesMut) {
 
 /// Puts a frame with the client's hello at the end of `out`.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    encode_keyed_hello(hello, None, out);
+    encode_dialer_hello(hello, HelloExtras::default(), out);
 }
 
-/// Like [`encode_hello`], with the key that a node presents to another.
-pub(crate) fn encode_keyed_hello(hello: &Hello, node_key: Option<Bytes>, out: &mut BytesMut) {
-    frame(&proto::Hello { node_key, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
+/// The fields that only a dialer's hello has.
+#[derive(Default)]
+pub(crate) struct HelloExtras {
+    /// The key that a node presents to another.
+    pub(crate) node_key: Option<Bytes>,
+    /// The server's name in the dialed address. Earlier releases send none.
+    pub(crate) server: Option<String>,
+}
+
+/// Like [`encode_hello`], with the dialer's fields.
+pub(crate) fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
+    let HelloExtras { node_key, server } = extras;
+    frame(&proto::Hello { node_key, server, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
 }
 
 /// The hello in a frame without its header.
@@ -66,13 +77,13 @@ pub(crate) fn encode_keyed_hello(hello: &Hello, node_key: Option<Bytes>, out: &m
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
 pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
-    Ok(decode_keyed_hello(frame)?.0)
+    Ok(decode_dialer_hello(frame)?.0)
 }
 
-/// As [`decode_hello`], with the node key if there is one.
-pub(crate) fn decode_keyed_hello(frame: Bytes) -> Result<(Hello, Option<Bytes>), WireError> {
+/// Like [`decode_hello`], with the dialer's fields.
+pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
     let hello = proto::Hello::decode(frame)?;
-    Ok((from_proto(&hello, VERSIONS)?, hello.node_key))
+    Ok((from_proto(&hello, VERSIONS)?, HelloExtras { node_key: hello.node_key, server: hello.server }))
 }
 
 /// Appends a frame with the node's answer to `out`. Its version must be the negotiated one, from the decoded hello that
@@ -190,7 +201,7 @@ mod tests {
         );
         assert_eq!(decode_hello(Bytes::new()), Err(WireError::Malformed("the opening words name no role")));
         let half =
-            proto::Hello { version: 1, newest: 0, cluster: Bytes::from_static(&[1; 8]), role: 1, node_key: None };
+            proto::Hello { version: 1, newest: 0, cluster: Bytes::from_static(&[1; 8]), role: 1, ..Default::default() };
         assert_eq!(decode_hello(half.encode_to_vec().into()), Err(WireError::Malformed("a UUID has 16 bytes")));
     }
 

@@ -7,30 +7,31 @@ use std::time::Duration;
 use flexlog_client::{Client, Dialer, Event};
 use flexlog_history::Operation;
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::net::quic::{self, Credentials};
+use flexlog_protocol::net::tls::{self, Credentials};
 use flexlog_protocol::net::{Connect, tcp};
 
 /// The timeout of clients and of waits for a cluster.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A dialer that connects by QUIC if it has certificates, otherwise by TCP.
+/// A dialer that connects by TLS or QUIC if it has certificates, otherwise by plain TCP.
 #[derive(Clone, Debug)]
 pub struct Dial {
-    credentials: Option<Credentials>,
+    encrypted: Option<tls::Dialer>,
     timeout: Duration,
 }
 
 impl Dial {
     /// Uses the certificate of `client` in the given folder, if there is one.
     pub fn new(certificates: Option<&Path>, timeout: Duration) -> Self {
-        Self { credentials: certificates.map(|folder| Credentials::load(folder, "client").unwrap()), timeout }
+        let credentials = certificates.map(|folder| Credentials::load(folder, "client").unwrap());
+        Self { encrypted: credentials.map(|credentials| tls::Dialer::new(credentials, timeout)), timeout }
     }
 }
 
 impl Dialer for Dial {
     fn dial(&self, address: &str) -> Box<dyn Connect> {
-        match &self.credentials {
-            Some(credentials) => Box::new(quic::Connector::new(address, credentials.clone(), self.timeout)),
+        match &self.encrypted {
+            Some(dialer) => Box::new(dialer.connector(address)),
             None => Box::new(tcp::Connector::new(address, self.timeout)),
         }
     }

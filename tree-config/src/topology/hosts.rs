@@ -7,7 +7,8 @@ use super::{MetadataPlace, Topology};
 /// The host of an address `HOST:PORT`, in lower case. Names are not resolved.
 #[must_use]
 pub fn host_of(address: &str) -> String {
-    address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase()
+    let (node, _) = flexlog_protocol::address::split(address);
+    node.rsplit_once(':').map_or(node, |(host, _)| host).to_ascii_lowercase()
 }
 
 impl Topology {

@@ -104,7 +104,8 @@ impl Topology {
         };
         let detect_ms = wait("detect_ms", DETECT_MS, DEFAULT_DETECT_MS);
         let replica_timeout_ms = wait("replica_timeout_ms", REPLICA_TIMEOUT_MS, DEFAULT_REPLICA_TIMEOUT_MS);
-        let transport = transport(&all, folder);
+        let protocol = choice(&all, "transport", &["tcp", "quic", "tls"].map(|name| (name, name))).unwrap_or("tcp");
+        let transport = transport(&all, protocol, folder);
         let access = choice(&all, "access", &[("rights", AccessMode::Rights), ("open", AccessMode::Open)]);
         let sequencers: Vec<_> =
             all.tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS).into_iter().map(sequencer).collect();
@@ -121,6 +122,7 @@ impl Topology {
             storage,
             detect_ms,
             replica_timeout_ms,
+            is_tls_over_tcp: protocol == "tls",
             revision,
             access,
             voters: Vec::new(),
@@ -180,19 +182,21 @@ fn path<'d>(section: &Section<'d>, key: &str, example: &str) -> Option<&'d str> 
     Some(text)
 }
 
-fn transport(all: &Section<'_>, folder: &Path) -> Transport {
+fn transport(all: &Section<'_>, protocol: &str, folder: &Path) -> Transport {
     let directory = all.table("certificates", "[certificates]", &["directory"]).and_then(|section| {
         section.must_have("directory", "\"certs\"");
         path(&section, "directory", "certs")
     });
-    if choice(all, "transport", &[("tcp", false), ("quic", true)]) != Some(true) {
+    if protocol == "tcp" {
         return Transport::Tcp;
     }
     if !all.has("certificates") {
         all.report(
             "transport",
-            "transport = \"quic\" needs certificates: write [certificates] with directory = \"certs\", a folder with \
-             ca.pem, and NAME.pem and NAME.key of each process",
+            format!(
+                "transport = \"{protocol}\" needs certificates: write [certificates] with directory = \"certs\", a \
+                 folder with ca.pem, and NAME.pem and NAME.key of each process"
+            ),
         );
     }
     Transport::Quic { certificates: folder.join(directory.unwrap_or_default()) }

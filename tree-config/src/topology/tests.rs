@@ -104,6 +104,8 @@ fn omitted_keys_have_defaults() {
     let quic = format!("transport = \"quic\"\ndata = \"/d\"\ncertificates.directory = \"c\"\n{SMALL}");
     let quic = parse(&quic).unwrap();
     assert_eq!(quic.transport, Transport::Quic { certificates: "etc/c".into() });
+    let tls = parse(&format!("transport = \"tls\"\ncertificates.directory = \"c\"\n{SMALL}")).unwrap();
+    assert!(tls.is_tls_over_tcp() && !quic.is_tls_over_tcp() && tls.transport == quic.transport);
     assert_eq!(quic.data, Path::new("/d"), "an absolute folder stays");
 }
 

@@ -45,7 +45,7 @@ impl ModeOption {
 /// Whether only this machine can reach `host:port`. The only trusted host name is `localhost`, because others can
 /// resolve differently later.
 pub fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let host = flexlog_protocol::address::host(address);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 

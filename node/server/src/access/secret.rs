@@ -1,16 +1,18 @@
 //! Access tokens and the node key, the secret shared by everyone who can read a cluster's folder.
 //!
 //! Both are 256 random bits, so a fast hash protects them as well as a slow one, and the timing of a hash comparison
-//! reveals nothing.
+//! reveals nothing. In place of a generated node key, the operator may provide a shared secret, which is never stored.
 
 use std::fmt::{self, Write as _};
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use flexlog_protocol::access::MAX_TOKEN_SECRET_BYTES;
 use flexlog_protocol::disk;
+use flexlog_tree_config::text::read_secret;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use uuid::Uuid;
@@ -18,6 +20,9 @@ use uuid::Uuid;
 /// Prefixes of tokens and node keys, so that people and secret scanners recognise them.
 const TOKEN_PREFIX: &str = "flexlog_";
 const KEY_PREFIX: &str = "flexlog_node_";
+/// The size limits of a shared secret's file.
+const MIN_SHARED_BYTES: usize = 16;
+const MAX_SHARED_BYTES: usize = 64 << 10;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -57,34 +62,86 @@ pub fn write_new(path: &Path, secret: &str) -> io::Result<()> {
     disk::sync_folder(path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new(".")))
 }
 
+/// Reads a shared secret, and returns it as the token that proves it.
+///
+/// A file with one line of text gives that line, so it also works as a token file. Any other content, such as random
+/// bytes, gives its SHA-256 hash in hexadecimal.
+///
+/// # Errors
+/// The file is unreadable, or the secret has fewer than 16 bytes or more than 64 KiB.
+pub fn read_shared_secret(path: &Path) -> Result<String, String> {
+    let invalid = |why: &str| {
+        let path = path.display();
+        format!("cannot use {path} as the secret: {why}. Give all nodes one file, as from `openssl rand -hex 32`")
+    };
+    // The secret is read again for each connection, which a pipe or a device would not allow.
+    if !fs::metadata(path).map_err(|error| invalid(&error.to_string()))?.is_file() {
+        return Err(invalid("it is not a regular file"));
+    }
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_SHARED_BYTES as u64 + 1).read_to_end(&mut bytes));
+    read.map_err(|error| invalid(&error.to_string()))?;
+    if bytes.len() > MAX_SHARED_BYTES {
+        return Err(invalid("it is larger than 64 KiB"));
+    }
+    let line = read_secret(path).ok();
+    // Binary secrets keep their whitespace bytes. A file with only comments, as in a template, has no secret.
+    let secret = line.as_ref().map_or(bytes.as_slice(), String::as_bytes);
+    if secret.len() < MIN_SHARED_BYTES {
+        let why = format!("it has {} bytes without comment lines (#), and needs {MIN_SHARED_BYTES}", secret.len());
+        return Err(invalid(&why));
+    }
+    match &line {
+        Some(line) if line.len() <= MAX_TOKEN_SECRET_BYTES => Ok(line.clone()),
+        _ => Ok(hash(secret.trim_ascii_end())),
+    }
+}
+
 /// The node key's file. It is read on every use, so a key that is copied there takes effect at once.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeKey(PathBuf);
+pub(crate) struct NodeKey {
+    path: PathBuf,
+    /// Whether the file is the operator's shared secret rather than a generated key.
+    is_shared: bool,
+}
 
 impl NodeKey {
     /// The key of the cluster whose process folders are inside `folder`.
     pub(crate) fn in_folder(folder: &Path) -> Self {
-        Self(folder.join("node.key"))
+        Self { path: folder.join("node.key"), is_shared: false }
+    }
+
+    /// The key in a [shared secret's](read_shared_secret) file, which must be valid now.
+    pub(crate) fn from_secret_file(path: &Path) -> Result<Self, String> {
+        read_shared_secret(path)?;
+        Ok(Self { path: path.to_owned(), is_shared: true })
     }
 
     /// The key; empty if the file is missing or invalid.
     pub(crate) fn read(&self) -> Bytes {
-        let text = flexlog_tree_config::text::read_secret(&self.0).unwrap_or_default();
-        let key = Some(text.as_str()).filter(|key| key.starts_with(KEY_PREFIX) && key.len() == KEY_PREFIX.len() + 64);
-        Bytes::copy_from_slice(key.unwrap_or_default().as_bytes())
+        let key = if self.is_shared {
+            read_shared_secret(&self.path).ok()
+        } else {
+            read_secret(&self.path).ok().filter(|key| key.starts_with(KEY_PREFIX) && key.len() == KEY_PREFIX.len() + 64)
+        };
+        key.unwrap_or_default().into()
     }
 
     /// Whether `secret` is the key.
     pub(crate) fn is(&self, secret: &[u8]) -> bool {
-        secret.starts_with(KEY_PREFIX.as_bytes()) && hash(secret) == hash(&self.read())
+        let may_be_key = if self.is_shared { !secret.is_empty() } else { secret.starts_with(KEY_PREFIX.as_bytes()) };
+        may_be_key && hash(secret) == hash(&self.read())
     }
 
     /// Creates the key unless it exists. Processes that share the folder may call this concurrently.
     pub(crate) fn create(&self) -> Result<(), String> {
+        if self.is_shared {
+            return read_shared_secret(&self.path).map(drop);
+        }
         if !self.read().is_empty() {
             return Ok(());
         }
-        match generate(KEY_PREFIX).and_then(|key| write_new(&self.0, &key)) {
+        match generate(KEY_PREFIX).and_then(|key| write_new(&self.path, &key)) {
             _ if !self.read().is_empty() => Ok(()),
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 Err(format!("cannot write the node key {self}: {error}. Make its folder writable"))
@@ -96,6 +153,30 @@ impl NodeKey {
 
 impl fmt::Display for NodeKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.display().fmt(f)
+        self.path.display().fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_secret_is_any_file_of_16_bytes_or_more() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            NodeKey::from_secret_file(file.path())
+        };
+        let key = load(b"# production\r\n0123456789abcdef\r\n").unwrap();
+        assert!(key.is(b"0123456789abcdef") && !key.is(b"0123456789abcdeF"));
+        for other in [&[0xf5; 16][..], b"first line of two\nsecond line", &[b'x'; 300]] {
+            assert!(load(other).unwrap().is(hash(other).as_bytes()));
+        }
+        for short in [&b""[..], b"0123456789abcde\n", b"# write the secret here\n", &[0xf5; 15]] {
+            assert!(load(short).unwrap_err().contains("needs 16"));
+        }
+        assert!(!key.is(b""), "an invalid file admits nobody");
+        assert!(key.create().is_err());
     }
 }

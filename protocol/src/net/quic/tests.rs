@@ -13,24 +13,25 @@ use time::{Duration as Days, OffsetDateTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 
-use super::certificate::Moment;
+use super::certificate::{Certificate, Moment};
 use super::credentials::Material;
-use super::verify::Trust;
 use super::*;
 use crate::api::{Answer, Request, Welcome};
 use crate::ids::ClusterId;
+use crate::net::tls::ALPN;
+use crate::net::tls::verify::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const HOSTS: &[&str] = &["localhost", "127.0.0.1", "::1"];
+pub(crate) const HOSTS: &[&str] = &["localhost", "127.0.0.1", "::1"];
 /// The validity period of a valid certificate, in days from now.
-const VALID_DAYS: (i64, i64) = (-1, 30);
+pub(crate) const VALID_DAYS: (i64, i64) = (-1, 30);
 
 fn hello() -> Hello {
     Hello::node(ClusterId(Uuid::from_u128(77)))
 }
 
 /// A test CA that issues certificates.
-pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Ca(pub(crate) CertifiedIssuer<'static, KeyPair>);
 
 impl Ca {
     pub(crate) fn new(name: &str) -> Self {
@@ -50,7 +51,7 @@ impl Ca {
     }
 
     /// Issues credentials from this CA for a side that trusts `trusted`.
-    fn issue(&self, name: &str, hosts: &[&str], days: (i64, i64), trusted: &Self) -> Credentials {
+    pub(crate) fn issue(&self, name: &str, hosts: &[&str], days: (i64, i64), trusted: &Self) -> Credentials {
         let key = KeyPair::generate().unwrap();
         let leaf = params(name, hosts, days).signed_by(&key, &self.0).unwrap().der().clone();
         let own = Certificate::parse(&leaf).unwrap();
@@ -73,7 +74,7 @@ impl Ca {
     }
 }
 
-fn params(name: &str, hosts: &[&str], days: (i64, i64)) -> CertificateParams {
+pub(crate) fn params(name: &str, hosts: &[&str], days: (i64, i64)) -> CertificateParams {
     let mut params = CertificateParams::new(hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = OffsetDateTime::now_utc();
@@ -258,7 +259,7 @@ async fn missing_certificate_or_wrong_alpn_is_refused() {
         let ConnectionError::ConnectionClosed(close) = &closed else { panic!("{closed}") };
         assert_eq!(u64::from(close.error_code), 0x100 + alert);
         // The message that a FlexLog client would report.
-        let reported = verify::refusal(&closed, Some(node.certificate()), &trust).unwrap();
+        let reported = verify::quic_refusal(&closed, Some(node.certificate()), &trust).unwrap();
         let next = if alert == 116 { "`flexlog cert issue NAME`" } else { "check the address" };
         assert!(reported.contains("the other side refused") && reported.contains(next), "{reported}");
     }
@@ -328,7 +329,7 @@ async fn silent_peer_times_out() {
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("b")).await.unwrap();
     let patience = Duration::from_millis(100);
     let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-    let silent = ca.credentials("a").parts.client.clone();
+    let silent = client_config(&ca.credentials("a").side()).unwrap();
     let connecting = endpoint.connect_with(silent, listener.local_addr(), "127.0.0.1").unwrap();
     let accept = async { accept(listener.accept().await.unwrap(), &hello(), patience).await.unwrap_err() };
     let (connected, error) = tokio::join!(connecting, accept);
@@ -343,10 +344,7 @@ async fn silent_peer_times_out() {
 }
 
 #[test]
-fn hosts_are_taken_from_addresses() {
-    for (address, wanted) in [("db1:7480", "db1"), ("10.0.0.7:1", "10.0.0.7"), ("[::1]:7480", "::1"), ("db1", "db1")] {
-        assert_eq!(host(address), wanted);
-    }
+fn moments_are_printed_in_utc() {
     assert_eq!(Moment(1_800_000_000).to_string(), "2027-01-15 08:00 UTC");
 }
 

@@ -1,4 +1,4 @@
-//! A process's certificate, key and trusted CAs: three PEM files in one folder, validated together before use.
+//! A process's certificate, key and trusted CAs: three PEM files, validated together before use.
 //! `super::renewal` reloads them when they change.
 
 use std::fmt;
@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use ring::hmac;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -15,12 +14,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, Error, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, Error, ServerConfig};
 
 use super::certificate::{Certificate, CertificateFault, Moment};
 use super::renewal::{Stamp, Watched};
 use super::verify::Trust;
-use super::{ALPN, transport};
+use super::{ALPN, ClientCertificate};
+use crate::net::stream::PeerCertificate;
 
 /// The file with the certificate of the cluster's CA, in its folder.
 pub const CA_FILE: &str = "ca.pem";
@@ -135,22 +135,21 @@ pub struct Credentials {
 pub(super) struct Parts {
     own: Certificate,
     cas: Vec<Certificate>,
-    pub(super) trust: Arc<Trust>,
+    trust: Arc<Trust>,
     key: Arc<CertifiedKey>,
-    pub(super) client: quinn::ClientConfig,
-    pub(super) server: quinn::ServerConfig,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
     /// Also accepts peers without a certificate.
-    pub(super) lenient_server: quinn::ServerConfig,
-    /// Derived from the private key, for secrets that must survive a restart.
-    pub(super) secret: hmac::Key,
+    lenient_server: Arc<ServerConfig>,
+    secret: hmac::Key,
 }
 
 /// The TLS configuration of one side of a connection: its certificate and trusted CAs.
 #[derive(Clone)]
-pub(super) struct Side {
-    pub(super) client: quinn::ClientConfig,
-    pub(super) own: Option<Certificate>,
-    pub(super) trust: Arc<Trust>,
+pub(in crate::net) struct Side {
+    pub(in crate::net) client: Arc<ClientConfig>,
+    pub(in crate::net) own: Option<Certificate>,
+    pub(in crate::net) trust: Arc<Trust>,
 }
 
 impl fmt::Debug for Credentials {
@@ -161,51 +160,79 @@ impl fmt::Debug for Credentials {
 }
 
 /// The cryptography provider. `ring` builds with cargo alone.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+pub(in crate::net) fn provider() -> Arc<CryptoProvider> {
+    let mut provider = rustls::crypto::ring::default_provider();
+    // Prefer the suite that is fastest on processors with AES instructions.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 /// Certificates and a key that are parsed, but not yet validated against each other.
-pub(super) struct Material {
-    pub(super) cas: Vec<(CertificateDer<'static>, Certificate)>,
-    pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) own: Certificate,
-    pub(super) key: PrivateKeyDer<'static>,
+pub(in crate::net) struct Material {
+    pub(in crate::net) cas: Vec<(CertificateDer<'static>, Certificate)>,
+    pub(in crate::net) chain: Vec<CertificateDer<'static>>,
+    pub(in crate::net) own: Certificate,
+    pub(in crate::net) key: PrivateKeyDer<'static>,
 }
 
-/// The paths of a certificate and its key, and the hints for errors about them.
-pub(super) struct Files<'a> {
-    pub(super) directory: &'a Path,
-    pub(super) name: &'a str,
+/// The paths of the three files, and the hints for errors about them.
+pub(super) struct Files {
+    pub(super) ca: PathBuf,
+    pub(super) certificate: PathBuf,
+    pub(super) key: PathBuf,
+    /// The folder and the name, if the files are laid out as `flexlog cert` does it.
+    issued: Option<(PathBuf, String)>,
 }
 
-impl Files<'_> {
-    pub(super) fn certificate(&self) -> PathBuf {
-        self.directory.join(format!("{}.pem", self.name))
-    }
-
-    pub(super) fn key(&self) -> PathBuf {
-        self.directory.join(format!("{}.key", self.name))
-    }
-
-    /// A hint that names the command to create the certificate.
-    fn issue(&self) -> String {
-        let directory = self.directory.display();
-        if self.name == CA_NAME {
-            return format!(
-                "`flexlog cert init --dir {directory}` makes a CA; or copy {CA_FILE} from where the cluster's CA is"
-            );
+impl Files {
+    fn in_folder(directory: &Path, name: &str) -> Self {
+        Self {
+            ca: directory.join(CA_FILE),
+            certificate: directory.join(format!("{name}.pem")),
+            key: directory.join(format!("{name}.key")),
+            issued: Some((directory.to_owned(), name.to_owned())),
         }
-        format!("`flexlog cert issue {} --dir {directory}` makes it", self.name)
     }
 
-    /// A hint that names the command to replace an invalid certificate and key.
-    fn renew(&self) -> String {
-        format!("`flexlog cert issue {} --renew --dir {}` makes both anew", self.name, self.directory.display())
+    /// Whether the files may come from any CA.
+    pub(super) fn is_foreign(&self) -> bool {
+        self.issued.is_none()
+    }
+
+    /// A hint for a missing or invalid CA file.
+    fn ca_hint(&self) -> String {
+        match &self.issued {
+            Some((directory, _)) => format!(
+                "`flexlog cert init --dir {}` makes a CA; or copy {CA_FILE} from where the cluster's CA is",
+                directory.display()
+            ),
+            None => "Name the PEM file with the certificate of the cluster's CA".to_owned(),
+        }
+    }
+
+    /// A hint for a missing certificate.
+    fn issue_hint(&self) -> String {
+        match &self.issued {
+            Some((_, name)) if name == CA_NAME => self.ca_hint(),
+            Some((directory, name)) => format!("`flexlog cert issue {name} --dir {}` makes it", directory.display()),
+            None => "Name the PEM file with the certificate, followed by any intermediate CAs".to_owned(),
+        }
+    }
+
+    /// A hint for an invalid certificate or key.
+    fn renew_hint(&self) -> String {
+        match &self.issued {
+            Some((directory, name)) => {
+                format!("`flexlog cert issue {name} --renew --dir {}` makes both anew", directory.display())
+            }
+            None => "Name the PEM file with the certificate's unencrypted key: RSA of 2048 to 4096 bits, ECDSA on \
+                     P-256 or P-384, or Ed25519"
+                .to_owned(),
+        }
     }
 
     fn certificates(&self) -> Result<Certificates, CredentialsError> {
-        read_certificates(&self.certificate(), &self.issue())
+        read_certificates(&self.certificate, &self.issue_hint())
     }
 }
 
@@ -244,7 +271,7 @@ fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
 /// # Errors
 /// The file is unreadable or holds no parsable certificate.
 pub fn read_certificate(directory: &Path, name: &str) -> Result<Certificate, CredentialsError> {
-    let mut all = Files { directory, name }.certificates()?;
+    let mut all = Files::in_folder(directory, name).certificates()?;
     // There is at least one, and the first is the file's own.
     Ok(all.swap_remove(0).1)
 }
@@ -253,25 +280,48 @@ impl Credentials {
     /// Reads `ca.pem`, `NAME.pem` and `NAME.key` from `directory`, where NAME is `name`, and checks that they match and
     /// are currently valid. During a renewal, `NAME.key` may hold both the old key and the new one.
     ///
+    /// A folder that has `tls.crt` and no `NAME.pem` is read as a Kubernetes TLS secret: `tls.crt`, `tls.key` and
+    /// `ca.crt`.
+    ///
     /// # Errors
     /// [`CredentialsError`]
     pub fn load(directory: &Path, name: &str) -> Result<Self, CredentialsError> {
-        let stamp = Stamp::of(directory, name);
-        let read = Self::read(directory, name)?;
-        let files = Watched::new(directory, name, stamp, &read);
-        Ok(Self { files: Some(Arc::new(files)), ..read })
+        check_name(name)?;
+        let files = Files::in_folder(directory, name);
+        let mounted = directory.join("tls.crt");
+        if !files.certificate.exists() && mounted.exists() {
+            return Self::from_files(&mounted, &directory.join("tls.key"), &directory.join("ca.crt"));
+        }
+        Self::watch(files)
     }
 
-    /// Like [`Credentials::load`], but does not watch the files.
-    pub(super) fn read(directory: &Path, name: &str) -> Result<Self, CredentialsError> {
-        check_name(name)?;
-        let ca = Files { directory, name: CA_NAME };
-        let cas = read_cas(&ca.certificate(), &ca.issue())?;
-        let files = Files { directory, name };
+    /// Like [`Credentials::load`], for PEM files from any CA. `certificate` may continue with intermediate CAs, `key`
+    /// is in PKCS#8, PKCS#1 or SEC1, and `ca` holds one or more trusted CAs.
+    ///
+    /// # Errors
+    /// [`CredentialsError`]
+    pub fn from_files(certificate: &Path, key: &Path, ca: &Path) -> Result<Self, CredentialsError> {
+        Self::watch(Files { ca: ca.into(), certificate: certificate.into(), key: key.into(), issued: None })
+    }
+
+    fn watch(files: Files) -> Result<Self, CredentialsError> {
+        let stamp = Stamp::of(&files);
+        let read = Self::read(&files)?;
+        let watched = Watched::new(files, stamp, &read);
+        Ok(Self { files: Some(Arc::new(watched)), ..read })
+    }
+
+    /// Reads and validates the files once.
+    pub(super) fn read(files: &Files) -> Result<Self, CredentialsError> {
+        let cas = read_cas(&files.ca, &files.ca_hint())?;
         let (chain, mut parsed): (Vec<_>, Vec<_>) = files.certificates()?.into_iter().unzip();
-        let bytes = read(&files.key(), files.renew())?;
-        let no_pem =
-            |reason| CredentialsError::NoPem { path: files.key(), what: "private key", reason, next: files.renew() };
+        let bytes = read(&files.key, files.renew_hint())?;
+        let no_pem = |reason| CredentialsError::NoPem {
+            path: files.key.clone(),
+            what: "private key",
+            reason,
+            next: files.renew_hint(),
+        };
         let keys = PrivateKeyDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(no_pem)?;
         let fits = |key: &PrivateKeyDer<'static>| CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider());
         let mut fault = None;
@@ -279,35 +329,67 @@ impl Credentials {
         let key = key.ok_or_else(|| match fault {
             None => no_pem(rustls::pki_types::pem::Error::NoItemsFound),
             Some(reason) => CredentialsError::Key {
-                key: files.key(),
-                certificate: files.certificate(),
+                key: files.key.clone(),
+                certificate: files.certificate.clone(),
                 reason: Box::new(reason),
-                next: files.renew(),
+                next: files.renew_hint(),
             },
         })?;
-        let tls = |source| CredentialsError::Tls { directory: directory.to_owned(), source, next: files.renew() };
+        let directory = files.certificate.parent().unwrap_or(&files.certificate);
+        let tls = |source| CredentialsError::Tls { directory: directory.to_owned(), source, next: files.renew_hint() };
         let read = Self::new(Material { cas, chain: chain.clone(), own: parsed.swap_remove(0), key }).map_err(tls)?;
-        let useless = |why| CredentialsError::Useless { path: files.certificate(), why };
+        let useless = |why| CredentialsError::Useless { path: files.certificate.clone(), why };
         read.parts.trust.check(&chain[0], &chain[1..]).map_err(useless)?;
         Ok(read)
     }
 
     /// Builds credentials without validating `material`. The peer's verifier reports any defect.
-    pub(super) fn new(material: Material) -> Result<Self, Error> {
+    pub(in crate::net) fn new(material: Material) -> Result<Self, Error> {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let key = Arc::new(CertifiedKey::new(chain, provider().key_provider.load_private_key(key)?));
         let client = client_config(&trust, Some(&key))?;
-        let (server, lenient_server) = (server_config(&trust, &key)?, server_config(&trust.lenient(), &key)?);
+        let server = server_config(&trust, &key)?;
+        let lenient_server = server_config(&trust.lenient(), &key)?;
         let cas = cas.into_iter().map(|(_, ca)| ca).collect();
         let parts = Parts { own, cas, trust, key, client, server, lenient_server, secret };
         Ok(Self { parts: Arc::new(parts), files: None })
     }
 
-    pub(super) fn side(&self) -> Side {
+    pub(in crate::net) fn side(&self) -> Side {
         let Parts { own, trust, client, .. } = &*self.parts;
         Side { client: client.clone(), own: Some(own.clone()), trust: Arc::clone(trust) }
+    }
+
+    /// The configuration for accepting FlexLog connections.
+    pub(in crate::net) fn server_config(&self, certificate: ClientCertificate) -> Arc<ServerConfig> {
+        Arc::clone(match certificate {
+            ClientCertificate::Required => &self.parts.server,
+            ClientCertificate::Optional => &self.parts.lenient_server,
+        })
+    }
+
+    /// A key that is derived from the private key, for secrets that must survive a restart.
+    pub(in crate::net) fn secret(&self) -> &hmac::Key {
+        &self.parts.secret
+    }
+
+    /// Reads a peer's verified chain, which is empty if it presented none. The error is the reason for a refusal.
+    pub(in crate::net) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Option<PeerCertificate>, String> {
+        let Some(leaf) = chain.first() else { return Ok(None) };
+        let peer = Certificate::parse(leaf).map_err(|fault| format!("its certificate names nobody: {fault}"))?;
+        // `flexlog cert issue` names the loopback hosts by default, also for clients. So these mark a node only in a
+        // cluster that is confined to one machine.
+        let has_host = if self.parts.own.has_remote_host() { peer.has_remote_host() } else { !peer.hosts.is_empty() };
+        let is_node = has_host && self.parts.trust.allows_server(chain);
+        Ok(Some(PeerCertificate { name: peer.name, is_node }))
+    }
+
+    /// Whether the certificate can be a node's: it may act as a server, and names a host.
+    #[must_use]
+    pub fn is_for_node(&self) -> bool {
+        !self.parts.own.hosts.is_empty() && self.parts.trust.allows_server(&self.parts.key.cert)
     }
 
     /// Returns a configuration for a TLS server over TCP, such as HTTPS. It presents the current certificate to each
@@ -343,11 +425,7 @@ impl ResolvesServerCert for Renewed {
     }
 }
 
-fn tls_error(error: quinn::crypto::rustls::NoInitialCipherSuite) -> Error {
-    Error::General(error.to_string())
-}
-
-pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>) -> Result<quinn::ClientConfig, Error> {
+pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, Error> {
     let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
     // The custom verifier wraps the standard one, and only adds readable reasons.
     let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(trust) as _);
@@ -358,22 +436,17 @@ pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>)
     client.alpn_protocols = vec![ALPN.to_vec()];
     // A resumed session would not be asked for a certificate, which may have expired since.
     client.resumption = Resumption::disabled();
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(tls_error)?));
-    client.transport_config(transport());
-    Ok(client)
+    Ok(Arc::new(client))
 }
 
-fn server_config(trust: &Arc<Trust>, key: &Arc<CertifiedKey>) -> Result<quinn::ServerConfig, Error> {
+fn server_config(trust: &Arc<Trust>, key: &Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, Error> {
     let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
     let server = server.with_client_cert_verifier(Arc::clone(trust) as _);
     let mut server = server.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key))));
     server.alpn_protocols = vec![ALPN.to_vec()];
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
-    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server).map_err(tls_error)?));
-    server.transport_config(transport());
-    server.max_incoming(super::BACKLOG);
-    Ok(server)
+    Ok(Arc::new(server))
 }
 
 fn check_ca(path: &Path, ca: &Certificate) -> Result<(), CredentialsError> {

@@ -3,12 +3,12 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::certificate::{Certificate, Moment};
-use super::credentials::{CA_FILE, Credentials, Files};
+use super::credentials::{Credentials, Files};
 
 /// The minimum interval between checks of the files; zero in tests.
 const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
@@ -18,26 +18,24 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// is shorter.
 const RENEWAL_WINDOW_SECS: i64 = 30 * 86_400;
 
-/// The inodes, sizes and timestamps of the three files, for detecting changes.
+/// The inodes, sizes and timestamps of the three files, for detecting changes. Symbolic links are followed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Stamp([Option<[i64; 6]>; 3]);
 
 impl Stamp {
-    pub(super) fn of(directory: &Path, name: &str) -> Self {
-        let files = Files { directory, name };
-        let of = |path: PathBuf| {
+    pub(super) fn of(files: &Files) -> Self {
+        let of = |path: &PathBuf| {
             let found = fs::metadata(path).ok()?;
             let (inode, size) = (found.ino().cast_signed(), found.size().cast_signed());
             Some([inode, size, found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()])
         };
-        Self([directory.join(CA_FILE), files.certificate(), files.key()].map(of))
+        Self([&files.ca, &files.certificate, &files.key].map(of))
     }
 }
 
 /// The files that credentials come from.
 pub(super) struct Watched {
-    directory: PathBuf,
-    name: String,
+    files: Files,
     found: Mutex<WatchState>,
 }
 
@@ -51,9 +49,9 @@ struct WatchState {
 }
 
 impl Watched {
-    pub(super) fn new(directory: &Path, name: &str, stamp: Stamp, valid: &Credentials) -> Self {
+    pub(super) fn new(files: Files, stamp: Stamp, valid: &Credentials) -> Self {
         let found = WatchState { checked_at: Instant::now(), stamp, valid: valid.clone(), fault: None };
-        Self { directory: directory.to_owned(), name: name.to_owned(), found: Mutex::new(found) }
+        Self { files, found: Mutex::new(found) }
     }
 
     /// Returns the last valid credentials and, if the current files were rejected, the reason.
@@ -62,7 +60,7 @@ impl Watched {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.checked_at.elapsed() >= CHECK_INTERVAL {
             found.checked_at = Instant::now();
-            let stamp = Stamp::of(&self.directory, &self.name);
+            let stamp = Stamp::of(&self.files);
             let is_retry_due = found.fault.as_ref().is_some_and(|(_, since)| since.elapsed() >= RETRY_INTERVAL);
             if stamp != found.stamp || is_retry_due {
                 found.stamp = stamp;
@@ -73,7 +71,7 @@ impl Watched {
     }
 
     fn reload(&self, found: &mut WatchState) {
-        match Credentials::read(&self.directory, &self.name) {
+        match Credentials::read(&self.files) {
             Ok(valid) => {
                 tracing::info!("certificate renewed: {}", valid.certificate());
                 found.valid = valid;
@@ -113,10 +111,17 @@ impl Credentials {
     /// Returns a warning with a next step for each certificate that expires soon.
     #[must_use]
     pub fn due(&self) -> Vec<String> {
-        let (current, now) = (self.current(), Moment::now());
-        let own = Some(current.certificate()).filter(|own| own.is_due(now));
-        let own = own.map(|own| {
-            format!("the certificate {own} expires soon: renew it (`flexlog cert issue {} --renew`)", own.name)
+        let current = self.current();
+        let now = Moment::now();
+        let is_foreign = self.files.as_ref().is_some_and(|watched| watched.files.is_foreign());
+        // Other CAs often renew automatically when a third of the lifetime is left, so allow them time for that.
+        let is_due = |own: &&Certificate| {
+            own.is_due(now) && (!is_foreign || own.until.0 - now.0 < (own.until.0 - own.from.0) / 4)
+        };
+        let own = Some(current.certificate()).filter(is_due).map(|own| {
+            let command = format!("`flexlog cert issue {} --renew`", own.name);
+            let how = if is_foreign { format!("with its CA; for FlexLog's own, {command}") } else { command };
+            format!("the certificate {own} expires soon: renew it ({how})")
         });
         let cas = current.cas().iter().filter(|ca| ca.is_due(now));
         let cas = cas.map(|ca| format!("the CA {ca} expires soon: make another one, and issue all certificates anew"));

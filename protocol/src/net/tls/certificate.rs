@@ -1,7 +1,7 @@
 //! Parses certificates for messages and checks. Only the verifiers decide whether a certificate is trusted.
 
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
@@ -36,7 +36,7 @@ pub enum CertificateFault {
     /// It is not X.509.
     #[error("it is not a valid X.509 certificate")]
     Encoding,
-    /// Its subject has no common name, or several.
+    /// Its subject has several common names, or it has neither a common name nor a host.
     #[error("its subject has {0} common names, and must have one")]
     Names(usize),
 }
@@ -44,7 +44,7 @@ pub enum CertificateFault {
 /// The parsed fields of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
-    /// The common name of its subject.
+    /// The common name of its subject. Without one, its first host, or the whole subject of a CA.
     pub name: String,
     /// The common name of its issuer.
     pub issuer: String,
@@ -67,7 +67,7 @@ fn common_names(name: &X509Name<'_>) -> Vec<String> {
 }
 
 /// Replaces control characters and truncates `text`, so that a peer's text is safe for terminals and logs.
-pub(super) fn printable(text: &str) -> String {
+pub(in crate::net) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).take(512).collect()
 }
 
@@ -92,15 +92,17 @@ impl Certificate {
         if !rest.is_empty() {
             return Err(CertificateFault::Encoding);
         }
-        let mut names = common_names(parsed.subject());
-        let (1, Some(name)) = (names.len(), names.pop()) else {
-            return Err(CertificateFault::Names(common_names(parsed.subject()).len()));
-        };
         let alternatives = parsed.subject_alternative_name().map_err(|_| CertificateFault::Encoding)?;
-        let hosts = alternatives.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect();
+        let hosts: Vec<_> = alternatives.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect();
+        let name = match (common_names(parsed.subject()).as_slice(), hosts.first()) {
+            ([name], _) | ([], Some(name)) => name.clone(),
+            ([], None) if parsed.is_ca() => printable(&parsed.subject().to_string()),
+            (names, _) => return Err(CertificateFault::Names(names.len())),
+        };
+        let issuers = common_names(parsed.issuer());
         Ok(Self {
             name,
-            issuer: common_names(parsed.issuer()).join(", "),
+            issuer: if issuers.is_empty() { printable(&parsed.issuer().to_string()) } else { issuers.join(", ") },
             hosts,
             from: Moment(parsed.validity().not_before.timestamp()),
             until: Moment(parsed.validity().not_after.timestamp()),
@@ -108,6 +110,14 @@ impl Certificate {
             fingerprint: fingerprint(der),
             public_key: parsed.public_key().raw.to_vec(),
         })
+    }
+
+    /// Whether it names a host that other machines can reach.
+    pub(super) fn has_remote_host(&self) -> bool {
+        let is_loopback = |host: &String| {
+            host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        !self.hosts.iter().all(is_loopback)
     }
 }
 

@@ -1,18 +1,19 @@
 //! Verifies the peer's certificate with webpki, and explains a refusal in a way that both sides can report.
 //!
 //! TLS sends the refused side only an alert number, but QUIC adds a reason phrase. A FlexLog node puts its whole
-//! explanation there, after a prefix by which the peer recognizes it. In TLS 1.3 the dialer finishes its handshake
-//! before the listener has verified its certificate, so a refusal may arrive with the first read.
+//! explanation there, after a prefix by which the peer recognizes it. Over TCP the refused side infers the cause from
+//! its own certificate. In TLS 1.3 the dialer finishes its handshake before the listener has verified its certificate,
+//! so a refusal may arrive with the first read.
 
 use std::fmt;
 use std::sync::Arc;
 
 use quinn::{ConnectionError, TransportErrorCode};
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
 };
@@ -29,7 +30,8 @@ const MAX_HOSTS: usize = 8;
 
 /// The verifier of server and client certificates against the trusted CAs.
 #[derive(Clone, Debug)]
-pub(super) struct Trust {
+pub(in crate::net) struct Trust {
+    roots: Arc<RootCertStore>,
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
     name: String,
@@ -45,7 +47,7 @@ impl fmt::Display for Trust {
 
 impl Trust {
     /// Trusts certificates that one of `cas` has signed.
-    pub(super) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Arc<Self>, Error> {
+    pub(in crate::net) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Arc<Self>, Error> {
         let mut roots = RootCertStore::empty();
         for (der, _) in cas {
             roots.add(der.clone())?;
@@ -54,23 +56,38 @@ impl Trust {
         let tls_error = |error: VerifierBuilderError| Error::General(error.to_string());
         let servers =
             WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(tls_error)?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(tls_error)?;
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(tls_error)?;
         let names: Vec<_> = cas.iter().map(|(_, ca)| format!("'{}' (SHA-256 {}…)", ca.name, ca.fingerprint)).collect();
-        Ok(Arc::new(Self { servers, clients, name: names.join(", "), is_mandatory: true }))
+        Ok(Arc::new(Self { roots, servers, clients, name: names.join(", "), is_mandatory: true }))
     }
 
     /// Returns a copy that also accepts dialing peers without a certificate.
-    pub(super) fn lenient(&self) -> Arc<Self> {
+    pub(in crate::net) fn lenient(&self) -> Arc<Self> {
         Arc::new(Self { is_mandatory: false, ..self.clone() })
     }
 
     /// Checks this side's own certificate as a peer would. The error says why it would be refused.
-    pub(super) fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), String> {
+    pub(in crate::net) fn check(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), String> {
         match self.clients.verify_client_cert(own, intermediates, UnixTime::now()) {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => Err(self.explain(own, &error)),
             Err(other) => Err(other.to_string()),
         }
+    }
+
+    /// Whether `chain` is valid for a TLS server, whatever its host.
+    pub(super) fn allows_server(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        let algorithms = provider().signature_verification_algorithms.all;
+        let verified = ParsedCertificate::try_from(leaf).and_then(|leaf| {
+            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, UnixTime::now(), algorithms)
+        });
+        verified.is_ok()
     }
 
     /// Explains why `der` is invalid, in terms that suit both the presenting and the verifying side.
@@ -91,31 +108,20 @@ impl Trust {
                 shown.from,
                 Moment::now()
             ),
-            CertificateError::NotValidForName => self.wrong_host(&shown, "this address"),
+            CertificateError::NotValidForName => wrong_host(&shown, "this address"),
             CertificateError::NotValidForNameContext { expected, .. } => {
-                self.wrong_host(&shown, &printable(&expected.to_str()))
+                wrong_host(&shown, &printable(&expected.to_str()))
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
                 "the certificate {shown} is not of the expected CA {self}: both sides need certificates of one CA \
                  (`flexlog cert issue {name}` in the folder of that CA)"
             ),
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => format!(
-                "the certificate {shown} is not made for this end of a connection: make it by `flexlog cert issue {name}`"
+                "the certificate {shown} is not made for this end of a connection: a client needs the extended key \
+                 usage clientAuth, and a node both serverAuth and clientAuth (`flexlog cert issue {name}` sets both)"
             ),
             other => format!("the certificate {shown} is not good for CA {self}: {}", printable(&other.to_string())),
         }
-    }
-
-    fn wrong_host(&self, shown: &Certificate, expected: &str) -> String {
-        let mut hosts = shown.hosts.iter().take(MAX_HOSTS).cloned().collect::<Vec<_>>().join(", ");
-        if shown.hosts.len() > MAX_HOSTS {
-            hosts.push_str(", …");
-        }
-        format!(
-            "the certificate {shown} is for the hosts [{hosts}], and the address says {expected}: check the address, or \
-             add the host (`flexlog cert issue {} --dir DIR --renew --host {expected}` where the CA is, with the other hosts again)",
-            shown.name
-        )
     }
 
     fn with_explanation(&self, der: &[u8], error: Error) -> Error {
@@ -127,6 +133,23 @@ impl Trust {
             other => other,
         }
     }
+}
+
+fn list_hosts(certificate: &Certificate) -> String {
+    let mut hosts = certificate.hosts.iter().take(MAX_HOSTS).cloned().collect::<Vec<_>>().join(", ");
+    if certificate.hosts.len() > MAX_HOSTS {
+        hosts.push_str(", …");
+    }
+    hosts
+}
+
+fn wrong_host(shown: &Certificate, expected: &str) -> String {
+    format!(
+        "the certificate {shown} is for the hosts [{}], and the address says {expected}: check the address, or add the \
+         host (`flexlog cert issue {} --dir DIR --renew --host {expected}` where the CA is, with the other hosts again)",
+        list_hosts(shown),
+        shown.name
+    )
 }
 
 /// An explanation for a reason phrase. `Display` and `Debug` both add the prefix, since rustls may use either.
@@ -222,43 +245,78 @@ fn extract_explanation(reason: &str) -> Option<String> {
 }
 
 // TLS alerts, RFC 8446 section 6.
-const HANDSHAKE_FAILURE: u8 = 40;
 const BAD_CERTIFICATE: u8 = 42;
-const ACCESS_DENIED: u8 = 49;
+const DECRYPT_ERROR: u8 = 51;
 const CERTIFICATE_REQUIRED: u8 = 116;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Why two sides do not trust each other, for the side that presents `own` and verifies by `trust`; `None` if
-/// `error` is about something else.
-pub(super) fn refusal(error: &ConnectionError, own: Option<&Certificate>, trust: &Trust) -> Option<String> {
+const OTHER_PROTOCOL: &str = "it speaks QUIC, but not FlexLog's protocol: check the address";
+
+fn no_certificate(trust: &Trust) -> String {
+    format!("it shows no certificate; expected is one of the CA {trust} (`flexlog cert issue NAME` makes one)")
+}
+
+/// Explains an alert from a peer that gave no explanation of its own.
+fn explain_alert(alert: u8, own: Option<&Certificate>) -> String {
+    match (alert, own) {
+        (CERTIFICATE_REQUIRED, _) => {
+            "a certificate is required while rights are off, and none was shown (`flexlog cert issue NAME` makes one)"
+                .to_owned()
+        }
+        (NO_APPLICATION_PROTOCOL, _) => "it does not speak FlexLog's protocol: check the address".to_owned(),
+        (BAD_CERTIFICATE..=DECRYPT_ERROR, Some(own)) if own.until < Moment::now() => {
+            format!("the certificate has expired: renew it (`flexlog cert issue {} --renew`)", own.name)
+        }
+        (BAD_CERTIFICATE..=DECRYPT_ERROR, Some(own)) => format!(
+            "the certificate is not accepted, and the other side reports why. Both sides need certificates of one CA \
+             and correct clocks, and a node must be dialed at one of its certificate's hosts, here [{}]",
+            list_hosts(own)
+        ),
+        _ => format!("TLS failed (alert {alert}): check that the address is that of a FlexLog node"),
+    }
+}
+
+fn refused_by_peer(explanation: &str, own: Option<&Certificate>, trust: &Trust) -> String {
+    let own = own.map_or_else(|| "no certificate".to_owned(), ToString::to_string);
+    format!("the other side refused: {explanation}. (This side shows {own} and trusts the CA {trust}.)")
+}
+
+/// Why a TLS handshake over TCP failed, for the side that presents `own` and verifies by `trust`.
+pub(super) fn tls_refusal(error: &Error, own: Option<&Certificate>, trust: &Trust) -> String {
+    match error {
+        Error::AlertReceived(alert) => refused_by_peer(&explain_alert(u8::from(*alert), own), own, trust),
+        Error::NoCertificatesPresented => no_certificate(trust),
+        Error::NoApplicationProtocol => {
+            "it speaks TLS, but not FlexLog's protocol: check the address, since HTTPS has another port".to_owned()
+        }
+        other => {
+            let text = other.to_string();
+            extract_explanation(&text).unwrap_or_else(|| format!("TLS failed: {}", printable(&text)))
+        }
+    }
+}
+
+/// Like [`tls_refusal`], for QUIC. `None` if `error` is about something else.
+pub(in crate::net) fn quic_refusal(
+    error: &ConnectionError,
+    own: Option<&Certificate>,
+    trust: &Trust,
+) -> Option<String> {
     match error {
         // This side refused the peer.
         ConnectionError::TransportError(error) => {
             let alert = alert(error.code)?;
             Some(extract_explanation(&error.reason).unwrap_or_else(|| match alert {
-                CERTIFICATE_REQUIRED => format!(
-                    "it shows no certificate; expected is one of the CA {trust} (`flexlog cert issue NAME` makes one)"
-                ),
-                NO_APPLICATION_PROTOCOL => "it speaks QUIC, but not FlexLog's protocol: check the address".to_owned(),
+                CERTIFICATE_REQUIRED => no_certificate(trust),
+                NO_APPLICATION_PROTOCOL => OTHER_PROTOCOL.to_owned(),
                 _ => format!("TLS failed: {}", printable(&error.reason)),
             }))
         }
         // The peer refused this side.
         ConnectionError::ConnectionClosed(close) => {
             let alert = alert(close.error_code)?;
-            let reason = String::from_utf8_lossy(&close.reason);
-            let explanation = extract_explanation(&reason).unwrap_or_else(|| match alert {
-                CERTIFICATE_REQUIRED => {
-                    "a certificate is required while rights are off, and none was shown (`flexlog cert issue NAME` makes one)".to_owned()
-                }
-                NO_APPLICATION_PROTOCOL => "it speaks QUIC, but not FlexLog's protocol: check the address".to_owned(),
-                HANDSHAKE_FAILURE | BAD_CERTIFICATE..=ACCESS_DENIED => {
-                    format!("the certificate is not accepted (TLS alert {alert}) {}", printable(&reason))
-                }
-                _ => format!("TLS failed (alert {alert}) {}", printable(&reason)),
-            });
-            let own = own.map_or_else(|| "no certificate".to_owned(), ToString::to_string);
-            Some(format!("the other side refused: {explanation}. (This side shows {own} and trusts the CA {trust}.)"))
+            let explanation = extract_explanation(&String::from_utf8_lossy(&close.reason));
+            Some(refused_by_peer(&explanation.unwrap_or_else(|| explain_alert(alert, own)), own, trust))
         }
         ConnectionError::VersionMismatch => {
             Some("it speaks no version of QUIC that this side does: check the address".to_owned())

@@ -21,7 +21,7 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Reads a copy of the cluster's `ca.pem`.
+    /// Reads a PEM file with the certificates of the cluster's CAs, such as a copy of `ca.pem`.
     ///
     /// # Errors
     /// [`CredentialsError`]
@@ -34,9 +34,9 @@ impl Authority {
     }
 
     /// Reloads the file. If it is now invalid, falls back to its initial contents.
-    pub(super) fn side(&self) -> Arc<Side> {
+    pub(in crate::net) fn side(&self) -> Arc<Side> {
         Self::load(&self.file).map(|now| now.loaded).unwrap_or_else(|error| {
-            tracing::warn!("the CA that is there now is not taken: {error}");
+            tracing::warn!("keeping the previous CA, since the new file is invalid: {error}");
             Arc::clone(&self.loaded)
         })
     }
