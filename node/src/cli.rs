@@ -28,8 +28,10 @@ mod read;
 mod removal;
 mod rights;
 mod role;
+mod serve;
 mod source;
 mod status;
+mod storage;
 mod tags;
 mod terminal;
 mod token;
@@ -85,6 +87,8 @@ struct Cli {
 enum Command {
     /// Start a cluster in this process, or start the one in DIR again.
     Up(up::UpArgs),
+    /// Run one node of a cluster. Start it on each machine, then run `flexlog cluster init` once.
+    Serve(serve::ServeArgs),
     /// Append each line of a file or of standard input to a color, and print the numbers.
     Append(append::AppendArgs),
     /// Print one record, or all from one number on.
@@ -134,7 +138,7 @@ enum Command {
     Run(process::named::RunArgs),
     /// Free a process of its duties, so that stopping it makes no append wait.
     Drain(drain::DrainArgs),
-    /// Run a whole cluster as processes on this machine, for trying things.
+    /// Create a cluster of nodes; run or change one that a topology file describes.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Replicate a cluster's metadata over some of its processes, say how they are, or bring an earlier copy forward.
@@ -245,6 +249,7 @@ fn run(command: Command) -> Result<(), Stop> {
     let result = runtime.block_on(async {
         match command {
             Command::Up(args) => up::run(args).await,
+            Command::Serve(args) => serve::run(args).await,
             Command::Append(args) => append::run(args).await,
             Command::Read(args) => read::run_read(args).await,
             Command::Tail(args) => read::run_tail(args).await,

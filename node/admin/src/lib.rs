@@ -20,6 +20,7 @@ pub mod forget;
 pub mod import;
 pub mod lost;
 pub mod mover;
+pub mod node;
 pub mod operation;
 mod restore_epoch;
 pub mod snapshot;

@@ -115,6 +115,11 @@ impl Access {
         self.is_on.load(Ordering::Acquire)
     }
 
+    /// Whether a node with certificates admits clients that have none.
+    pub(crate) fn admits_anonymous(&self) -> bool {
+        self.is_on() || self.mode == Some(AccessMode::Open)
+    }
+
     pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
     }

@@ -250,6 +250,7 @@ impl Shard {
             stores,
             candidacy: Some(candidacy),
             siblings,
+            node: None,
         })
     }
 }

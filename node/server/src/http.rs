@@ -1,7 +1,7 @@
 //! The HTTP port of a process: its thread, and its connection to the log.
 //!
-//! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller, and no
-//! certificate. Only the client that verifies idempotency keys has a node's rights.
+//! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller. That
+//! replaces the connection's own credential. Only the client that verifies idempotency keys has a node's rights.
 
 mod verifier;
 
@@ -25,6 +25,7 @@ use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::error::StartError;
 use crate::logging;
+use crate::port_dialer::PortDialer;
 use crate::threads::Threads;
 
 /// How long a request waits for a node that is still starting.
@@ -48,6 +49,8 @@ pub enum Entrance {
     InProcess(Local),
     /// The process's own addresses.
     At(Vec<String>),
+    /// The address of this process's node, and the dialer for all servers of its cluster.
+    Node(PortDialer, String),
 }
 
 /// A connector to the cluster in this process, which reports the cluster's external address.
@@ -76,7 +79,11 @@ impl Connect for Local {
 
 impl Gateway {
     fn builder(&self, token: Option<&str>) -> ClientBuilder {
-        self.builder.clone().token(token.unwrap_or_default())
+        let builder = self.builder.clone().token(token.unwrap_or_default());
+        match self.entrance.get() {
+            Some(Entrance::Node(dialer, _)) => builder.dialer(dialer.clone()),
+            _ => builder,
+        }
     }
 }
 
@@ -87,6 +94,7 @@ impl Node for Gateway {
         Ok(match entrance.map_err(|_| Problem::unavailable("the node is starting: /ready says what it waits for"))? {
             Entrance::InProcess(local) => self.builder(token).connect_with(local.clone()).await,
             Entrance::At(addresses) => self.builder(token).connect_any(addresses).await,
+            Entrance::Node(_, address) => self.builder(token).connect(address).await,
         }?)
     }
 
@@ -141,7 +149,8 @@ impl Node for Gateway {
     }
 
     async fn knows_digests(&self) -> bool {
-        matches!(self.entrance.get(), Some(Entrance::InProcess(_))) || self.verifier.knows_digests().await
+        matches!(self.entrance.get(), Some(Entrance::InProcess(_) | Entrance::Node(..)))
+            || self.verifier.knows_digests().await
     }
 }
 

@@ -22,6 +22,8 @@ pub mod access;
 #[doc(hidden)]
 pub mod archive;
 mod auxiliary;
+#[cfg(feature = "raft")]
+mod clustered;
 pub mod embedded;
 pub mod engine;
 #[doc(hidden)]
@@ -35,9 +37,14 @@ pub mod links;
 mod logging;
 mod metadata_host;
 pub mod metrics;
+#[cfg(feature = "raft")]
+#[doc(hidden)]
+pub mod node;
 #[doc(hidden)]
 pub mod options;
 mod pipe;
+#[doc(hidden)]
+pub mod port_dialer;
 #[cfg(feature = "raft")]
 pub mod process;
 mod retention;

@@ -38,6 +38,19 @@ static REPORTS: Mutex<Vec<Weak<Report>>> = Mutex::new(Vec::new());
 /// The number of starting servers that have no report yet.
 static OPENING: AtomicUsize = AtomicUsize::new(0);
 
+/// The problems of this process's node that none of its servers reports.
+static NODE: Mutex<Vec<Finding>> = Mutex::new(Vec::new());
+
+/// Replaces the problems of this process's node.
+pub(crate) fn set_node_findings(findings: Vec<Finding>) {
+    *lock(&NODE) = findings;
+}
+
+/// Whether `/ready` succeeds.
+pub(crate) fn is_ready() -> bool {
+    health::Verdict::of(&View::now(), health::Severity::Unready).ok
+}
+
 /// Exposes a report until it is dropped.
 pub(crate) fn register(report: &Arc<Report>) {
     let mut reports = lock(&REPORTS);
@@ -70,6 +83,7 @@ impl Drop for Opening {
 struct View {
     now: Instant,
     is_opening: bool,
+    node: Vec<Finding>,
     servers: Vec<(Arc<Report>, Arc<Snapshot>)>,
 }
 
@@ -80,7 +94,8 @@ impl View {
         let mut reports: Vec<_> = lock(&REPORTS).iter().filter_map(Weak::upgrade).collect();
         reports.sort_by(|a, b| a.process.cmp(&b.process));
         let servers: Vec<_> = reports.iter().map(|report| (Arc::clone(report), report.snapshot())).collect();
-        Self { now: Instant::now(), is_opening: is_opening || servers.is_empty(), servers }
+        let node = lock(&NODE).clone();
+        Self { now: Instant::now(), is_opening: is_opening || servers.is_empty(), node, servers }
     }
 }
 

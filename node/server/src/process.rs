@@ -16,10 +16,8 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 
 use flexlog_engine::standby::CandidateConfig;
-use flexlog_protocol::api::Role;
 use flexlog_protocol::{ClusterId, ReplicaId, SeqNum};
 use flexlog_storage_pm::device::DeviceKind;
 use flexlog_storage_pm::inspect;
@@ -40,22 +38,18 @@ pub use self::voters::Voters;
 use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
-use crate::error::{StartError, is_transient, not_listening};
-use crate::links::{Dial, Links, Peer};
+use crate::clustered::{links, open_store, read_tree, retry};
+use crate::error::{StartError, not_listening};
+use crate::links::Peer;
 use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, hello, trimmed_by};
+use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, trimmed_by};
 use crate::start;
-use crate::stores::{self, LocalReplicas, Stores};
+use crate::stores::Stores;
 use crate::threads::Threads;
 use crate::transport::{Listener, Transport};
-
-/// Delay before a metadata operation is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Interval between warnings that the metadata is still unreachable.
-const WARN_EVERY: Duration = Duration::from_secs(5);
 
 /// The role of a process in its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -361,12 +355,7 @@ impl<'a> Process<'a> {
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
         self.cluster.get_or_init(|| cluster);
         let access = self.access(&*metadata).await?;
-        // Read the revision first: the watch delivers every change after it.
-        let (revision, tree) = retry(async || {
-            let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
-            Ok((revision, operations::tree(&*metadata).await?))
-        })
-        .await?;
+        let (revision, tree) = read_tree(&*metadata).await?;
         self.follow_voters(&*metadata).await?;
         let (here, candidacy, stores, replica) = match self.role {
             ProcessRole::Sequencer(name) | ProcessRole::Standby { of: name, .. } => {
@@ -374,7 +363,7 @@ impl<'a> Process<'a> {
                 (Peer::Position(candidacy.position), Some(candidacy), Stores::default(), None)
             }
             ProcessRole::Replica(id) => {
-                let stores = self.open_store(*id, &*metadata, cluster, &tree, rollback).await?;
+                let stores = open_store(&self.settings, *id, &*metadata, cluster, &tree, rollback).await?;
                 (Peer::Replica(*id), None, stores, tree.replica(*id).map(|record| (*id, record.shard)))
             }
         };
@@ -385,7 +374,7 @@ impl<'a> Process<'a> {
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let transport = self.transport.clone();
         let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
-        let links = links(&tree, here, transport.clone(), self.key(), cluster);
+        let links = links(&tree, vec![here], transport.clone(), self.key(), cluster);
         let peers = Some(Peers { links, transport, host, revision, replica, standbys });
         Ok(Opened {
             name: self.name.clone(),
@@ -399,6 +388,7 @@ impl<'a> Process<'a> {
             candidacy,
             peers,
             siblings: None,
+            node: None,
         })
     }
 
@@ -507,33 +497,6 @@ impl<'a> Process<'a> {
         let replica_timeout = self.topology.replica_timeout_ms * 1000;
         Ok(Candidacy { position: record.position, candidate, replica_timeout, linger_micros: sequencer.linger_micros })
     }
-
-    async fn open_store(
-        &self,
-        id: ReplicaId,
-        metadata: &dyn Metadata,
-        cluster: ClusterId,
-        tree: &Tree,
-        rollback: &mut Rollback,
-    ) -> Result<Stores, StartError> {
-        let folder = &self.settings.directory;
-        let missing = || StartError::Topology(format!("the metadata has no replica {id}"));
-        let shard = tree.replica(id).and_then(|record| tree.shard(record.shard)).ok_or_else(missing)?;
-        let new = ["area", "lock", "ssd"].map(|name| Some(folder.join(name)).filter(|path| is_missing(path)));
-        let opened = retry(async || {
-            let members = shard.view.members.len();
-            let here = vec![(id, folder.clone())];
-            let local = LocalReplicas { cluster, shard: shard.shard, members, here };
-            let mut stores = stores::open(&self.settings, metadata, &[local]).await?.pop().unwrap_or_default();
-            stores.damaged.pop().map_or(Ok(stores), |damaged| Err(damaged.error))
-        })
-        .await;
-        // A store that the metadata never recorded belongs to no replica, so it is safe to remove.
-        if opened.is_err() && operations::replica(metadata, id).await.is_ok_and(|it| it.store == StoreState::Fresh) {
-            rollback.add(new.into_iter().flatten());
-        }
-        opened
-    }
 }
 
 /// The name and address of a process. The error lists the processes that the topology has.
@@ -574,67 +537,4 @@ pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartEr
     StartError::Topology(format!(
         "{file} {needs}, and this program was built without: build it with the feature {feature}"
     ))
-}
-
-/// Retries `action` from the beginning while the metadata is unreachable or a change is in doubt. Processes start in
-/// any order, and the one that stores the metadata may restart meanwhile.
-async fn retry<T>(mut action: impl AsyncFnMut() -> Result<T, StartError>) -> Result<T, StartError> {
-    let mut warned: Option<Instant> = None;
-    loop {
-        let error = match action().await {
-            Err(StartError::Operation(error)) if is_transient(&error) => error,
-            Err(StartError::Operation(error @ OperationError::BeingCreated)) => error,
-            done => return done,
-        };
-        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
-            warned = Some(Instant::now());
-            logging::warn!(%error, "waiting for the metadata");
-        }
-        tokio::time::sleep(RETRY_AFTER).await;
-    }
-}
-
-/// Creates the links to all other processes of the cluster.
-fn links(tree: &Tree, here: Peer, transport: Transport, key: NodeKey, cluster: ClusterId) -> Links {
-    let address = |record| server::address_of(record).to_owned();
-    let positions = tree.positions.iter().map(|record| (Peer::Position(record.position), address(record)));
-    let replica = |record: &ReplicaRecord| Some((Peer::Replica(record.replica), record.addresses.first()?.clone()));
-    let dial: Dial = Box::new(move |address| {
-        let transport = transport.clone();
-        let key = key.clone();
-        Box::pin(async move { transport.dial(&address, &hello(cluster, Role::Node), &key).await })
-    });
-    Links::new(Uuid::new_v4(), [here], positions.chain(tree.replicas.iter().filter_map(replica)), dial)
-}
-
-#[cfg(test)]
-mod tests {
-    use flexlog_tree_config::{CommitError, ReadError};
-
-    use super::*;
-
-    fn unavailable_error() -> StartError {
-        let unavailable = ReadError::Unavailable { what: "the metadata".to_owned(), why: "away".to_owned() };
-        OperationError::Read(unavailable).into()
-    }
-
-    #[tokio::test]
-    async fn a_start_retries_transient_metadata_errors_only() {
-        let mut tried = 0;
-        let mut action = async || {
-            tried += 1;
-            match tried {
-                1 => Err(unavailable_error()),
-                2 => {
-                    let what = "the metadata".to_owned();
-                    let why = "lost on the way".to_owned();
-                    Err(OperationError::Commit(CommitError::Unknown { what, why }).into())
-                }
-                _ => Ok(tried),
-            }
-        };
-        assert_eq!(retry(&mut action).await.unwrap(), 3);
-        let refused = retry(async || Err::<(), _>(OperationError::Width(0).into())).await;
-        assert!(matches!(refused, Err(StartError::Operation(OperationError::Width(0)))));
-    }
 }

@@ -3,7 +3,7 @@
 //! Everything runs on one thread. Each task passes its input to the engine and runs it immediately ([`Server::run`]),
 //! so no message waits for another task. Each part of a [`Server`] owns its state, in its own module.
 //!
-//! A process with several shards or replicas runs one server for each, on its own thread. To its peers, and in these
+//! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and in these
 //! modules, each such server counts as a process.
 
 mod access;
@@ -14,6 +14,7 @@ mod deletion;
 mod driver;
 mod follow;
 mod forgetting;
+mod hosting;
 mod lost_shards;
 mod monitor;
 mod operations;
@@ -52,10 +53,15 @@ pub(crate) use self::access::is_process_name;
 use self::catalog::Catalog;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
-pub(crate) use self::connections::HANDSHAKE_TIMEOUT;
+pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
 use self::driver::Driver;
 pub(crate) use self::follow::{address_of, revision};
+pub(crate) use self::hosting::NodePart;
+#[cfg(feature = "raft")]
+pub(crate) use self::hosting::{Directory, Gateway};
 use self::monitor::Monitor;
+#[cfg(feature = "raft")]
+pub(crate) use self::operations::{failure, reply};
 use self::peers::Delayed;
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
@@ -107,6 +113,8 @@ pub(crate) struct Opened {
     pub(crate) peers: Option<Peers>,
     /// Only in a single-process cluster with several shards.
     pub(crate) siblings: Option<Siblings>,
+    /// Only in a node of `flexlog serve`.
+    pub(crate) node: Option<NodePart>,
 }
 
 /// One engine with its connections, links, metadata access and background tasks.
@@ -129,6 +137,7 @@ pub(crate) struct Server {
     delayed: Delayed,
     rebalancer: Rebalancer,
     siblings: Option<Siblings>,
+    node: Option<NodePart>,
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
 }
@@ -136,7 +145,7 @@ pub(crate) struct Server {
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
     pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, peers, siblings } =
+        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, peers, siblings, node } =
             opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
@@ -170,6 +179,7 @@ impl Server {
             delayed: Delayed::default(),
             rebalancer: Rebalancer::default(),
             siblings,
+            node,
             stopping: watch::Sender::new(false),
         });
         deleted.iter().for_each(|tombstone| _ = server.note_deleted(tombstone));
@@ -178,6 +188,7 @@ impl Server {
         server.start_access();
         server.start_peers();
         server.start_siblings();
+        server.start_hosting();
         server.start_retention(options.sample_every);
         if let Some(listener) = listener {
             spawn_local(Rc::clone(&server).listen(listener));

@@ -69,7 +69,7 @@ pub(crate) fn replica_folder(parent: &Path, replica: ReplicaId) -> PathBuf {
 }
 
 /// Whether the error means that this one store is damaged, as opposed to a wrong option or swapped folders.
-fn is_damage(error: &StartError) -> bool {
+pub(crate) fn is_damage(error: &StartError) -> bool {
     use OpenError::{Corrupt, Io, NotAStore, Short, Ssd, Store};
     match error {
         // The store is intact, but needs a newer program or another option.

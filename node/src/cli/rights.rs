@@ -46,11 +46,20 @@ enum EncryptedTransport {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Mode {
+pub(super) enum Mode {
     /// Turn rights on. The first token is made with the node key in the folder.
     Rights,
     /// While rights are off, everybody who reaches the address may do everything.
     Open,
+}
+
+impl From<Mode> for AccessMode {
+    fn from(mode: Mode) -> Self {
+        match mode {
+            Mode::Rights => Self::Rights,
+            Mode::Open => Self::Open,
+        }
+    }
 }
 
 impl SecurityArgs {
@@ -62,8 +71,7 @@ impl SecurityArgs {
     }
 
     pub(super) fn security(&self, http: Option<HttpEndpoint>) -> Result<Security, Stop> {
-        let mode =
-            self.access.map(|mode| if matches!(mode, Mode::Rights) { AccessMode::Rights } else { AccessMode::Open });
+        let mode = self.access.map(AccessMode::from);
         let security = Security { mode, http, ..Security::default() };
         #[cfg(feature = "quic")]
         if let Some(folder) = &self.certs {

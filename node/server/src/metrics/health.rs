@@ -20,6 +20,10 @@ const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
 /// The findings that no other part of the process logs or reports to `flexlog status`.
 const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
 
+/// The findings that do not make a node unready, because their cause may be at another node or outlast a restart. If
+/// they did, one failure could stall a rolling update, or take all nodes out of a load balancer.
+const TOLERATED_BY_NODES: [&str; 4] = ["no_leader", "stalled", "peer_away", "full"];
+
 /// The reasons that a [`Finding`] may have.
 pub(super) const REASONS: [&str; 17] = [
     "stuck",
@@ -63,6 +67,12 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
+    /// A problem of a whole node that makes it unready.
+    pub(crate) fn unready(reason: &'static str, detail: impl Into<String>) -> Self {
+        debug_assert!(REASONS.contains(&reason), "{reason} is not listed");
+        Self { reason, severity: Severity::Unready, detail: detail.into() }
+    }
+
     /// Whether only the health checks report this problem.
     pub(crate) fn is_advisory(&self) -> bool {
         ADVISORIES.contains(&self.reason)
@@ -82,6 +92,8 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
         found.add(Severity::Unhealthy, "stuck", detail);
     }
     match snapshot.phase {
+        // A position above the leaves serves only once all of them have answered, on whichever nodes they are.
+        Phase::Starting if snapshot.is_hosted && snapshot.shards.is_empty() => {}
         Phase::Starting => found.add(Severity::Unready, "starting", "it has not served yet"),
         Phase::Running => {}
         Phase::Stopping => found.add(Severity::Unready, "stopping", "it is shutting down"),
@@ -100,6 +112,10 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     }
     if snapshot.has_certificate_warning {
         found.add(Severity::Warning, "certificate", "a certificate has to be renewed: see `flexlog status`");
+    }
+    if snapshot.is_hosted {
+        let tolerated = found.0.iter_mut().filter(|finding| TOLERATED_BY_NODES.contains(&finding.reason));
+        tolerated.for_each(|finding| finding.severity = Severity::Warning);
     }
     found.0
 }
@@ -165,7 +181,7 @@ impl Findings {
                     format!("shard {id} continues with {members} of its {all} replicas: start or replace the others");
                 self.add(Severity::Warning, "degraded", detail);
             }
-        } else if snapshot.position.is_none() {
+        } else if snapshot.position.is_none() || snapshot.is_hosted {
             let is_led = shard.members.iter().all(|member| member.is_led || !shard.view.contains(&member.replica));
             if !is_led || snapshot.broken_link(shard.leaf).is_some() {
                 self.add(
@@ -182,7 +198,8 @@ impl Findings {
         let state = shard.members.iter().find(|member| member.replica == id).copied().unwrap_or_default();
         let is_in_view = shard.view.contains(&id);
         // A process with all replicas of a shard can serve without those that are outside the view.
-        let severity = if is_in_view || snapshot.position.is_none() { Severity::Unready } else { Severity::Warning };
+        let has_all = snapshot.position.is_some() && !snapshot.is_hosted;
+        let severity = if is_in_view || !has_all { Severity::Unready } else { Severity::Warning };
         if !status.is_ok() {
             let detail = format!("the storage of replica {id} has failed: `flexlog status` says why");
             self.add(severity, "storage_failed", detail);
@@ -234,7 +251,8 @@ impl Verdict {
     /// Checks the process. It is ok if no finding reaches the severity `limit`.
     pub(super) fn of(view: &View, limit: Severity) -> Self {
         let mut problems = Vec::new();
-        if view.is_opening {
+        problems.extend(view.node.iter().map(|finding| Problem { process: None, finding: finding.clone() }));
+        if view.is_opening && view.node.is_empty() {
             let detail = "it is recovering its stores or waiting for the metadata".to_owned();
             let finding = Finding { reason: "starting", severity: Severity::Unready, detail };
             problems.push(Problem { process: None, finding });

@@ -138,6 +138,8 @@ impl Stopwatch for FenceTimer {
 pub(crate) struct Snapshot {
     pub(crate) taken: Instant,
     pub(crate) phase: Phase,
+    /// The server runs in a node, behind its gateway.
+    pub(crate) is_hosted: bool,
     pub(crate) connections: u64,
     /// `None` for a replica's process.
     pub(crate) position: Option<PositionState>,
@@ -157,6 +159,7 @@ impl Snapshot {
         Self {
             taken: Instant::now(),
             phase: Phase::Starting,
+            is_hosted: false,
             connections: 0,
             position: None,
             shards: Vec::new(),

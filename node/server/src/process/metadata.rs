@@ -2,29 +2,28 @@
 
 use std::convert::Infallible;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::{ConnectError, Shown};
 use flexlog_tree_config::operations;
-use flexlog_tree_config::raft::{Connect, FoundError, Host, Locator};
+use flexlog_tree_config::raft::{FoundError, Host, Locator};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::served::{self, AskingConnection, Dial};
 use flexlog_tree_config::topology::{MetadataPlace, host_of};
 use flexlog_tree_config::{Metadata, Monotonic};
 use tokio::task::spawn_local;
 
-use super::{Process, retry};
+use super::Process;
 use crate::access::exposure::is_loopback;
-use crate::access::secret::NodeKey;
+use crate::clustered::{Connector, EarlyVoter, RETRY_AFTER, retry};
 use crate::error::StartError;
 use crate::logging;
 use crate::rollback::is_missing;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
-use crate::transport::{Incoming, Listener, Transport};
+use crate::transport::{Incoming, Listener};
 
 /// A start that takes less time lets early clients wait, instead of turning them away.
 const IDENTIFY_AFTER: Duration = Duration::from_secs(1);
@@ -94,7 +93,7 @@ impl Process<'_> {
         loop {
             match self.host.get() {
                 Some(host) => return host.refused().await,
-                None => tokio::time::sleep(super::RETRY_AFTER).await,
+                None => tokio::time::sleep(RETRY_AFTER).await,
             }
         }
     }
@@ -160,14 +159,13 @@ impl Process<'_> {
             match listener.accept().await {
                 Ok(incoming) => _ = spawn_local(Rc::clone(&acceptor).serve(incoming)),
                 // If the error persists, the server logs it once it has started.
-                Err(_) => tokio::time::sleep(super::RETRY_AFTER).await,
+                Err(_) => tokio::time::sleep(RETRY_AFTER).await,
             }
         }
     }
 }
 
-/// Accepts metadata connections for a voter whose process has not read the metadata yet. It uses the policy in the
-/// voter's own copy.
+/// Accepts metadata connections for a voter whose process has not read the metadata yet.
 struct StartupAcceptor {
     host: Arc<Host>,
     own: Connector,
@@ -177,30 +175,16 @@ struct StartupAcceptor {
 impl StartupAcceptor {
     async fn serve(self: Rc<Self>, incoming: Incoming) {
         let Connector { transport, key, .. } = &self.own;
-        // Without a copy, only the node key shows that the cluster may have rights.
-        let has_rights = self.host.has_rights().unwrap_or_else(|| !key.read().is_empty());
-        let needs_proof = transport.has_certificates() || has_rights;
-        let refusal = |theirs: &Hello, shown: Shown<'_>| match (theirs.role, shown.certificate, shown.node_key) {
+        let voter = EarlyVoter::new(&self.host, key, transport.has_certificates());
+        let is_process = |name: &str| is_process_name(name, self.sequencers.iter().map(String::as_str));
+        let refusal = |theirs: &Hello, shown: Shown<'_>| match theirs.role {
             // An empty reason looks as if nothing listened yet, so the peer retries.
-            (Role::Client | Role::Node, ..) => Some(String::new()),
-            _ if !needs_proof => None,
-            (_, Some(name), Some(_)) if is_process_name(name, self.sequencers.iter().map(String::as_str)) => None,
-            (_, Some(_), _) => Some("its certificate is not that of one of the cluster's processes".to_owned()),
-            (_, None, Some(shown)) if key.is(shown) => None,
-            (_, None, _) => {
-                Some("it lacks this node's key: copy node.key from the data folder here to its own".to_owned())
-            }
+            Role::Client | Role::Node => Some(String::new()),
+            Role::Metadata => voter.refusal(shown, shown.certificate.is_some_and(is_process)),
         };
         let own = hello(self.own.cluster(), Role::Node);
-        let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, false, refusal).await else { return };
-        let rights_are_on = async {
-            while self.host.has_rights() != Some(true) {
-                tokio::time::sleep(super::RETRY_AFTER).await;
-            }
-        };
-        tokio::select! {
-            _ = self.host.serve(accepted.into_connection()) => {}
-            () = rights_are_on, if !needs_proof => {}
+        if let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, false, refusal).await {
+            voter.serve(accepted).await;
         }
     }
 }
@@ -218,49 +202,6 @@ async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config:
         Err(error) => Err(StartError::Topology(error.to_string())),
     })
     .await
-}
-
-/// Opens metadata connections to other processes.
-struct Connector {
-    transport: Transport,
-    key: NodeKey,
-    /// This process's cluster, once it is known.
-    known: Arc<OnceLock<ClusterId>>,
-}
-
-impl Connector {
-    /// The cluster's id; while it is unknown, zero, which matches any cluster.
-    fn cluster(&self) -> ClusterId {
-        self.known.get().copied().unwrap_or_default()
-    }
-
-    async fn connect_as(&self, cluster: ClusterId, address: &str) -> Result<AskingConnection, ConnectError> {
-        self.transport.dial(address, &hello(cluster, Role::Metadata), &self.key).await
-    }
-
-    /// Connects without naming a cluster, if `error` arose because the process at `address` is of another one.
-    async fn other_cluster(&self, address: &str, error: &ConnectError) -> Option<AskingConnection> {
-        let known = self.known.get().filter(|_| matches!(error, ConnectError::Refused { .. }))?;
-        let any = ClusterId::default();
-        self.connect_as(any, address).await.ok().filter(|other| ![*known, any].contains(&other.hello.cluster))
-    }
-}
-
-#[async_trait]
-impl Connect for Connector {
-    async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
-        let known = self.cluster();
-        let error = match self.connect_as(known, address).await {
-            Ok(connection) => return Ok(connection),
-            Err(error) => error,
-        };
-        let found = self.other_cluster(address, &error).await.ok_or(error)?.hello.cluster;
-        let reason = format!(
-            "it is of another cluster ({found}) than this process ({known}). Keep the data of both, and check their \
-             addresses and data folders"
-        );
-        Err(ConnectError::Refused { address: address.to_owned(), reason })
-    }
 }
 
 /// Dials the root's process, for metadata that is not replicated.

@@ -174,7 +174,8 @@ pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item 
 impl Server {
     pub(super) fn start_access(self: &Rc<Self>) {
         spawn_local(Rc::clone(self).review_connections());
-        if self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
+        // The servers of a process share their access state, and one of them maintains it.
+        if !self.is_hosted() && self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
             spawn_local(Arc::clone(&self.access).follow(Arc::clone(&self.metadata)));
             spawn_local(write_audit(Arc::clone(&self.access)));
             *lock(&self.access.as_node) = Some(self.node_connector());
@@ -186,6 +187,8 @@ impl Server {
         let tree = self.catalog.tree();
         let positions = tree.positions.iter().map(|record| record.name.as_str());
         match (shown.certificate, shown.node_key) {
+            (Some(_), Some(_)) if self.node.is_some() && shown.has_node_certificate => Credential::Node,
+            (Some(name), _) if self.node.is_some() => Credential::Certificate(name.to_owned()),
             (Some(name), key) if !self.is_single_process() && is_process_name(name, positions) => {
                 // Without a key field, even an empty one, the peer is an older release or a gateway that acts for
                 // others.
@@ -206,6 +209,9 @@ impl Server {
     pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
         let why = match shown.node_key {
             None => "it did not authenticate as a node: update its program".to_owned(),
+            Some(_) if self.is_keyed() && self.node.is_some() => {
+                format!("it lacks the secret of '{}': give all nodes the same --secret-file", self.name)
+            }
             Some(_) if self.is_keyed() => {
                 format!("it lacks this node's key: copy node.key from the data folder of '{}' to its own", self.name)
             }
@@ -218,7 +224,8 @@ impl Server {
             outcome: Outcome::Unauthenticated,
         };
         self.access.audit.count(audit_key, 1, Cost { records: 0, bytes: 0 }, None);
-        AccessRefusal::Unauthenticated.text(format!("this cluster checks rights, and {why}"))
+        let rule = if self.access.is_on() { "checks rights" } else { "admits only its own nodes" };
+        AccessRefusal::Unauthenticated.text(format!("this cluster {rule}, and {why}"))
     }
 
     /// Completes when rights are on.

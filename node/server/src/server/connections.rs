@@ -11,7 +11,7 @@ use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
 use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::limits::MAX_CONNECTIONS;
-use flexlog_protocol::net::{self, NodeConnection, Shown, in_process};
+use flexlog_protocol::net::{self, Accepted, NodeConnection, Shown, in_process};
 use flexlog_replica::ConnId;
 use rustc_hash::FxHashMap;
 use tokio::task::spawn_local;
@@ -83,6 +83,21 @@ impl Connections {
     }
 }
 
+/// Waits for a connection, and logs failures to accept one. Cancel safe.
+pub(crate) async fn next_connection(listener: &Listener) -> Incoming {
+    loop {
+        match listener.accept().await {
+            Ok(incoming) => return incoming,
+            Err(error) => {
+                // Usually a lack of file descriptors, which may pass as other connections close.
+                let advice = files::advice(&error).unwrap_or_default();
+                logging::warn!(%error, advice, "cannot accept a connection");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
 impl Server {
     /// Accepts clients and peers until the server stops.
     pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
@@ -91,16 +106,8 @@ impl Server {
         if self.is_single_process() && self.serves().await.is_err() {
             return;
         }
-        while let Some(accepted) = self.until_stopped(listener.accept()).await {
-            match accepted {
-                Ok(incoming) => _ = spawn_local(Rc::clone(&self).handshake(incoming)),
-                Err(error) => {
-                    // Usually a lack of file descriptors, which may pass as other connections close.
-                    let advice = files::advice(&error).unwrap_or_default();
-                    logging::warn!(%error, advice, "cannot accept a connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-            }
+        while let Some(incoming) = self.until_stopped(next_connection(&listener)).await {
+            spawn_local(Rc::clone(&self).handshake(incoming));
         }
     }
 
@@ -111,10 +118,20 @@ impl Server {
         }
     }
 
-    async fn handshake(self: Rc<Self>, incoming: Incoming) {
+    /// Authenticates a peer, and serves it here or on the thread of the server that it names.
+    pub(crate) async fn handshake(self: Rc<Self>, incoming: Incoming) {
         let policy = self.access.policy();
         let credential = Cell::default();
+        let is_absent = Cell::new(false);
+        let needs_proof = || self.access.is_on() || self.gateway().is_some_and(|gateway| gateway.needs_proof);
         let refusal = |theirs: &Hello, shown: Shown<'_>| {
+            if let Some(name) = shown.server.filter(|name| !name.is_empty())
+                && !self.node.as_ref().is_some_and(|node| node.directory.is_running(name))
+            {
+                // An empty reason looks as if nothing listened, so the peer retries.
+                is_absent.set(true);
+                return Some(String::new());
+            }
             let proven = self.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
@@ -126,17 +143,29 @@ impl Server {
                 Role::Metadata if self.host().is_none() => {
                     Some("the metadata is not kept here: is the address that of the root?".to_owned())
                 }
-                Role::Node | Role::Metadata => (self.access.is_on() && !is_node).then(|| self.unproven(shown)),
+                Role::Node | Role::Metadata => (needs_proof() && !is_node).then(|| self.unproven(shown)),
             }
         };
-        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, policy.is_on, refusal).await {
+        let admits_anonymous = if self.is_gateway() { self.access.admits_anonymous() } else { policy.is_on };
+        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, admits_anonymous, refusal).await {
             Ok(accepted) => accepted,
+            Err(_) if is_absent.get() => return,
+            // A health probe, or a client that tries several transports at once.
+            Err(net::ConnectError::Broken(net::NetError::Closed { .. })) => return,
             Err(error) if self.connections.refusals.admits(&error.to_string()) => {
                 return logging::warn!(%error, "a connection was refused; the same is not logged again for a minute");
             }
             Err(_) => return,
         };
         let origin = Origin::new(&policy, credential.take(), accepted.peer());
+        match (&self.node, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
+            (Some(node), Some(name)) => node.directory.hand_over(&name, accepted, origin).await,
+            _ => self.admit(accepted, origin).await,
+        }
+    }
+
+    /// Serves an authenticated peer in the role of its handshake.
+    pub(super) async fn admit(self: Rc<Self>, accepted: Accepted, origin: Origin) {
         let is_unproven = origin.credential != Credential::Node;
         match (accepted.hello().role, &self.peers, self.host()) {
             // Rights were turned on during the handshake.
@@ -155,7 +184,9 @@ impl Server {
                     logging::info!(peer, %error, "a metadata connection closed");
                 }
             }
-            _ => self.route_client(accepted, origin).await,
+            (Role::Client, ..) => self.route_client(accepted, origin).await,
+            // A hosted server has no copy of the metadata.
+            (Role::Node | Role::Metadata, ..) => {}
         }
     }
 

@@ -145,7 +145,12 @@ impl Follower<'_> {
             Value::Position(record) => match &server.holder {
                 _ if record.stage() == Stage::Removed => self.position_removed(record.position),
                 Some(holder) if holder.position() == record.position => {
-                    server.drive_standby(Input::Told(record.holder))
+                    let address = address_of(&record).to_owned();
+                    server.drive_standby(Input::Told(record.holder));
+                    // This server's replica follows whichever candidate holds the position.
+                    if self.peers.replica.is_some() {
+                        links.locate(Peer::Position(record.position), address);
+                    }
                 }
                 // The threads of one process never change their addresses.
                 _ if server.is_single_process() => {}
@@ -174,7 +179,9 @@ impl Follower<'_> {
 
     fn position_removed(&self, position: Position) {
         if self.server.holder.as_ref().is_some_and(|holder| holder.position() == position) {
-            logging::warn!("the sequencer of this process was removed from the cluster: stop it");
+            if self.server.node.is_none() {
+                logging::warn!("the sequencer of this process was removed from the cluster: stop it");
+            }
         } else {
             self.peers.links.forget(Peer::Position(position));
         }
@@ -183,7 +190,8 @@ impl Follower<'_> {
     /// Handles the replacement or removal of a replica.
     fn remove(&self, replica: ReplicaId) {
         if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
-            if self.peers.replica.is_some_and(|(own, _)| own == replica) {
+            // A node stops its servers itself.
+            if self.server.node.is_none() && self.peers.replica.is_some_and(|(own, _)| own == replica) {
                 logging::warn!("the replica of this process was replaced, or removed from the cluster: stop it");
             }
             self.server.replicas_changed(record.shard);

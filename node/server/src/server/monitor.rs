@@ -241,6 +241,7 @@ impl Server {
                 State::Ready => Phase::Running,
                 State::Starting | State::Failed(_) => Phase::Starting,
             },
+            is_hosted: self.is_hosted(),
             connections: self.connections.count() as u64,
             position: self.position_state(&engine, &tree),
             shards: engine.shards().into_iter().filter_map(shard).collect(),

@@ -29,11 +29,11 @@ const WAIT: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maps transient errors to `NotReady`, which clients retry. Every operation is idempotent.
-pub(super) fn failure(error: OperationError) -> Failure {
+pub(crate) fn failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { metadata_failure(error) }
 }
 
-fn reply(value: impl Serialize) -> Result<Bytes, Failure> {
+pub(crate) fn reply(value: impl Serialize) -> Result<Bytes, Failure> {
     serde_json::to_vec(&value).map(Bytes::from).map_err(|error| Failure::Metadata(error.to_string()))
 }
 
@@ -72,6 +72,9 @@ impl Server {
             }
             Ok(ShardOperation::Drained) => return reply(self.drained()),
             _ => {}
+        }
+        if let Ok(operation) = serde_json::from_slice(json) {
+            return self.operate_node(operation).await;
         }
         let metadata = &*self.metadata;
         match serde_json::from_slice(json) {

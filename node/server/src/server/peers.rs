@@ -86,7 +86,9 @@ impl Server {
 
     pub(super) fn start_peers(self: &Rc<Self>) {
         let Some(peers) = &self.peers else { return };
-        spawn_local(peers.transport.clone().watch_certificates());
+        if self.node.is_none() {
+            spawn_local(peers.transport.clone().watch_certificates());
+        }
         let weak = Rc::downgrade(self);
         peers.links.on_arrival(move || weak.upgrade().iter().for_each(Self::take_link_events));
         spawn_local(Rc::clone(self).watch_links());

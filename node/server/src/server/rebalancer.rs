@@ -56,7 +56,7 @@ impl Server {
     }
 
     /// The builder and connector for a client with a node's rights.
-    pub(super) fn node_connector(self: &Rc<Self>) -> (ClientBuilder, in_process::Connector) {
+    pub(crate) fn node_connector(self: &Rc<Self>) -> (ClientBuilder, in_process::Connector) {
         let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
         spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
         let mut builder = Client::builder();

@@ -61,7 +61,8 @@ impl Server {
     pub(super) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
         let Some(holder) = &self.holder else { return };
         if let Some(peers) = self.peers.as_ref().filter(|_| holder.is_held()) {
-            replicas.iter().for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
+            let remote = replicas.iter().filter(|replica| peers.replica.is_none_or(|(own, _)| own != **replica));
+            remote.for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
         }
         replicas.retain(|replica| !holder.drained.borrow().contains(replica));
         self.engine.borrow_mut().set_replicas(shard, replicas);

@@ -31,7 +31,7 @@ use crate::stores::Stores;
 use crate::transport::Transport;
 
 /// The capacity of a thread's queue; further senders wait.
-const BACKLOG: usize = 64;
+pub(super) const BACKLOG: usize = 64;
 /// How long to wait for a connection's first request before it stays on the accepting thread. A client binds at once or
 /// not at all.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,8 +39,8 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An item that one thread hands to another.
-enum Handoff {
-    /// A client's socket.
+pub(super) enum Handoff {
+    /// A socket whose peer is authenticated.
     Socket(Box<Accepted>, Origin),
     /// An in-process client or a relay, with the requests already received from it.
     Client(NodeConnection, Vec<Request>, Origin),
@@ -181,7 +181,7 @@ impl Server {
         }
     }
 
-    async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
+    pub(super) async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
         while let Some(Some(handoff)) = self.until_stopped(handoffs.recv()).await {
             spawn_local(Rc::clone(&self).accept_handoff(handoff));
         }
@@ -190,8 +190,8 @@ impl Server {
     async fn accept_handoff(self: Rc<Self>, handoff: Handoff) {
         match handoff {
             Handoff::Socket(accepted, origin) => match accepted.register_here() {
-                Ok(accepted) => self.serve(accepted.into_connection(), Vec::new(), origin).await,
-                Err(error) => logging::warn!(%error, "cannot move a connection to its shard's thread"),
+                Ok(accepted) => self.admit(accepted, origin).await,
+                Err(error) => logging::warn!(%error, "cannot move a connection to its server's thread"),
             },
             Handoff::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
             Handoff::Link(connection) => {

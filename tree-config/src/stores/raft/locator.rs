@@ -57,14 +57,24 @@ fn peer_cluster(connection: &AskingConnection) -> Option<ClusterId> {
 pub struct Locator {
     connect: Arc<dyn Connect>,
     detect: Duration,
-    configured: Vec<Voter>,
+    configured: Mutex<Vec<Voter>>,
     learned: Mutex<Vec<Voter>>,
 }
 
 impl Locator {
     /// `configured`: the voters of the cluster's file. A silent leader is replaced after about twice `detect`.
     pub fn new(connect: impl Connect, configured: Vec<Voter>, detect: Duration) -> Self {
+        let configured = Mutex::new(configured);
         Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned: Mutex::default() }
+    }
+
+    /// Replaces the voters that were passed to [`Locator::new`]. Their addresses are tried before the metadata's.
+    pub fn configure(&self, voters: Vec<Voter>) {
+        *lock(&self.configured) = voters;
+    }
+
+    fn configured(&self) -> Vec<Voter> {
+        lock(&self.configured).clone()
     }
 
     /// Records the voters that the metadata names. Ignores an empty list.
@@ -78,7 +88,7 @@ impl Locator {
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
         let learned = lock(&self.learned);
-        if learned.is_empty() { self.configured.clone() } else { learned.clone() }
+        if learned.is_empty() { self.configured() } else { learned.clone() }
     }
 
     pub(super) fn detect(&self) -> Duration {
@@ -108,7 +118,8 @@ impl Locator {
 
     /// The file's address comes first: the metadata has a new one only after a leader was elected.
     pub(super) async fn connect(&self, voter: &Voter) -> Result<AskingConnection, String> {
-        if let Some(moved) = self.configured.iter().find(|it| it.name == voter.name && it.address != voter.address)
+        let configured = self.configured();
+        if let Some(moved) = configured.iter().find(|it| it.name == voter.name && it.address != voter.address)
             && let Ok(Ok(connection)) = timeout(self.detect, self.connect_to(&moved.address)).await
         {
             return Ok(connection);
@@ -171,7 +182,7 @@ impl Locator {
 impl Dial for Arc<Locator> {
     /// Asks all voters at once. Each answers as soon as it leads, so this waits no longer than the election takes.
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
-        let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured.iter().cloned()).collect();
+        let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured()).collect();
         let lead = async |voter: &Voter| {
             let asked = self.ask::<()>(self.connect_to(&voter.address), Call::Lead).await;
             asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))

@@ -1,0 +1,366 @@
+//! A node: one `flexlog serve` process, which runs a metadata voter, a gateway, and the servers that the metadata
+//! assigns to it. `docs/internals/nodes.md` describes its life.
+//!
+//! It relies on the metadata to say what it runs, and on its folder to say who it is. It promises to create a cluster
+//! only when asked to, to serve no store or vote that has lost its past, and to delete no copy that may be needed.
+//!
+//! ```text
+//! waiting ──`cluster init`, or a peer has a cluster──▶ joining ──registered──▶ running ──▶ stopping
+//! ```
+//!
+//! Everything here runs on the main thread. Only the hosted servers have threads of their own.
+
+mod controller;
+mod discovery;
+mod folder;
+mod founding;
+mod gateway;
+mod hosted;
+mod lobby;
+mod operations;
+mod options;
+mod readiness;
+mod shutdown;
+mod supervisor;
+mod voter;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use flexlog_admin::Cluster;
+use flexlog_admin::node::NodeOperation;
+use flexlog_client::{Client, ClientBuilder, ConnectError};
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::net::in_process;
+use flexlog_tree_config::nodes::{self, Node, NodeState};
+use flexlog_tree_config::operations::Tree;
+use flexlog_tree_config::raft::{Host, Locator};
+use flexlog_tree_config::{Metadata, Monotonic, served};
+use futures::future::LocalBoxFuture;
+use tokio::sync::{Mutex, watch};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use self::folder::Folder;
+pub use self::options::Options;
+use self::supervisor::Supervisor;
+use self::voter::LocalVoter;
+use crate::access::secret::NodeKey;
+use crate::clustered::Connector;
+use crate::error::StartError;
+use crate::logging;
+use crate::port_dialer::PortDialer;
+use crate::server::Server;
+use crate::transport::{Listener, NodeDialer};
+
+/// Timeout for asking another node for its state.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A step of a node's start, for its command to announce.
+pub enum Event {
+    /// The node has its address and its folder.
+    Listening {
+        /// The node's name.
+        name: String,
+        /// The address that it advertises.
+        address: String,
+        /// Its folder.
+        folder: PathBuf,
+    },
+    /// The node has no cluster. The text says what it waits for.
+    Waiting(String),
+    /// The gateway accepts clients. The HTTP port's clients connect with this dialer to this address.
+    Serving(PortDialer, String),
+    /// `/ready` succeeds for the first time.
+    Ready(SocketAddr),
+}
+
+/// The caller's part in stopping a node. Each future is first polled when the one before it is no longer needed.
+pub struct Stop<'a> {
+    /// Completes when the node must drain and stop.
+    pub requested: LocalBoxFuture<'a, ()>,
+    /// Completes when the node must cut its drain short.
+    pub hurried: LocalBoxFuture<'a, ()>,
+    /// Ends the clients in this process, which need the servers.
+    pub close_clients: LocalBoxFuture<'a, ()>,
+}
+
+/// Runs a node until it is stopped.
+///
+/// # Errors
+/// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
+pub fn run<'a>(
+    options: Options,
+    on_event: impl Fn(Event) + 'static,
+    mut stop: Stop<'a>,
+) -> LocalBoxFuture<'a, Result<(), StartError>> {
+    let on_event: Rc<dyn Fn(Event)> = Rc::new(on_event);
+    Box::pin(async move {
+        options.check()?;
+        // Bind first, so that a second process with the same options is refused before it chooses a folder.
+        let listener = Rc::new(options.transport.listen(&options.listen).await?);
+        let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
+        let address = options.advertised(bound);
+        let folder = Rc::new(Folder::open(&options, &address)?);
+        let name = folder.identity().name;
+        on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
+        loop {
+            let node = LocalNode::open(&options, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
+            let ended = LocalSet::new().run_until(node.live(Rc::clone(&listener), &mut stop)).await;
+            node.voter.host().stop().await;
+            if ended? == Ended::Stopped {
+                return Ok(());
+            }
+        }
+    })
+}
+
+/// Why a [`LocalNode`] ended without an error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Ended {
+    Stopped,
+    /// Its folder has a new name now, under which it must start again.
+    Renamed,
+}
+
+/// The state that the parts of a node share.
+pub(crate) struct LocalNode {
+    name: String,
+    /// The address that it advertises.
+    address: String,
+    /// The address that it listens on.
+    bound: SocketAddr,
+    /// A random id of this process.
+    process: Uuid,
+    options: Options,
+    folder: Rc<Folder>,
+    connector: Connector,
+    voter: Arc<LocalVoter>,
+    /// The metadata, through the voters' leader.
+    metadata: Arc<dyn Metadata>,
+    /// Held while the node gets its cluster, so that it never creates one and joins another.
+    founding: Mutex<()>,
+    phase: watch::Sender<Phase>,
+    /// What a node without a gateway waits for.
+    awaited: RefCell<String>,
+    /// The gateway, and a connector to it with a node's rights.
+    gateway: OnceCell<(Rc<Server>, in_process::Connector)>,
+    supervisor: Supervisor,
+    is_stopping: Cell<bool>,
+    on_event: Rc<dyn Fn(Event)>,
+}
+
+/// The progress of a node's start. It only advances.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Phase {
+    /// It has no cluster.
+    Waiting,
+    /// It knows its cluster, and waits for the metadata.
+    Joining,
+    /// Its gateway runs.
+    Running,
+}
+
+/// A client of the metadata. Its tasks run on the thread that uses it, so each thread needs its own.
+fn metadata_client(locator: &Arc<Locator>) -> Arc<dyn Metadata> {
+    let remote = Arc::new(served::Remote::new(Arc::clone(locator), served::PATIENCE));
+    let advice = "start the voters that have the newest metadata, or restart this node".to_owned();
+    Arc::new(Monotonic::new(remote, advice))
+}
+
+impl LocalNode {
+    async fn open(
+        options: &Options,
+        address: &str,
+        bound: SocketAddr,
+        folder: Rc<Folder>,
+        on_event: Rc<dyn Fn(Event)>,
+    ) -> Result<Rc<Self>, StartError> {
+        let identity = folder.identity();
+        let key = match &options.secret_file {
+            Some(file) => NodeKey::from_secret_file(file).map_err(StartError::Access)?,
+            // Nodes that share a folder also share the key.
+            None => NodeKey::in_folder(&options.storage.directory),
+        };
+        let transport = options.transport.clone().with_local_route(address, bound);
+        let connector = Connector { transport, key, known: Arc::new(OnceLock::new()) };
+        let locator = Arc::new(Locator::new(connector.clone(), Vec::new(), options.detect));
+        let (voter, cluster) = LocalVoter::open(&folder, Arc::clone(&locator)).await?;
+        let node = Rc::new(Self {
+            name: identity.name,
+            address: address.to_owned(),
+            bound,
+            process: Uuid::new_v4(),
+            options: options.clone(),
+            folder,
+            connector,
+            voter: Arc::new(voter),
+            metadata: metadata_client(&locator),
+            founding: Mutex::new(()),
+            phase: watch::Sender::new(Phase::Waiting),
+            awaited: RefCell::new(discovery::awaiting_init(address)),
+            gateway: OnceCell::new(),
+            supervisor: Supervisor::default(),
+            is_stopping: Cell::new(false),
+            on_event,
+        });
+        if let Some(cluster) = cluster {
+            node.set_cluster(cluster);
+        }
+        Ok(node)
+    }
+
+    /// Runs all parts of the node. Must run inside a `LocalSet`, whose end also ends the node's tasks.
+    async fn live(self: &Rc<Self>, listener: Rc<Listener>, stop: &mut Stop<'_>) -> Result<Ended, StartError> {
+        spawn_local(lobby::accept(Rc::clone(self), listener));
+        spawn_local(readiness::report(Rc::clone(self)));
+        spawn_local(self.connector.transport.clone().watch_certificates());
+        let start = async {
+            self.voter.serve_export().await?;
+            spawn_local(discovery::run(Rc::clone(self)));
+            self.reached(Phase::Joining).await;
+            if let Some(ended) = gateway::join(self).await? {
+                return Ok(ended);
+            }
+            spawn_local(supervisor::run(Rc::clone(self)));
+            spawn_local(controller::run(Rc::clone(self)));
+            std::future::pending().await
+        };
+        let ended = tokio::select! {
+            ended = start => ended,
+            error = self.voter.heal() => Err(error),
+            () = &mut stop.requested => Ok(Ended::Stopped),
+        };
+        if matches!(ended, Ok(Ended::Renamed)) {
+            return ended;
+        }
+        self.is_stopping.set(true);
+        readiness::publish(self);
+        if ended.is_ok() && self.gateway().is_some() {
+            tokio::select! {
+                drained = timeout(self.options.drain_timeout, shutdown::drain(self)) => if drained.is_err() {
+                    logging::warn!("the node stops before its drain is complete; --drain-timeout allows more time");
+                },
+                () = &mut stop.hurried => {}
+            }
+        }
+        (&mut stop.close_clients).await;
+        let stop_gateway = async {
+            if let Some(gateway) = self.gateway() {
+                gateway.stop().await;
+            }
+        };
+        tokio::join!(self.supervisor.stop_all(), stop_gateway);
+        ended
+    }
+
+    /// Waits until the start has reached a phase.
+    async fn reached(&self, phase: Phase) {
+        // The sender lives in `self`.
+        let _ = self.phase.subscribe().wait_for(|current| *current >= phase).await;
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.connector.known.get().copied()
+    }
+
+    /// Binds this process to a cluster. From now on, handshakes keep it apart from all others.
+    fn set_cluster(&self, cluster: ClusterId) {
+        if self.connector.known.set(cluster).is_ok() {
+            self.awaited.replace("it waits for the metadata: start most of the nodes that vote".to_owned());
+            self.phase.send_replace(Phase::Joining);
+        }
+    }
+
+    fn gateway(&self) -> Option<&Rc<Server>> {
+        self.gateway.get().map(|(gateway, _)| gateway)
+    }
+
+    /// This node's part of the metadata. Do not keep it: it is replaced when its copy is refused.
+    fn host(&self) -> Arc<Host> {
+        self.voter.host()
+    }
+
+    /// The tree as the gateway last saw it; empty before the gateway runs.
+    fn tree(&self) -> Tree {
+        self.gateway().map(|gateway| gateway.tree()).unwrap_or_default()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.get()
+    }
+
+    /// The record that this node registers.
+    fn record(&self) -> Node {
+        self.options.record(&self.name, &self.address)
+    }
+
+    /// The nodes with which this one would create a cluster, sorted.
+    fn peers(&self) -> Vec<String> {
+        let mut peers = self.options.peers.clone();
+        if peers.is_empty() {
+            peers.push(self.address.clone());
+        }
+        peers.sort();
+        peers.dedup();
+        peers
+    }
+
+    /// The answer to [`NodeOperation::Describe`].
+    fn state(&self) -> NodeState {
+        let mut record = self.record();
+        record.is_leaving = nodes::nodes(&self.tree()).iter().any(|node| node.name == self.name && node.is_leaving);
+        let mut state = NodeState::new(record, self.process);
+        state.cluster = self.cluster_id();
+        state.peers = self.peers();
+        state.voters = self.voter.locator().voters();
+        env!("CARGO_PKG_VERSION").clone_into(&mut state.version);
+        state.is_stopping = self.is_stopping();
+        state.running = self.supervisor.directory.running();
+        state.lost = self.supervisor.lost();
+        state
+    }
+
+    fn dialer(&self) -> NodeDialer {
+        NodeDialer::new(self.connector.transport.clone(), self.connector.key.clone())
+    }
+
+    /// A builder of clients that have a node's rights in this node's cluster.
+    fn builder(&self) -> ClientBuilder {
+        Client::builder().dialer(self.dialer()).cluster(self.connector.cluster())
+    }
+
+    /// A new client of this node's gateway, with a node's rights.
+    async fn cluster(&self) -> Result<Cluster, ConnectError> {
+        let client = match self.gateway.get() {
+            Some((_, connector)) => self.builder().connect_with(connector.clone()).await?,
+            None => self.builder().connect(&self.address).await?,
+        };
+        Ok(Cluster::new(client, self.builder()))
+    }
+
+    /// Connects to the node at an address, whatever its cluster.
+    async fn connect_to(&self, address: &str) -> Result<Cluster, String> {
+        let builder = Client::builder().dialer(self.dialer());
+        match builder.clone().connect(address).await {
+            Ok(client) => Ok(Cluster::new(client, builder)),
+            // Its advice is for clients.
+            Err(ConnectError::Unreachable { source, .. }) => Err(source.to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Asks the node at an address for its state, whatever its cluster.
+    async fn describe(&self, address: &str) -> Result<NodeState, String> {
+        let ask = async {
+            let node = self.connect_to(address).await?;
+            node.operate_node(&NodeOperation::Describe).await.map_err(|error| error.to_string())
+        };
+        timeout(DESCRIBE_TIMEOUT, ask).await.map_err(|_| "it did not answer in time".to_owned())?
+    }
+}

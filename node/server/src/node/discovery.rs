@@ -1,0 +1,167 @@
+//! Finds a node's cluster, and the addresses of its voters, by asking other nodes.
+//!
+//! It asks only while the metadata does not answer. The metadata cannot tell where its own voters are after they have
+//! moved, or after they were all replaced while this node was down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use flexlog_protocol::ClusterId;
+use flexlog_tree_config::nodes::NodeState;
+use flexlog_tree_config::record::Voter;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{Event, LocalNode};
+use crate::logging;
+use crate::server::revision;
+
+/// Interval between rounds of questions.
+const ASK_EVERY: Duration = Duration::from_millis(300);
+/// Interval between probes of the metadata, and their timeout.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// How long a peer's fault must last before it is logged, and the interval between repeats. Nodes start in any order.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// The answers of one round, by address.
+pub(super) type Answers = Vec<(String, Result<NodeState, String>)>;
+
+/// What an empty node waits for.
+pub(super) fn awaiting_init(address: &str) -> String {
+    format!(
+        "it has no cluster yet, and waits for `flexlog cluster init --cluster {address}`, or for one of its --peers to \
+         have a cluster"
+    )
+}
+
+/// Asks the nodes at these addresses for their states, all at once.
+pub(super) async fn ask(node: &LocalNode, addresses: impl IntoIterator<Item = String>) -> Answers {
+    let ask_one = async |address: String| {
+        let answer = if address == node.address { Ok(node.state()) } else { node.describe(&address).await };
+        (address, answer)
+    };
+    join_all(addresses.into_iter().map(ask_one)).await
+}
+
+/// The cluster that the answering nodes belong to, if any does. Fails if they belong to several.
+pub(super) fn cluster_of(answers: &Answers) -> Result<Option<ClusterId>, String> {
+    let mut members = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?.cluster?)));
+    let Some((first, cluster)) = members.next() else { return Ok(None) };
+    match members.find(|(_, other)| *other != cluster) {
+        Some((second, other)) => Err(format!(
+            "its peers {first} and {second} belong to different clusters ({cluster} and {other}): start it with the \
+             nodes of only one in --peers"
+        )),
+        None => Ok(Some(cluster)),
+    }
+}
+
+/// Runs for the life of the node.
+pub(super) async fn run(node: Rc<LocalNode>) {
+    let mut discovery = Discovery { node: &node, voters: BTreeMap::new(), warn_at: None, has_announced: false };
+    discovery.note(node.folder.identity().voters);
+    discovery.configure(&[]);
+    loop {
+        if node.gateway().is_some() {
+            // Wait before forgetting the addresses, so that other nodes that have moved can register theirs.
+            sleep(PROBE_EVERY).await;
+            if matches!(timeout(PROBE_EVERY, revision(&*node.metadata)).await, Ok(Ok(_))) {
+                discovery.voters.clear();
+                discovery.warn_at = None;
+                node.voter.locator().configure(Vec::new());
+                continue;
+            }
+            discovery.note(node.voter.locator().voters());
+        }
+        discovery.round().await;
+        // A founder must tell its locator of its new copy at once.
+        let mut phase = node.phase.subscribe();
+        let _ = timeout(ASK_EVERY, phase.changed()).await;
+    }
+}
+
+struct Discovery<'a> {
+    node: &'a LocalNode,
+    /// The addresses of the nodes that may be voters, by name.
+    voters: BTreeMap<String, String>,
+    /// When to log the faults of the peers, if there are any.
+    warn_at: Option<Instant>,
+    has_announced: bool,
+}
+
+impl Discovery<'_> {
+    async fn round(&mut self) {
+        let node = self.node;
+        let mut addresses: BTreeSet<String> = node.peers().into_iter().collect();
+        addresses.extend(node.folder.identity().nodes);
+        addresses.extend(self.voters.values().cloned());
+        let answers = ask(node, addresses).await;
+        if node.cluster_id().is_none() {
+            self.adopt_cluster(&answers).await;
+        }
+        let states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        let members: Vec<_> = states.filter(|it| it.cluster.is_some() && it.cluster == node.cluster_id()).collect();
+        for state in members.iter().filter(|state| state.process != node.process) {
+            self.note(state.voters.clone());
+        }
+        self.configure(&members);
+        self.warn(&answers);
+    }
+
+    async fn adopt_cluster(&mut self, answers: &Answers) {
+        let node = self.node;
+        let _founding = node.founding.lock().await;
+        // The leader gives a copy to a voter that has lost its own, even if that has no peers.
+        match node.host().cluster().map_or_else(|| cluster_of(answers), |cluster| Ok(Some(cluster))) {
+            Ok(Some(cluster)) => node.set_cluster(cluster),
+            _ if node.cluster_id().is_some() => {}
+            found => {
+                let awaited = found.err().unwrap_or_else(|| awaiting_init(&node.address));
+                let is_new = node.awaited.replace(awaited.clone()) != awaited;
+                if is_new || !self.has_announced {
+                    self.has_announced = true;
+                    (node.on_event)(Event::Waiting(awaited));
+                }
+            }
+        }
+    }
+
+    fn note(&mut self, voters: Vec<Voter>) {
+        self.voters.extend(voters.into_iter().map(|voter| (voter.name, voter.address)));
+    }
+
+    /// Tells the locator where the voters are. A node's own word about its address outweighs any record.
+    fn configure(&mut self, members: &[&NodeState]) {
+        let node = self.node;
+        self.note(node.host().status().wanted);
+        if node.host().is_single() {
+            self.voters.insert(node.name.clone(), node.address.clone());
+        }
+        let own = node.record();
+        for member in members.iter().map(|state| &state.node).chain([&own]) {
+            self.voters.entry(member.name.clone()).and_modify(|address| address.clone_from(&member.address));
+        }
+        let voter = |(name, address): (&String, &String)| Voter { name: name.clone(), address: address.clone() };
+        node.voter.locator().configure(self.voters.iter().map(voter).collect());
+    }
+
+    fn warn(&mut self, answers: &Answers) {
+        let own = self.node.cluster_id();
+        let fault = |(address, answer): &(String, Result<NodeState, String>)| match answer {
+            Err(why) => Some(format!("{address}: {why}")),
+            Ok(state) => {
+                let (other, _) = state.cluster.zip(own).filter(|(other, own)| other != own)?;
+                Some(format!("{address}: it belongs to another cluster ({other})"))
+            }
+        };
+        let faults: Vec<String> = answers.iter().filter_map(fault).collect();
+        if faults.is_empty() {
+            self.warn_at = None;
+        } else if *self.warn_at.get_or_insert_with(|| Instant::now() + WARN_AFTER) <= Instant::now() {
+            self.warn_at = Some(Instant::now() + WARN_EVERY);
+            logging::warn!("cannot use some peers; start them, or check --peers. {}", faults.join("; "));
+        }
+    }
+}

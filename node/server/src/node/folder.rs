@@ -1,0 +1,261 @@
+//! A node's folder, and the identity that it keeps there.
+//!
+//! | path | content |
+//! |---|---|
+//! | `node.json` | the [`Identity`] |
+//! | `node.lock` | empty; locked by the process that uses the folder |
+//! | `metadata/` | the node's copy of the metadata, if it votes |
+//! | `replica-ID/` | the store of each replica |
+//! | `node-NAME/` | the folder of another node that was started with the same `--dir` |
+
+use std::cell::RefCell;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use flexlog_protocol::{ClusterId, ReplicaId, disk};
+use flexlog_tree_config::record::Voter;
+use serde::{Deserialize, Serialize};
+
+use super::Options;
+use crate::error::StartError;
+use crate::logging;
+use crate::rollback::{Rollback, is_missing};
+
+const IDENTITY_FILE: &str = "node.json";
+const LOCK_FILE: &str = "node.lock";
+/// The newest format of the identity file.
+const FORMAT: u32 = 1;
+
+/// Who a node is, and where it last saw its cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Identity {
+    format: u32,
+    pub(super) name: String,
+    /// The address that it last advertised.
+    pub(super) address: String,
+    /// `None` until the node has joined a cluster.
+    #[serde(default)]
+    pub(super) cluster: Option<ClusterId>,
+    #[serde(default)]
+    pub(super) voters: Vec<Voter>,
+    /// The addresses of the cluster's nodes.
+    #[serde(default)]
+    pub(super) nodes: Vec<String>,
+}
+
+impl Identity {
+    /// The identity of a node that has no cluster.
+    pub(super) fn new(name: &str, address: &str) -> Self {
+        let name = name.to_owned();
+        Self { format: FORMAT, name, address: address.to_owned(), cluster: None, voters: Vec::new(), nodes: Vec::new() }
+    }
+
+    /// Reads the identity in a folder; `None` if it has none.
+    pub(super) fn read(folder: &Path) -> Result<Option<Self>, StartError> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u32,
+        }
+        let file = folder.join(IDENTITY_FILE);
+        let unreadable = |why: String| {
+            StartError::Topology(format!(
+                "cannot read {}: {why}. Nothing was changed: put the file back, or start the node with an empty \
+                 folder, which its cluster then refills",
+                file.display()
+            ))
+        };
+        let bytes = match disk::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| unreadable(error.to_string()))?,
+        };
+        let Header { format } = serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        if format > FORMAT {
+            return Err(StartError::Topology(format!(
+                "{} has format {format}, and this program reads only up to format {FORMAT}. Nothing was changed: start \
+                 the newer program that wrote it",
+                file.display()
+            )));
+        }
+        serde_json::from_slice(&bytes).map(Some).map_err(|error| unreadable(error.to_string()))
+    }
+
+    /// Replaces the identity in a folder, atomically and durably.
+    pub(super) fn write(&self, folder: &Path) -> Result<(), StartError> {
+        let path = folder.join(IDENTITY_FILE);
+        let write = || {
+            let next = path.with_extension("json.new");
+            let mut file = File::create(&next)?;
+            writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
+            file.sync_all()?;
+            fs::rename(&next, &path)?;
+            disk::sync_folder(folder)
+        };
+        write().map_err(|error| unwritable(&path, &error))
+    }
+}
+
+/// The error for a file in a node's folder that cannot be changed.
+pub(super) fn unwritable(path: &Path, error: &io::Error) -> StartError {
+    StartError::Topology(format!("cannot write {}: {error}. Check the folder's owner and free space", path.display()))
+}
+
+/// The folder of this node, locked for as long as this lives.
+pub(super) struct Folder {
+    path: PathBuf,
+    identity: RefCell<Identity>,
+    _lock: File,
+}
+
+impl Folder {
+    /// Finds or creates the folder of the node that advertises `address`.
+    pub(super) fn open(options: &Options, address: &str) -> Result<Self, StartError> {
+        let top = &options.storage.directory;
+        Rollback::default().create_folder(top)?;
+        // Nodes that share `--dir` choose one after the other.
+        let choosing = File::open(top).and_then(|folder| folder.lock().map(|()| folder));
+        let _choosing = choosing.map_err(|error| unwritable(top, &error))?;
+        let (path, stored) = choose(options, address)?;
+        disk::make_folder(&path).map_err(|source| StartError::Folder { path: path.clone(), source })?;
+        let lock = try_lock(&path)?.ok_or_else(|| {
+            let path = path.display();
+            StartError::Topology(format!("{path} is in use by another process: stop that one, or use another --name"))
+        })?;
+        let identity = match stored {
+            Some(stored) if stored.cluster.is_some() || !is_missing(&path.join("metadata")) => {
+                check_name(options, &path, &stored)?;
+                Identity { address: address.to_owned(), ..stored }
+            }
+            _ => Identity::new(options.name.as_deref().unwrap_or(address), address),
+        };
+        identity.write(&path)?;
+        Ok(Self { path, identity: RefCell::new(identity), _lock: lock })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        self.identity.borrow().clone()
+    }
+
+    /// Changes the identity, and writes it if it differs.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Identity)) -> Result<(), StartError> {
+        let mut identity = self.identity();
+        change(&mut identity);
+        if identity != *self.identity.borrow() {
+            identity.write(&self.path)?;
+            self.identity.replace(identity);
+        }
+        Ok(())
+    }
+
+    /// The replicas that have a folder here.
+    pub(super) fn replicas(&self) -> Vec<ReplicaId> {
+        replicas_in(&self.path)
+    }
+}
+
+/// The entries of a folder whose names begin with `prefix`, each with the rest of its name.
+fn entries(folder: &Path, prefix: &str) -> Vec<(String, PathBuf)> {
+    let all = fs::read_dir(folder).into_iter().flatten().flatten();
+    let named =
+        |entry: fs::DirEntry| Some((entry.file_name().to_str()?.strip_prefix(prefix)?.to_owned(), entry.path()));
+    let mut found: Vec<_> = all.filter_map(named).filter(|(_, path)| path.is_dir()).collect();
+    found.sort();
+    found
+}
+
+fn replicas_in(folder: &Path) -> Vec<ReplicaId> {
+    entries(folder, "replica-").into_iter().filter_map(|(id, _)| id.parse().ok().map(ReplicaId)).collect()
+}
+
+/// Locks a node's folder; `None` if another process has it.
+fn try_lock(folder: &Path) -> Result<Option<File>, StartError> {
+    let path = folder.join(LOCK_FILE);
+    let file = File::options().create(true).append(true).open(&path).map_err(|error| unwritable(&path, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(unwritable(&path, &error)),
+    }
+}
+
+/// Chooses between `--dir` itself and its subfolders, and returns the choice with its identity.
+fn choose(options: &Options, address: &str) -> Result<(PathBuf, Option<Identity>), StartError> {
+    let top = &options.storage.directory;
+    let mut existing = Vec::new();
+    for path in [top.clone()].into_iter().chain(entries(top, "node-").into_iter().map(|(_, path)| path)) {
+        existing.extend(Identity::read(&path)?.map(|identity| (path, identity)));
+    }
+    let by_name = existing.iter().find(|(_, identity)| Some(&identity.name) == options.name.as_ref());
+    let by_address = existing.iter().find(|(_, identity)| identity.address == address);
+    if let Some((path, identity)) = by_name.or(by_address) {
+        return Ok((path.clone(), Some(identity.clone())));
+    }
+    // A node that neither runs nor is one of the peers may be this one, from before it got a new address.
+    let mut idle = Vec::new();
+    for (path, identity) in &existing {
+        if !options.peers.contains(&identity.address) && try_lock(path)?.is_some() {
+            idle.push((path, identity));
+        }
+    }
+    if let ([(path, identity)], 1, None) = (&idle[..], existing.len(), &options.name) {
+        return Ok(((*path).clone(), Some((*identity).clone())));
+    }
+    for (path, Identity { name, .. }) in idle.into_iter().filter(|(_, identity)| identity.cluster.is_some()) {
+        logging::warn!(
+            "this starts as a new node, although {} has the data of node '{name}': to continue that one, start with \
+             --name {name}",
+            path.display()
+        );
+    }
+    if existing.iter().all(|(path, _)| path != top) {
+        check_unused(top)?;
+        return Ok((top.clone(), None));
+    }
+    let plain = |letter: char| if letter.is_ascii_alphanumeric() || letter == '.' { letter } else { '-' };
+    let stem: String = options.name.as_deref().unwrap_or(address).chars().map(plain).collect();
+    let mut path = top.join(format!("node-{stem}"));
+    // A node that has moved keeps the folder that is named after its first address.
+    while existing.iter().any(|(taken, _)| *taken == path) {
+        path.as_mut_os_string().push("-");
+    }
+    check_unused(&path)?;
+    Ok((path, None))
+}
+
+fn check_name(options: &Options, path: &Path, stored: &Identity) -> Result<(), StartError> {
+    match &options.name {
+        Some(name) if *name != stored.name => Err(StartError::Topology(format!(
+            "{} belongs to node '{}', and a node cannot be renamed to '{name}': start with --name {1}, or with another \
+             folder",
+            path.display(),
+            stored.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a folder that has no identity, but the data of another kind of cluster.
+fn check_unused(folder: &Path) -> Result<(), StartError> {
+    let has = |path: &str| !is_missing(&folder.join(path));
+    let has_replicas = !replicas_in(folder).is_empty();
+    let advice = match (has("metadata/journal"), has_replicas) {
+        _ if !has("area") && !has("metadata/journal") && !has_replicas => return Ok(()),
+        _ if has(LOCK_FILE) => format!(
+            "a node, but no {IDENTITY_FILE}: put that file back, or start the node with an empty folder, which its \
+             cluster then refills"
+        ),
+        (true, true) => "`flexlog up`: add --convert once to make it the first node of a cluster, or choose another \
+                         folder"
+            .to_owned(),
+        _ => {
+            "a cluster with a topology file: start its processes as before, or choose another folder. `flexlog backup` \
+              and `flexlog restore` copy its colors"
+                .to_owned()
+        }
+    };
+    Err(StartError::Topology(format!("{} has the data of {advice}. Nothing was changed", folder.display())))
+}

@@ -1,0 +1,147 @@
+//! Joins a node to the cluster that it has found: registers it in the metadata, and starts its gateway.
+
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flexlog_admin::node::NodeOperation;
+use flexlog_protocol::api::Failure;
+use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::record::Voter;
+use flexlog_tree_config::{Key, nodes};
+
+use super::{Ended, Event, LocalNode, Phase, founding};
+use crate::access::exposure::{Exposure, ModeOption};
+use crate::access::{Access, Setup};
+use crate::clustered::{links, read_tree, retry};
+use crate::error::StartError;
+use crate::metadata_host::MetadataHost;
+use crate::port_dialer::PortDialer;
+use crate::server::{Gateway, NodePart, Opened, Peers, Server, reply};
+use crate::stores::Stores;
+
+/// Waits for the metadata, and starts the gateway. Returns a reason if the node must end instead.
+pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartError> {
+    node.voter.serve_unreplicated().await?;
+    let cluster = node.connector.cluster();
+    let known = nodes::nodes(&read_tree(&*node.metadata).await?.1);
+    // A node that was named after an earlier address has lost that name with its folder.
+    let is_nameless = node.options.name.is_none() && node.folder.identity().cluster.is_none();
+    if let Some(former) = known.iter().find(|it| is_nameless && it.address == node.address && it.name != node.name) {
+        node.folder.update(|identity| {
+            identity.name.clone_from(&former.name);
+            identity.cluster = Some(cluster);
+        })?;
+        return Ok(Some(Ended::Renamed));
+    }
+    if let Some(namesake) = known.iter().find(|it| it.name == node.name && it.address != node.address) {
+        check_gone(node, &namesake.address).await?;
+    }
+    retry(async || Ok(register(node).await?)).await?;
+    node.folder.update(|identity| identity.cluster = Some(cluster))?;
+    start(node).await?;
+    Ok(None)
+}
+
+/// Fails if a process with this node's name still runs at `address`.
+async fn check_gone(node: &LocalNode, address: &str) -> Result<(), StartError> {
+    match node.describe(address).await {
+        Ok(other) if other.node.name == node.name && other.process != node.process && other.cluster.is_some() => {
+            Err(StartError::Topology(format!(
+                "node '{}' runs at {address} already: stop that process first, or give this one another --name and an \
+                 empty folder",
+                node.name
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn register(node: &LocalNode) -> Result<(), OperationError> {
+    let metadata = &*node.metadata;
+    nodes::register(metadata, &node.record()).await?;
+    // An export names no voters, and other nodes find the metadata only through them.
+    let own = Voter { name: node.name.clone(), address: node.address.clone() };
+    operations::set_voters(metadata, |present| if present.is_empty() { vec![own.clone()] } else { present.to_vec() })
+        .await?;
+    if let Some(replace_after) = node.options.replace_after {
+        let mut settings = nodes::settings(&operations::tree(metadata).await?);
+        if settings.replace_after_secs != replace_after.as_secs() {
+            settings.replace_after_secs = replace_after.as_secs();
+            nodes::set_settings(metadata, settings).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn open_access(node: &LocalNode) -> Result<Arc<Access>, StartError> {
+    let setup = Setup {
+        name: node.name.clone(),
+        folder: node.folder.path().to_owned(),
+        key: node.connector.key.clone(),
+        mode: node.options.access,
+        option: ModeOption::Flag,
+    };
+    let access = retry(async || Access::open(&setup, &*node.metadata).await).await?;
+    let is_encrypted = node.connector.transport.has_certificates();
+    access.check_address(&node.options.listen, Exposure { is_encrypted, is_grandfathered: false })?;
+    node.options.http.iter().try_for_each(|http| access.check_http(http))?;
+    Ok(access)
+}
+
+async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
+    let metadata = Arc::clone(&node.metadata);
+    let cluster = node.connector.cluster();
+    let access = open_access(node).await?;
+    let (revision, tree) = read_tree(&*metadata).await?;
+    let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
+    let record = retry(async || Ok(operations::cluster(&*metadata).await?)).await?;
+    node.voter.locator().learn(record.ok_or(OperationError::Missing(Key::Cluster))?.voters());
+
+    let transport = node.connector.transport.clone();
+    let links = links(&tree, Vec::new(), transport.clone(), node.connector.key.clone(), cluster);
+    let host = Some(Arc::clone(&node.voter) as Arc<dyn MetadataHost>);
+    let peers = Peers { links, transport, host, revision, replica: None, standbys: BTreeMap::new() };
+    // Weak, because the node owns the gateway.
+    let weak = Rc::downgrade(node);
+    let gateway = Gateway {
+        operator: Box::new(move |operation| Box::pin(operate_if_alive(weak.clone(), operation))),
+        needs_proof: node.options.needs_proof(),
+    };
+    let opened = Opened {
+        name: node.name.clone(),
+        cluster,
+        metadata,
+        access: Arc::clone(&access),
+        tree,
+        stores: Stores::default(),
+        bounds: Vec::new(),
+        deleted,
+        candidacy: None,
+        peers: Some(peers),
+        siblings: None,
+        node: Some(NodePart { directory: Arc::clone(&node.supervisor.directory), gateway: Some(gateway) }),
+    };
+    let server = Server::start(&crate::options::Options::new(node.folder.path()), opened, None)?;
+    let (_, connector) = server.node_connector();
+    node.gateway.get_or_init(|| (server, connector));
+    node.phase.send_replace(Phase::Running);
+    let dialer = PortDialer::new(node.dialer(), node.connector.transport.has_certificates().then_some(access));
+    (node.on_event)(Event::Serving(dialer, node.address.clone()));
+    Ok(())
+}
+
+async fn operate_if_alive(node: Weak<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
+    let node = node.upgrade().ok_or_else(|| Failure::NotReady("it is stopping".to_owned()))?;
+    operate(&node, operation).await
+}
+
+/// Executes an operation whose sender may do so.
+pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
+    match operation {
+        NodeOperation::Describe => reply(node.state()),
+        NodeOperation::Init(settings) => reply(founding::init(node, settings).await?),
+        other => super::operations::operate(node, other).await,
+    }
+}

@@ -1,0 +1,175 @@
+//! One hosted server of a node: a replica with the candidacy for its shard's leaf, or a candidacy alone.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_engine::standby::CandidateConfig;
+use flexlog_protocol::ReplicaId;
+use flexlog_storage_pm::OpenError;
+use flexlog_tree_config::nodes::{self, Assignment};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::raft::Locator;
+use flexlog_tree_config::record::StoreState;
+use flexlog_tree_config::{IdentityRefusal, Metadata};
+use uuid::Uuid;
+
+use super::{LocalNode, metadata_client};
+use crate::access::Access;
+use crate::clustered::{Connector, links, open_store, read_tree, retry};
+use crate::error::StartError;
+use crate::links::Peer;
+use crate::options::Options;
+use crate::rollback::{Rollback, is_missing};
+use crate::server::{Candidacy, Directory, NodePart, Opened, Peers, Server, bounds_of, trimmed_by};
+use crate::start;
+use crate::stores::{Stores, is_damage, replica_folder};
+use crate::threads::ThreadContext;
+
+/// Interval between checks for a store that has failed.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Everything that a server's thread needs.
+#[derive(Clone)]
+pub(super) struct HostedServer {
+    pub(super) assignment: Assignment,
+    settings: Options,
+    connector: Connector,
+    locator: Arc<Locator>,
+    access: Arc<Access>,
+    directory: Arc<Directory>,
+    detect: Duration,
+    replica_timeout: Duration,
+}
+
+/// What the failure of a server says about its store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum StoreFault {
+    /// The store is missing, older or damaged.
+    Lost,
+    /// The store cannot be read or written, which may pass.
+    Unusable,
+    None,
+}
+
+impl StoreFault {
+    pub(super) fn of(error: &StartError) -> Self {
+        use IdentityRefusal::{CopiedFolder, OlderImage, OtherStore, Wiped};
+        match error {
+            StartError::Operation(OperationError::Refused(
+                Wiped { .. } | OtherStore { .. } | OlderImage { .. } | CopiedFolder { .. },
+            ))
+            | StartError::Store(OpenError::OtherCluster { .. } | OpenError::OtherReplica { .. })
+            | StartError::Replicas(_) => Self::Lost,
+            StartError::Store(OpenError::Io { .. }) | StartError::Ages(_) => Self::Unusable,
+            error if is_damage(error) => Self::Lost,
+            _ => Self::None,
+        }
+    }
+}
+
+impl HostedServer {
+    pub(super) fn new(node: &LocalNode, access: Arc<Access>, assignment: Assignment) -> Self {
+        let folder = node.folder.path();
+        let directory = assignment.replica.map_or_else(|| folder.to_owned(), |(id, _)| replica_folder(folder, id));
+        Self {
+            assignment,
+            settings: Options { directory, listen: None, ..node.options.storage.clone() },
+            connector: node.connector.clone(),
+            locator: Arc::clone(node.voter.locator()),
+            access,
+            directory: Arc::clone(&node.supervisor.directory),
+            detect: node.options.detect,
+            replica_timeout: node.options.replica_timeout,
+        }
+    }
+
+    /// Runs the server on the calling thread until it is told to stop, or its store fails. Reports that it is ready once
+    /// its store is open.
+    pub(super) async fn run(&self, context: &ThreadContext<()>) -> Result<(), StartError> {
+        let serving: OnceCell<Weak<Server>> = OnceCell::new();
+        let open = async |_: Option<&_>| self.open().await.inspect(|_| context.ready(()));
+        let on_serving = |server: &Rc<Server>, _| _ = serving.set(Rc::downgrade(server));
+        let mut has_failed = false;
+        let stopped = async {
+            let store_fails = async {
+                while !serving.get().and_then(Weak::upgrade).is_some_and(|server| server.has_failed_store()) {
+                    tokio::time::sleep(CHECK_EVERY).await;
+                }
+            };
+            tokio::select! {
+                () = context.stopped() => {}
+                () = store_fails => has_failed = true,
+            }
+        };
+        start::run(&self.settings, &self.connector.transport, open, on_serving, stopped).await?;
+        if has_failed {
+            // Opening the store again shows whether it is lost.
+            let why = "its store has failed".to_owned();
+            return Err(StartError::Shard { path: self.settings.directory.clone(), why });
+        }
+        Ok(())
+    }
+
+    async fn open(&self) -> Result<Opened, StartError> {
+        let Assignment { name, replica, position, .. } = &self.assignment;
+        let cluster = self.connector.cluster();
+        let metadata = metadata_client(&self.locator);
+        let (revision, tree) = read_tree(&*metadata).await?;
+        let mut here = vec![Peer::Position(*position)];
+        let mut stores = Stores::default();
+        if let Some((id, _)) = *replica {
+            here.push(Peer::Replica(id));
+            stores = self.open_store(id, &*metadata, &tree).await?;
+        }
+        let trimmed = replica.and_then(|replica| trimmed_by(&tree, replica));
+        let bounds = retry(async || Ok(bounds_of(&*metadata, trimmed).await?)).await?;
+        let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
+        let transport = self.connector.transport.clone();
+        let links = links(&tree, here, transport.clone(), self.connector.key.clone(), cluster);
+        Ok(Opened {
+            name: name.clone(),
+            cluster,
+            metadata,
+            access: Arc::clone(&self.access),
+            candidacy: Some(self.candidacy(&tree)),
+            tree,
+            stores,
+            bounds,
+            deleted,
+            peers: Some(Peers { links, transport, host: None, revision, replica: *replica, standbys: BTreeMap::new() }),
+            siblings: None,
+            node: Some(NodePart { directory: Arc::clone(&self.directory), gateway: None }),
+        })
+    }
+
+    async fn open_store(&self, id: ReplicaId, metadata: &dyn Metadata, tree: &Tree) -> Result<Stores, StartError> {
+        let folder = &self.settings.directory;
+        let was_opened = tree.replica(id).is_some_and(|record| record.store != StoreState::Fresh);
+        // Opening would format a new store, only to have it refused.
+        if was_opened && is_missing(&folder.join("area")) {
+            return Err(StartError::Replicas(format!("the store in {} is missing", folder.display())));
+        }
+        let mut rollback = Rollback::default();
+        let opened = open_store(&self.settings, id, metadata, self.connector.cluster(), tree, &mut rollback).await;
+        if opened.is_err() {
+            rollback.undo(true);
+        }
+        opened
+    }
+
+    fn candidacy(&self, tree: &Tree) -> Candidacy {
+        let Assignment { address, position, .. } = &self.assignment;
+        let candidate = CandidateConfig {
+            uuid: Uuid::new_v4(),
+            address: address.clone(),
+            is_first: tree.position(*position).is_some_and(|record| record.address == *address),
+            is_alone: nodes::candidates(tree, *position) == [address.as_str()],
+            detect_micros: self.detect.as_micros() as u64,
+        };
+        let replica_timeout = self.replica_timeout.as_micros() as u64;
+        Candidacy { position: *position, candidate, replica_timeout, linger_micros: 0 }
+    }
+}

@@ -1,0 +1,156 @@
+//! Accepts a node's connections, and serves them itself until the gateway runs.
+//!
+//! Until then a node votes, describes itself, and takes `flexlog cluster init`. A node that has a cluster looks
+//! unreachable to ordinary clients meanwhile, so that they use another.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flexlog_admin::node::NodeOperation;
+use flexlog_protocol::access::{AccessRefusal, AccessRequest};
+use flexlog_protocol::api::{Answer, Failure, Hello, Role, Status};
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::limits::MAX_CONNECTIONS;
+use flexlog_protocol::net::{self, NetError, NodeConnection, Shown};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::{LocalNode, Phase, gateway};
+use crate::clustered::EarlyVoter;
+use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection};
+use crate::transport::{Incoming, Listener};
+
+/// A client that sends nothing for this long is disconnected.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Accepts connections for the life of the node.
+pub(super) async fn accept(node: Rc<LocalNode>, listener: Rc<Listener>) {
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    loop {
+        let incoming = next_connection(&listener).await;
+        if let Some(gateway) = node.gateway() {
+            spawn_local(Rc::clone(gateway).handshake(incoming));
+        } else if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
+            let node = Rc::clone(&node);
+            spawn_local(async move {
+                admit(&node, incoming).await;
+                drop(place);
+            });
+        }
+    }
+}
+
+async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
+    let host = node.host();
+    let key = &node.connector.key;
+    let voter = EarlyVoter::new(&host, key, node.options.needs_proof());
+    let is_proven = Cell::new(false);
+    let is_node = Cell::new(false);
+    let refusal = |theirs: &Hello, shown: Shown<'_>| {
+        is_proven.set(shown.has_node_certificate || shown.node_key.is_some_and(|shown| key.is(shown)));
+        is_node.set(shown.node_key.is_some());
+        let wants_gateway = shown.server.is_none_or(str::is_empty);
+        match theirs.role {
+            Role::Metadata => voter.refusal(shown, shown.has_node_certificate),
+            Role::Client if wants_gateway && (is_node.get() || node.cluster_id().is_none()) => None,
+            // An empty reason looks as if nothing listened yet, so the peer retries.
+            Role::Client | Role::Node => Some(String::new()),
+        }
+    };
+    let own = hello(node.connector.cluster(), Role::Node);
+    // The peer learns why a handshake fails.
+    let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, true, refusal).await else { return };
+    if accepted.hello().role == Role::Metadata {
+        return voter.serve(accepted).await;
+    }
+    // A client of a cluster has come to the wrong place, or to a node that has lost its folder: it must try another.
+    if accepted.hello().cluster != own.cluster && !is_node.get() {
+        return;
+    }
+    let until = if is_node.get() { Phase::Running } else { Phase::Joining };
+    let mut visitor = Visitor { node, is_proven: is_proven.get() };
+    // A broken connection concerns only its client.
+    let _ = visitor.serve(accepted.into_connection(), until).await;
+}
+
+/// A client of a node that has no gateway.
+struct Visitor<'a> {
+    node: &'a Rc<LocalNode>,
+    /// It has presented the secret, or a node's certificate.
+    is_proven: bool,
+}
+
+impl Visitor<'_> {
+    /// Answers requests until the node reaches the phase `until`.
+    async fn serve(&mut self, connection: NodeConnection, until: Phase) -> Result<(), NetError> {
+        let NodeConnection { mut sender, mut receiver, .. } = connection;
+        let mut requests = Vec::new();
+        let reason = loop {
+            tokio::select! {
+                biased;
+                () = self.node.reached(until) => break "the node has a cluster now",
+                more = receiver.recv(&mut requests) => if !more? {
+                    return Ok(());
+                },
+                () = sleep(IDLE_TIMEOUT) => break "the connection was idle",
+            }
+            for request in requests.drain(..) {
+                let mut answers = Vec::from_iter(self.answer(request.into()).await);
+                sender.send(&mut answers).await?;
+            }
+        };
+        net::close(&mut *sender, &mut *receiver, reason.to_owned()).await;
+        Ok(())
+    }
+
+    async fn answer(&mut self, request: DecodedRequest) -> Option<Answer> {
+        Some(match request {
+            DecodedRequest::Ping { id } => Answer::Pong { id, holder: false },
+            DecodedRequest::Status { id } => Answer::Status { id, status: Box::new(self.status()) },
+            DecodedRequest::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(secret)), .. } => {
+                self.is_proven |= self.node.connector.key.is(&secret);
+                Answer::Aux { id, value: None }
+            }
+            DecodedRequest::Aux { id, request: AuxRequest::Operation(json), .. } => match self.operate(&json).await {
+                Ok(reply) => Answer::Aux { id, value: Some(reply) },
+                Err(why) => Answer::Failed { id, why },
+            },
+            other => Answer::Failed { id: other.awaited()?, why: self.not_ready() },
+        })
+    }
+
+    async fn operate(&self, json: &[u8]) -> Result<Bytes, Failure> {
+        match serde_json::from_slice(json) {
+            Ok(NodeOperation::Init(_)) if self.node.options.needs_proof() && !self.is_proven => {
+                Err(AccessRefusal::Unauthenticated.failure(
+                    "creating a cluster needs the nodes' secret or a node's certificate: add --token-file with the \
+                     file of their --secret-file, or --certs"
+                        .to_owned(),
+                ))
+            }
+            Ok(operation @ (NodeOperation::Describe | NodeOperation::Init(_))) => {
+                gateway::operate(self.node, operation).await
+            }
+            _ => Err(self.not_ready()),
+        }
+    }
+
+    fn not_ready(&self) -> Failure {
+        Failure::NotReady(self.node.awaited.borrow().clone())
+    }
+
+    fn status(&self) -> Status {
+        let node = self.node;
+        Status {
+            process: node.name.clone(),
+            cluster: node.connector.cluster(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            warnings: vec![node.awaited.borrow().clone()],
+            ..Status::default()
+        }
+    }
+}

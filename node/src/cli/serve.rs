@@ -1,0 +1,198 @@
+//! `flexlog serve`: one node of a cluster.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, Args};
+use flexlog_client::Client;
+use flexlog_protocol::limits::DEFAULT_PORT;
+use flexlog_server::http::Entrance;
+use flexlog_server::node::{self, Event, Options};
+use flexlog_server::transport::Transport;
+use flexlog_service::lifecycle;
+use tokio::sync::oneshot;
+
+use super::cluster::init::whole_seconds;
+use super::http::{HttpArgs, Opener};
+use super::output::announce;
+use super::rights::Mode;
+use super::storage::StorageArgs;
+use super::{Stop, absolute, address, amount, log};
+
+/// Arguments of `flexlog serve`.
+#[derive(Args)]
+#[command(mut_args = with_variable)]
+pub(crate) struct ServeArgs {
+    /// The folder for this node's data; created if necessary.
+    #[arg(long, value_name = "DIR", default_value = "./flexlog-data")]
+    dir: PathBuf,
+    /// Where to listen for clients and other nodes.
+    #[arg(long, value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"), value_parser = address)]
+    listen: String,
+    /// The address at which clients and other nodes reach this node [default: that of --listen].
+    #[arg(long, value_name = "ADDR", value_parser = address)]
+    advertise: Option<String>,
+    /// The addresses of all first nodes, including this one, separated by commas. To join a cluster, any of its nodes
+    /// [default: only this node].
+    #[arg(long, value_name = "ADDR", value_parser = address)]
+    peers: Vec<String>,
+    /// The node's name, which it keeps for life [default: its first advertised address].
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// The node's failure domain, such as a rack or an availability zone. Copies are spread over zones.
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
+    /// How many cores this node contributes to the number of shards [default: all that it may use].
+    #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, 65_536))]
+    cores: Option<u32>,
+    /// Set the time for which any node of the cluster may be silent before others take its replicas and its vote.
+    #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
+    replace_after: Option<Duration>,
+    /// How long a leader may be silent before another node takes over.
+    #[arg(long, value_name = "TIME", default_value = "300ms", value_parser = timeout)]
+    detect: Duration,
+    /// How long a replica may be silent before its shard continues without it.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = timeout)]
+    replica_timeout: Duration,
+    /// The longest time that the node hands over its duties after SIGTERM. A second signal ends it at once.
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = timeout)]
+    drain_timeout: Duration,
+    #[command(flatten)]
+    log: log::LogArgs,
+    #[command(flatten)]
+    security: SecurityArgs,
+    #[command(flatten, next_help_heading = "Storage, for each replica of this node")]
+    storage: StorageArgs,
+    #[command(flatten)]
+    http: HttpArgs,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Security")]
+struct SecurityArgs {
+    /// Who may use the cluster. Required for an address beyond loopback.
+    #[arg(long, value_enum, value_name = "MODE", ignore_case = true)]
+    access: Option<Mode>,
+    /// A file with a secret of 16 bytes or more that all nodes share. It admits nodes, and works as an admin's token.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// Use TLS, with the certificate in this PEM file. It is read again when it changes.
+    #[arg(long, value_name = "FILE", requires_all = ["key", "ca"])]
+    cert: Option<PathBuf>,
+    /// The private key of the certificate.
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// The CA that has signed the certificates of all nodes.
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    ca: Option<PathBuf>,
+}
+
+impl SecurityArgs {
+    fn transport(&self) -> Result<Transport, Stop> {
+        match (&self.cert, &self.key, &self.ca) {
+            #[cfg(feature = "quic")]
+            (Some(cert), Some(key), Some(ca)) => Ok(Transport::tls(&absolute(cert), &absolute(key), &absolute(ca))?),
+            (None, ..) => Ok(Transport::Tcp),
+            _ => Err(Stop::Usage("this program was built without TLS: build it with the feature quic".to_owned())),
+        }
+    }
+}
+
+/// Gives an option the variable `FLEXLOG_` and its name. A blank variable, as templates leave it, counts as unset.
+fn with_variable(option: Arg) -> Arg {
+    let Some(long) = option.get_long() else { return option };
+    let own = format!("FLEXLOG_{}", long.to_uppercase().replace('-', "_"));
+    let variable = option.get_env().map_or(own.into(), ToOwned::to_owned);
+    let is_blank = std::env::var(&variable).is_ok_and(|value| value.trim().is_empty());
+    let option = if is_blank { option.env(None) } else { option.env(variable) };
+    if matches!(option.get_action(), ArgAction::Append) { option.value_delimiter(',') } else { option }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    amount::wait(text, 3600)
+}
+
+impl ServeArgs {
+    fn options(&self) -> Result<Options, Stop> {
+        let available = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        Ok(Options {
+            storage: self.storage.options(&self.dir),
+            listen: self.listen.clone(),
+            advertise: self.advertise.clone(),
+            peers: self.peers.clone(),
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            cores: self.cores.unwrap_or_else(available),
+            access: self.security.access.map(Into::into),
+            secret_file: self.security.secret_file.as_deref().map(absolute),
+            transport: self.security.transport()?,
+            http: self.http.door(),
+            replace_after: self.replace_after,
+            detect: self.detect,
+            replica_timeout: self.replica_timeout,
+            drain_timeout: self.drain_timeout,
+        })
+    }
+}
+
+pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
+    let _spans = log::start(&args.log);
+    let options = args.options()?;
+    let peers: Vec<&str> = args.peers.iter().map(String::as_str).collect();
+    let http = args.http.start(&args.listen, &peers, Client::builder())?;
+    let announcer = Announcer { opener: http.opener.clone(), http: RefCell::default(), has_notified: Cell::new(false) };
+    // The port stays open while the node drains, so that `/ready` can say so.
+    let (close, closed) = oneshot::channel::<()>();
+    let port = tokio::spawn(http.until(async { _ = closed.await }));
+    let stop = node::Stop {
+        requested: Box::pin(lifecycle::shutdown_signal()?),
+        hurried: Box::pin(async {
+            match lifecycle::shutdown_signal() {
+                Ok(signal) => signal.await,
+                Err(_) => std::future::pending().await,
+            }
+        }),
+        close_clients: Box::pin(async {
+            drop(close);
+            // The task fails only if the runtime shuts down.
+            _ = port.await;
+        }),
+    };
+    Ok(node::run(options, move |event| announcer.on_event(event), stop).await?)
+}
+
+/// Tells the operator and the service manager how the start goes.
+struct Announcer {
+    opener: Opener,
+    /// The line about the HTTP port, which follows `ready`.
+    http: RefCell<Option<String>>,
+    has_notified: Cell<bool>,
+}
+
+impl Announcer {
+    fn on_event(&self, event: Event) {
+        match event {
+            Event::Listening { name, address, folder } => {
+                announce(&format!("node '{name}' at {address}, data in {}", folder.display()));
+            }
+            Event::Waiting(awaited) => {
+                announce(&format!("waiting: {awaited}"));
+                // `systemctl start` must return, so that the operator can run `flexlog cluster init`.
+                self.notify();
+            }
+            Event::Serving(dialer, address) => _ = self.http.replace(self.opener.open(Entrance::Node(dialer, address))),
+            Event::Ready(address) => {
+                let http = self.http.take().map(|line| format!("\n{line}")).unwrap_or_default();
+                announce(&format!("ready {address}{http}"));
+                self.notify();
+            }
+        }
+    }
+
+    fn notify(&self) {
+        if !self.has_notified.replace(true) {
+            lifecycle::notify_ready();
+        }
+    }
+}

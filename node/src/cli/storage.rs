@@ -1,0 +1,116 @@
+//! The storage options that `flexlog up` and `flexlog serve` share.
+
+use std::path::Path;
+
+use clap::{Args, ValueEnum};
+use flexlog_objects::Location;
+use flexlog_protocol::limits::{AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, SCRUB_MIB_S, SEGMENT_BYTES};
+use flexlog_server::options::{Options, SSD_LIMIT_BYTES, SsdPlace};
+use flexlog_storage_pm::device::DeviceKind;
+
+use super::{absolute, amount};
+
+/// The settings of each replica's store.
+#[derive(Args)]
+pub(super) struct StorageArgs {
+    /// How large each replica's area may grow: bytes, or with a unit such as 4GiB.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AREA_LIMIT_BYTES), value_parser = amount::bytes)]
+    area_limit: u64,
+    /// The size of a segment of a new replica's area: a multiple of 4096 from 8 MiB to 1 GiB.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SEGMENT_BYTES), value_parser = amount::bytes)]
+    segment: u64,
+    /// What the areas are on [default: what suits the file system].
+    #[arg(long, value_enum, ignore_case = true)]
+    device: Option<Device>,
+    /// Where older records go when an area fills: a folder, `none`, or `beside` for a folder beside each area.
+    #[arg(long, value_name = "DIR", default_value = "beside", value_parser = ssd_place)]
+    ssd: SsdPlace,
+    /// Where the oldest SSD files go: s3://BUCKET/PREFIX, with credentials from the AWS_ variables, or a folder.
+    #[arg(long, value_name = "ADDRESS", value_parser = archive_address)]
+    archive: Option<String>,
+    /// How much of each replica's SSD files stays on the disk, with --archive.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SSD_LIMIT_BYTES), value_parser = amount::bytes,
+          requires = "archive")]
+    ssd_limit: u64,
+    /// Percent of an area above which its oldest records move to SSD files.
+    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = amount::within::<u8>(1, 99))]
+    high_mark: u8,
+    /// Memory in which each replica keeps records that were read.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(CACHE_BYTES), value_parser = amount::memory)]
+    cache: u64,
+    /// Memory for what clients keep beside records; 0 for none. `up` divides it among its shards.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AUX_CACHE_BYTES), value_parser = amount::memory)]
+    aux: u64,
+    /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
+    #[arg(long, value_name = "N", default_value_t = SCRUB_MIB_S,
+          value_parser = amount::within::<u32>(0, u32::MAX.into()))]
+    scrub_mib_s: u32,
+    /// Go on with metadata that is an earlier copy, or none, where no newer one is left. Colors whose names are lost are called
+    /// `lost-` and their id.
+    #[arg(long)]
+    rebuild_metadata: bool,
+}
+
+impl StorageArgs {
+    /// The settings of a process whose data is in `folder`.
+    pub(super) fn options(&self, folder: &Path) -> Options {
+        Options {
+            area_limit: self.area_limit,
+            segment_bytes: self.segment,
+            device: self.device.map(DeviceKind::from),
+            ssd: self.ssd.clone(),
+            archive: self.archive.clone(),
+            ssd_limit: self.ssd_limit,
+            high_mark: self.high_mark,
+            cache_bytes: self.cache,
+            aux_bytes: self.aux,
+            scrub_mib_s: self.scrub_mib_s,
+            rebuild_metadata: self.rebuild_metadata,
+            ..Options::new(absolute(folder))
+        }
+    }
+}
+
+/// The devices, as they are named on the command line.
+#[derive(Clone, Copy, ValueEnum)]
+enum Device {
+    /// Memory on tmpfs: does not outlive the machine.
+    Mmap,
+    /// Any disk.
+    File,
+    /// Persistent memory, through libpmem2; needs a build with the feature `pmem2`.
+    Pmem2,
+}
+
+impl From<Device> for DeviceKind {
+    fn from(device: Device) -> Self {
+        match device {
+            Device::Mmap => Self::Mmap,
+            Device::File => Self::File,
+            Device::Pmem2 => Self::Pmem2,
+        }
+    }
+}
+
+/// A folder for SSD files. A word that says whether there are to be any is no folder, unless there is one of that name.
+fn ssd_place(text: &str) -> Result<SsdPlace, String> {
+    let is_beside = if text.trim().eq_ignore_ascii_case("beside") { Some(true) } else { amount::flag(text) };
+    match (text, is_beside) {
+        ("none", _) => Ok(SsdPlace::Nowhere),
+        ("beside", _) => Ok(SsdPlace::Beside),
+        (_, Some(_)) if Path::new(text).exists() => {
+            Err(format!("there is a folder of this name: write ./{text} for it, or none or beside"))
+        }
+        (_, Some(true)) => Ok(SsdPlace::Beside),
+        (_, Some(false)) => Ok(SsdPlace::Nowhere),
+        (_, None) if text.trim().is_empty() => Err("it is empty: write a folder, none or beside".to_owned()),
+        (_, None) => Ok(SsdPlace::In(absolute(Path::new(text)))),
+    }
+}
+
+fn archive_address(text: &str) -> Result<String, flexlog_objects::Error> {
+    Ok(match Location::parse(text)? {
+        Location::Folder(path) => absolute(&path).display().to_string(),
+        bucket => bucket.to_string(),
+    })
+}
