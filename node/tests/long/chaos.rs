@@ -26,10 +26,12 @@ use std::time::{Duration, Instant};
 use backups::Backups;
 use flexlog_client::{AppendError, Client, ColorSpec};
 use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
-use flexlog_testkit::load::Load;
-use flexlog_testkit::{Lost, Seeded, exclusive_turn, lose_end, skipped, tool};
+use flexlog_testkit::load::{Clients, HASTY, Load};
+use flexlog_testkit::{
+    Lost, Seeded, assert_same_records, chaos_duration, chaos_seed, exclusive_turn, lose_end, skipped, tool,
+};
 use rustix::process::Signal;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::sleep;
 
 /// What is written to: name, owner, width.
@@ -47,8 +49,6 @@ const FILLERS: [(&str, &str); SHARDS] = [("filler-1", "leaf-1"), ("filler-2", "l
 const PACE: Duration = Duration::from_millis(25);
 /// How long a client may be kept waiting while faults come one after the other.
 const PATIENT: Duration = Duration::from_secs(60);
-/// A client that would rather not know.
-const HASTY: Duration = Duration::from_millis(700);
 /// How long the cluster may take to be whole again.
 const WHOLE: Duration = Duration::from_secs(40);
 /// Faults of sequencers that overlap.
@@ -62,18 +62,6 @@ struct Chaos {
     /// Processes that something is wrong with.
     busy: RefCell<BTreeSet<usize>>,
     counts: RefCell<std::collections::BTreeMap<&'static str, usize>>,
-}
-
-fn seconds(otherwise: u64) -> Duration {
-    let given = std::env::var("FLEXLOG_CHAOS_SECONDS").ok();
-    Duration::from_secs(given.map_or(otherwise, |given| given.parse().expect("FLEXLOG_CHAOS_SECONDS is a number")))
-}
-
-fn seed() -> u64 {
-    match std::env::var("FLEXLOG_CHAOS_SEED") {
-        Ok(given) => given.parse().expect("FLEXLOG_CHAOS_SEED is a number"),
-        Err(_) => u64::from(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos()),
-    }
 }
 
 fn between(seeded: &mut Seeded, from: u64, upto: u64) -> Duration {
@@ -394,21 +382,18 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         client.ensure_color(spec).await.unwrap();
     }
     let load = Rc::new(Load::new(COLORS.iter().map(|(name, ..)| *name)));
-    let (patient, hasty) = (fleet.client(1, patient_for).await, fleet.client(4, HASTY).await);
-    let (reader, asker) = (fleet.client(2, patient_for).await, fleet.client(5, Duration::from_secs(5)).await);
-    // One that does not wait for outcomes has a client of its own: where one of its appends fails, those behind it do too.
-    let streamer = fleet.client(3, HASTY).await;
+    let clients = Clients {
+        patient: fleet.client(1, patient_for).await,
+        subscriber: fleet.client(2, patient_for).await,
+        reader: fleet.client(5, Duration::from_secs(5)).await,
+        hasty: Some(fleet.client(4, HASTY).await),
+        pipelining: Some(fleet.client(3, HASTY).await),
+    };
     // Moves and backups copy what was written, and have to catch up with it.
     let pace = if plan.is_released { 6 * fleet.slowness * PACE } else { PACE };
-    let mut tasks = Vec::new();
+    let mut tasks = JoinSet::new();
     for (name, _, width) in COLORS {
-        if width == 1 {
-            tasks.push(spawn_local(Rc::clone(&load).stream(streamer.clone(), name, 64, pace)));
-        }
-        tasks.push(spawn_local(Rc::clone(&load).write(patient.clone(), name, 1, pace, true)));
-        tasks.push(spawn_local(Rc::clone(&load).write(hasty.clone(), name, 3, 2 * pace, false)));
-        tasks.push(spawn_local(Rc::clone(&load).tail(reader.clone(), name)));
-        tasks.push(spawn_local(Rc::clone(&load).ask(asker.clone(), name, 2 * pace)));
+        load.spawn(&mut tasks, &clients, name, width, pace);
     }
     load.grow(5, WHOLE * fleet.slowness).await;
     let begun = Instant::now();
@@ -452,9 +437,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     chaos.heal().await;
     chaos.load.grow(10, chaos.whole_in()).await;
     load.stop();
-    for task in tasks {
-        task.await.unwrap();
-    }
+    tasks.join_all().await;
     let total: usize = load.acknowledged().iter().sum();
     let (unknown, not_appended, counts) = (load.unknown(), load.not_appended.get(), chaos.counts.take());
     eprintln!("{plan:?}: {total} records acknowledged, {unknown} appends unknown, {not_appended} refused; {counts:?}");
@@ -472,31 +455,9 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     chaos.fleet
 }
 
-/// The numbers of a color, by its id: the lowest, the highest, and how many have a record.
-type Held = (u64, Option<String>, Option<String>, Option<u64>);
-
-/// The colors that were trimmed, as far as a folder tells: one of a replica that was taken in does so with its next checkpoint only.
-fn trimmed(report: &serde_json::Value) -> Vec<u64> {
-    let colors = report["colors"].as_array().unwrap().iter().filter(|color| !color["trim"].is_null());
-    colors.map(|color| color["color"].as_u64().unwrap()).collect()
-}
-
-/// Those of each color but these.
-fn holds(report: &serde_json::Value, without: &[u64]) -> Vec<Held> {
-    let of = |color: &serde_json::Value| {
-        let all = &color["records"];
-        let number = |value: &serde_json::Value| value.as_str().map(str::to_owned);
-        (color["color"].as_u64().unwrap(), number(&all["first"]), number(&all["last"]), all["records"].as_u64())
-    };
-    let colors = report["colors"].as_array().unwrap();
-    let mut all: Vec<_> = colors.iter().map(of).filter(|held| !without.contains(&held.0)).collect();
-    all.sort_unstable();
-    all
-}
-
 fn chaos(plan: Plan, otherwise: u64) {
     let _turn = exclusive_turn();
-    let (seed, duration) = (seed(), seconds(otherwise));
+    let (seed, duration) = (chaos_seed(), chaos_duration(otherwise));
     eprintln!("FLEXLOG_CHAOS_SEED={seed} FLEXLOG_CHAOS_SECONDS={} {plan:?}", duration.as_secs());
     // A thread of its own: it stays in the client's namespace.
     let test = std::thread::spawn(move || {
@@ -511,11 +472,8 @@ fn chaos(plan: Plan, otherwise: u64) {
         drop(runtime);
         let reports = fleet.stop_and_verify();
         for (shard, reports) in reports.chunks(REPLICAS).enumerate() {
-            let without: Vec<u64> = reports.iter().flat_map(|report| trimmed(&report.1)).collect();
-            for other in 1..REPLICAS {
-                let (one, other) = (holds(&reports[0].1, &without), holds(&reports[other].1, &without));
-                assert_eq!(one, other, "members of shard {} hold different records", shard + 1);
-            }
+            let reports: Vec<_> = reports.iter().map(|(_, report)| report).collect();
+            assert_same_records(shard as u64 + 1, &reports);
         }
     });
     if let Err(panic) = test.join() {

@@ -1,1 +1,4 @@
 //! Clusters of `flexlog serve` nodes, as real processes.
+
+mod chaos;
+mod healing;

@@ -13,5 +13,6 @@ mod inspect;
 mod json;
 mod links;
 mod rights;
+mod serve;
 mod tags;
 mod together;

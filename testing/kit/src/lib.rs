@@ -55,6 +55,8 @@ pub mod history;
 pub mod load;
 #[cfg(feature = "cluster")]
 pub mod nodes;
+#[cfg(feature = "cluster")]
+mod stores;
 
 #[cfg(feature = "s3")]
 pub mod s3;
@@ -73,6 +75,8 @@ pub use self::ports::{free_addresses, free_port};
 pub use self::programs::{binary, example, program, tool};
 #[cfg(feature = "process")]
 pub use self::server::Server;
-pub use self::skip::{is_exhaustive, require, rounds, skipped};
+pub use self::skip::{chaos_duration, chaos_seed, is_exhaustive, require, rounds, skipped};
+#[cfg(feature = "cluster")]
+pub use self::stores::assert_same_records;
 pub use self::turns::{exclusive_turn, turn};
 pub use self::wait::until;

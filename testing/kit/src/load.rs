@@ -10,9 +10,27 @@ use std::time::{Duration, Instant};
 use flexlog_client::{AppendError, Client, Event, Pending, ReadOutcome, Record};
 use flexlog_history::Operation;
 use flexlog_protocol::SeqNum;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::history::{Done, check, missing, read_all};
+
+/// The timeout of a client that gives up during a fault, and so leaves appends with unknown outcomes.
+pub const HASTY: Duration = Duration::from_millis(700);
+
+/// The clients of [`Load::spawn`].
+pub struct Clients {
+    /// A writer whose timeout outlasts any fault.
+    pub patient: Client,
+    /// The subscriber.
+    pub subscriber: Client,
+    /// The reader of single records and tails.
+    pub reader: Client,
+    /// A writer with a [short timeout](HASTY).
+    pub hasty: Option<Client>,
+    /// A writer that pipelines its appends. It needs its own client, since one failure also fails the later appends.
+    pub pipelining: Option<Client>,
+}
 
 /// The history of one color so far.
 #[derive(Default)]
@@ -95,6 +113,45 @@ impl Load {
         }
     }
 
+    /// Starts the tasks of all clients for a color of `width` shards, with `pace` between two appends of a writer.
+    pub fn spawn(
+        self: &Rc<Self>,
+        tasks: &mut JoinSet<()>,
+        clients: &Clients,
+        name: &'static str,
+        width: u32,
+        pace: Duration,
+    ) {
+        // Pipelined appends keep their order only on one shard.
+        if let Some(client) = &clients.pipelining
+            && width == 1
+        {
+            tasks.spawn_local(Rc::clone(self).stream(client.clone(), name, 64, pace));
+        }
+        tasks.spawn_local(Rc::clone(self).write(clients.patient.clone(), name, 1, pace, true));
+        if let Some(client) = &clients.hasty {
+            tasks.spawn_local(Rc::clone(self).write(client.clone(), name, 3, 2 * pace, false));
+        }
+        tasks.spawn_local(Rc::clone(self).tail(clients.subscriber.clone(), name));
+        tasks.spawn_local(Rc::clone(self).ask(clients.reader.clone(), name, 2 * pace));
+    }
+
+    /// Appends one record at a time with `append`, which returns `None` for an unknown outcome.
+    pub async fn write_with(
+        self: Rc<Self>,
+        name: &'static str,
+        pace: Duration,
+        append: impl AsyncFn(&str) -> Option<SeqNum>,
+    ) {
+        while !self.is_stopped.get() {
+            let sent = self.tick();
+            let payload = format!("{name} external {sent}");
+            let numbers = append(&payload).await.map(|number| number..number.plus(1).unwrap());
+            self.record_outcome(name, vec![payload], sent, numbers);
+            sleep(pace).await;
+        }
+    }
+
     /// Appends `batch` records at a time. With `is_patient`, an unknown outcome fails the test.
     pub async fn write(
         self: Rc<Self>,
@@ -132,7 +189,10 @@ impl Load {
                     outcome => break outcome,
                 }
             };
-            self.record_outcome(name, payloads, sent, outcome, is_patient);
+            if let Err(error) = &outcome {
+                assert!(!is_patient, "{}: {error}", payloads[0]);
+            }
+            self.record_outcome(name, payloads, sent, outcome.ok());
             sleep(pace).await;
         }
     }
@@ -157,7 +217,7 @@ impl Load {
                     }
                     outcome => {
                         let numbers = outcome.map(|number| number..number.plus(1).unwrap());
-                        self.record_outcome(name, vec![payload], sent, numbers, false);
+                        self.record_outcome(name, vec![payload], sent, numbers.ok());
                     }
                 }
             }
@@ -177,18 +237,11 @@ impl Load {
         }
     }
 
-    /// Adds the outcome of an append to the history.
-    fn record_outcome(
-        &self,
-        name: &str,
-        payloads: Vec<String>,
-        sent: u64,
-        outcome: Result<Range<SeqNum>, AppendError>,
-        is_patient: bool,
-    ) {
+    /// Adds an append to the history, with its sequence numbers, or `None` for an unknown outcome.
+    fn record_outcome(&self, name: &str, payloads: Vec<String>, sent: u64, outcome: Option<Range<SeqNum>>) {
         let mut history = self.colors[name].borrow_mut();
         match outcome {
-            Ok(numbers) => {
+            Some(numbers) => {
                 let acknowledged = self.tick();
                 let append = Operation::Append { first: numbers.start.to_raw(), records: payloads.clone() };
                 history.seen.push(sent, acknowledged, append);
@@ -198,8 +251,7 @@ impl Load {
                     history.done.push(Done { payload, number, sent, acknowledged });
                 }
             }
-            Err(error) => {
-                assert!(!is_patient, "{}: {error}", payloads[0]);
+            None => {
                 history.seen.push_open(sent, Operation::Unanswered { records: payloads.clone() });
                 history.unknown.push((payloads, sent));
             }

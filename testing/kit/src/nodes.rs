@@ -4,6 +4,9 @@
 //! workload can run on other threads meanwhile. Each node's output goes to a file, whose end is shown when the test
 //! fails.
 
+mod checks;
+mod workload;
+
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +18,7 @@ use flexlog_client::Client;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::workload::{Totals, Workload};
 use crate::fleet::{show_logs, slowness};
 use crate::namespaces::Net;
 use crate::process::{Guard, Signal};
@@ -22,7 +26,7 @@ use crate::wait::{Check, PATIENCE};
 use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outcome, until};
 
 /// The most nodes that a cluster in network namespaces can ever have, including removed ones.
-pub const MAX_PARTITIONABLE: usize = 12;
+pub const MAX_PARTITIONABLE: usize = 8;
 /// The pause between two commands of a wait. Each one starts a process and asks every node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one connection attempt. It is short, so that a client soon tries another node.
@@ -239,14 +243,19 @@ impl Nodes {
     /// Like [`Nodes::add`], but does not start the node.
     pub fn prepare_node(&self, peer: usize) -> usize {
         let node = self.add_slot();
-        let peers = self.address(peer);
-        self.slots()[node].peers = peers;
+        self.set_peers(node, [peer]);
         node
     }
 
     /// Adds options for the later starts of one node. They replace the kit's values of the same options.
     pub fn add_options(&self, node: usize, options: &[&str]) {
         self.slots()[node].options.extend(owned(options));
+    }
+
+    /// Sets `--peers` for the later starts of one node.
+    pub fn set_peers(&self, node: usize, peers: impl IntoIterator<Item = usize>) {
+        let peers: Vec<String> = peers.into_iter().map(|peer| self.address(peer)).collect();
+        self.slots()[node].peers = peers.join(",");
     }
 
     /// Sets the program for the later starts of one node.
@@ -529,53 +538,28 @@ impl Nodes {
     }
 
     /// Runs `action` on a thread in the clients' network namespace.
-    fn as_client(&self, action: impl FnOnce() + Send) {
+    fn as_client<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
         let Some(net) = &self.net else { return action() };
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                net.enter_client();
-                action();
-            });
-        });
-    }
-
-    /// Waits until the cluster lists every running node, has nothing left to move or repair, and passes
-    /// `status --check`. Stop a node after `node remove`. Returns the output of `node ls --json`.
-    #[track_caller]
-    pub fn wait_until_settled(&self) -> Value {
-        self.wait_until("the cluster has settled", || {
-            let list = self.list()?;
-            let listed = list["nodes"].as_array().ok_or_else(|| list.to_string())?;
-            let is_listed = |node: usize| listed.iter().any(|listed| listed["name"] == name(node));
-            if list["settled"] != true || !self.running().into_iter().all(is_listed) {
-                return Err(list.to_string());
-            }
-            self.try_run(&["status", "--check", "--interval", "0"])?;
-            Ok(list)
-        })
+        let enter_and_act = || {
+            net.enter_client();
+            action()
+        };
+        let outcome = std::thread::scope(|scope| scope.spawn(enter_and_act).join());
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// A client without credentials, with `timeout` for its appends and requests.
     pub async fn client(&self, timeout: Duration) -> Client {
-        crate::wait::eventually("a client connects", async || {
-            let builder = Client::builder().append_timeout(timeout).request_timeout(timeout);
-            builder.connect_timeout(CONNECT * self.slowness).connect(self.addresses()).await
-        })
-        .await
+        connect(&self.addresses(), timeout, self.slowness).await
     }
+}
 
-    /// Stops all nodes, and runs `flexlog verify` on each of their stores. Returns the report of each store.
-    pub fn stop_and_verify(&self) -> Vec<Value> {
-        let running = self.running();
-        self.stop(&running);
-        let verify = |store: PathBuf| {
-            let mut command = Command::new(binary());
-            command.arg("verify").arg(&store).arg("--json");
-            let output = outcome(command, "").unwrap_or_else(|output| panic!("{}: {output}", store.display()));
-            json_lines(&output).pop().unwrap()["replicas"][0].clone()
-        };
-        running.into_iter().flat_map(|node| self.stores(node)).map(verify).collect()
-    }
+async fn connect(addresses: &str, timeout: Duration, slowness: u32) -> Client {
+    let attempt = async || {
+        let builder = Client::builder().append_timeout(timeout).request_timeout(timeout);
+        builder.connect_timeout(CONNECT * slowness).connect(addresses).await
+    };
+    crate::wait::eventually("a client connects", attempt).await
 }
 
 impl Drop for Nodes {

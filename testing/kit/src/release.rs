@@ -1,4 +1,4 @@
-//! The files and programs of the first release.
+//! The files and programs of the releases.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -29,12 +29,26 @@ pub fn program(name: &str, folder: &Path) -> Option<PathBuf> {
         skipped("the released programs are for Linux on x86-64");
         return None;
     }
+    unpack(&released(&format!("{name}.xz")), folder.join(name))
+}
+
+/// The `flexlog` program in `FLEXLOG_RELEASED_BINARIES`, or else that of the first release, unpacked into `folder` if
+/// necessary. Reports the test as skipped if neither can run here.
+pub fn latest_program(folder: &Path) -> Option<PathBuf> {
+    let latest = std::env::var_os("FLEXLOG_RELEASED_BINARIES").map(|binaries| Path::new(&binaries).join("flexlog"));
+    match latest {
+        Some(path) if path.is_file() => Some(path),
+        Some(path) if path.with_extension("xz").is_file() => unpack(&path.with_extension("xz"), folder.join("flexlog")),
+        _ => program("flexlog", folder),
+    }
+}
+
+fn unpack(archive: &Path, path: PathBuf) -> Option<PathBuf> {
     if !has(&["xz"]) {
         return None;
     }
-    let path = folder.join(name);
     let mut unpack = Command::new("xz");
-    unpack.arg("-dc").arg(released(&format!("{name}.xz"))).stdout(File::create(&path).unwrap());
+    unpack.arg("-dc").arg(archive).stdout(File::create(&path).unwrap());
     assert!(unpack.status().unwrap().success());
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     Some(path)

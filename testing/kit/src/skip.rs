@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::tool;
 
@@ -31,4 +32,20 @@ pub fn is_exhaustive() -> bool {
 /// The number of repetitions: `all` in an [exhaustive](is_exhaustive) run, otherwise a tenth of it.
 pub fn rounds(all: usize) -> usize {
     if is_exhaustive() { all } else { all / 10 }
+}
+
+/// The time for which a chaos test injects faults: `FLEXLOG_CHAOS_SECONDS`, or else `default_seconds`.
+pub fn chaos_duration(default_seconds: u64) -> Duration {
+    Duration::from_secs(number_in("FLEXLOG_CHAOS_SECONDS").unwrap_or(default_seconds))
+}
+
+/// The seed of a chaos test: `FLEXLOG_CHAOS_SEED`, or else one from the clock.
+pub fn chaos_seed() -> u64 {
+    let from_clock = || u64::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos());
+    number_in("FLEXLOG_CHAOS_SEED").unwrap_or_else(from_clock)
+}
+
+fn number_in(variable: &str) -> Option<u64> {
+    let value = std::env::var(variable).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("invalid {variable} '{value}': expected a number")))
 }

@@ -1,0 +1,47 @@
+//! Three identical `flexlog serve` commands and one `cluster init` make a cluster.
+
+use std::process::Command;
+
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{binary, free_addresses, json_lines, memory_folder, outcome, until};
+
+#[test]
+fn three_identical_commands_and_an_init_make_a_cluster() {
+    let folder = memory_folder();
+    let addresses = free_addresses(3);
+    let peers = addresses.join(",");
+    let serve = |address: &String| {
+        let mut command = Command::new(binary());
+        command.args(["serve", "--dir", "data", "--listen", address, "--peers", &peers]).current_dir(folder.path());
+        // The defaults would size the cluster for the whole machine, and take ports that other tests may want.
+        command.env("FLEXLOG_CORES", "1").env("FLEXLOG_AREA_LIMIT", "64MiB").env("FLEXLOG_SEGMENT", "8MiB");
+        command.env("FLEXLOG_HTTP", "none");
+        Process::launch(command)
+    };
+    let flexlog = |node: usize, words: &[&str], input: &str| {
+        let mut command = Command::new(binary());
+        command.args(words).args(["--cluster", &addresses[node]]);
+        outcome(command, input)
+    };
+    let cluster_id = |node| json_lines(&flexlog(node, &["status", "--json"], "").unwrap())[0]["cluster"].clone();
+
+    let mut nodes: Vec<Process> = addresses.iter().map(serve).collect();
+    for (node, address) in nodes.iter().zip(&addresses) {
+        until("the node says what it waits for", || (node.output() + &node.log()).contains("cluster init"));
+        assert!(!node.output().contains("ready"), "{address} is ready without a cluster");
+    }
+
+    flexlog(0, &["cluster", "init"], "").unwrap();
+    for (node, address) in nodes.iter_mut().zip(&addresses) {
+        node.wait_until_ready();
+        assert_eq!(node.address(), address);
+    }
+    flexlog(1, &["append", "orders"], "tea\n").unwrap();
+    assert_eq!(flexlog(2, &["read", "orders"], "").unwrap(), "tea\n");
+
+    let first = cluster_id(0);
+    flexlog(2, &["cluster", "init"], "").unwrap();
+    assert_eq!(cluster_id(2), first, "a second init created another cluster");
+    let list = flexlog(0, &["node", "ls"], "").unwrap();
+    assert!(addresses.iter().all(|address| list.contains(address)), "{list}");
+}
