@@ -4,10 +4,9 @@
 use std::fmt::Write as _;
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::ValueEnum;
-use flexlog_client::{Client, Connect, Credentials, Dialer, Log, QuicConnector};
+use flexlog_client::{Client, Credentials, Log};
 use tempfile::TempDir;
 
 use crate::Outcome;
@@ -19,6 +18,7 @@ use crate::servers::{self, Placement, Process, again};
 pub(crate) enum Transport {
     #[default]
     Tcp,
+    Tls,
     Quic,
 }
 
@@ -26,6 +26,7 @@ impl Transport {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
+            Self::Tls => "tls",
             Self::Quic => "quic",
         }
     }
@@ -75,7 +76,7 @@ pub(crate) struct Cluster {
     pub(crate) addresses: Vec<String>,
     /// Of all replicas.
     pub(crate) replicas: Vec<String>,
-    /// The certificates, with QUIC.
+    /// The certificates, with TLS or QUIC.
     certificates: Option<PathBuf>,
     /// Where the processes leave the times of appends, if they do.
     pub(crate) traces: Option<PathBuf>,
@@ -105,7 +106,7 @@ impl Cluster {
         let standbys = addresses.split_off(specs.len());
         let traces = setup.traced.then(|| folder.path().join("traces"));
         traces.iter().try_for_each(std::fs::create_dir)?;
-        let certificates = (setup.transport == Transport::Quic).then(|| folder.path().join("certs"));
+        let certificates = (setup.transport != Transport::Tcp).then(|| folder.path().join("certs"));
         let mut text = format!("cluster = \"bench\"\ntransport = \"{}\"\ndata = \"data\"\n", setup.transport.name());
         if certificates.is_some() {
             text.push_str("[certificates]\ndirectory = \"certs\"\n");
@@ -203,7 +204,7 @@ impl Cluster {
     pub(crate) async fn connect(&self) -> Outcome<Log> {
         let mut builder = Client::builder();
         if let Some(certificates) = &self.certificates {
-            builder = builder.dialer(ByQuic(Credentials::load(certificates, "client")?));
+            builder = builder.certificate(Credentials::load(certificates, "client")?);
         }
         Ok(builder.connect_any(&self.replicas).await?.color("bench").await?)
     }
@@ -231,14 +232,4 @@ pub(crate) fn run(args: &[&str]) -> Outcome<()> {
         return Ok(());
     }
     Err(format!("`flexlog {}`: {}", args.join(" "), String::from_utf8_lossy(&output.stderr)).into())
-}
-
-/// Connects clients by QUIC.
-#[derive(Debug)]
-struct ByQuic(Credentials);
-
-impl Dialer for ByQuic {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.0.clone(), Duration::from_secs(5)))
-    }
 }

@@ -186,7 +186,7 @@ async fn start(parent: &str) -> Outcome<(Vec<Box<dyn System>>, Vec<Skipped>)> {
     let (nats, etcd) =
         (installed(Nats::NAME, "nats-server", "nats-server"), installed(Etcd::NAME, "etcd", "etcd-server"));
     let mut systems: Vec<Box<dyn System>> = Vec::new();
-    for transport in [Transport::Tcp, Transport::Quic] {
+    for transport in [Transport::Tcp, Transport::Tls, Transport::Quic] {
         systems.push(Box::new(FlexLog::start(parent, transport).await?));
     }
     if let Some(program) = nats {

@@ -19,7 +19,7 @@ const ALIASES: &[(&str, &[&str])] = &[
 ];
 const CORE_ALIASES: &[&str] = &["Bug", "Mistake", "mistake", "flexlog_planted", "plant", "planted"];
 /// Files whose tests change something other than a rule: a device that fails, and a polling interval.
-const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/quic/renewal.rs"];
+const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/tls/renewal.rs"];
 /// The features that turn switches on. Only the macro may test them.
 const FEATURES: &[&str] = &["\"mistakes\"", "\"planted-bugs\""];
 /// Code that behaves differently in tests, whatever it is called.

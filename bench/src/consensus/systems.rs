@@ -92,6 +92,7 @@ impl System for FlexLog {
     fn name(&self) -> &'static str {
         match self.transport {
             Transport::Tcp => "FlexLog, TCP",
+            Transport::Tls => "FlexLog, TLS",
             Transport::Quic => "FlexLog, QUIC",
         }
     }

@@ -31,7 +31,7 @@ mod tests {
             // The harness hides what a test that passes prints by the macro.
             std::io::stderr().write_all(said.as_bytes()).unwrap();
         }
-        assert_eq!(systems.len() + skipped.len(), 4);
+        assert_eq!(systems.len() + skipped.len(), 5);
         for system in systems {
             let ratio = &system["flexlog_tcp_is_times_better"]["p50"];
             for figure in [&system["p50_us"], &system["appends_per_s"], ratio, &system["sweep"][1]["p99_us"]] {

@@ -48,7 +48,8 @@ pub(super) struct HttpArgs {
     /// Let web pages of this origin use the API (CORS), such as `https://app.example.com`. May be repeated.
     #[arg(long = "http-origin", value_name = "ORIGIN", value_parser = parse_origin)]
     origins: Vec<String>,
-    /// Serve HTTPS with this certificate: DIR/NAME.pem of `flexlog cert issue NAME --dir DIR`. It is read again when it changes.
+    /// Serve HTTPS with this certificate: DIR/NAME.pem of `flexlog cert issue NAME --dir DIR`, or DIR/tls.crt beside
+    /// tls.key and ca.crt. It is read again when it changes.
     #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
     certificate: Option<PathBuf>,
 }
@@ -143,12 +144,24 @@ impl Http {
 
 #[cfg(feature = "quic")]
 fn tls(file: &Path) -> Result<Arc<ServerConfig>, Stop> {
+    use flexlog_client::Credentials;
+
     let file = super::absolute(file);
     let name = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".pem"));
-    let (folder, name) = file.parent().zip(name).ok_or_else(|| {
-        Stop::Usage(format!("--http-cert is {}: name the file NAME.pem that `flexlog cert issue` made", file.display()))
-    })?;
-    let mut config = flexlog_client::Credentials::load(folder, name)?.tls_server_config()?;
+    let credentials = match file.parent().zip(name) {
+        Some((folder, name)) => Credentials::load(folder, name)?,
+        None if file.extension().is_some_and(|extension| extension == "crt") => {
+            Credentials::from_files(&file, &file.with_extension("key"), &file.with_file_name("ca.crt"))?
+        }
+        None => {
+            return Err(Stop::Usage(format!(
+                "--http-cert is {}: name the file NAME.pem that `flexlog cert issue` made, or a file NAME.crt that has \
+                 NAME.key and ca.crt beside it",
+                file.display()
+            )));
+        }
+    };
+    let mut config = credentials.tls_server_config()?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

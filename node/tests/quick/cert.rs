@@ -29,6 +29,20 @@ fn fails(folder: &Path, words: &[&str], code: i32) -> String {
 }
 
 #[test]
+fn a_client_certificate_is_no_nodes_even_after_its_renewal() {
+    let folder = tempfile::tempdir().unwrap();
+    let certs = folder.path();
+    works(certs, &["init"]);
+    works(certs, &["issue", "node", "--host", "*.nodes.example"]);
+    assert!(Credentials::load(certs, "node").unwrap().is_for_node());
+    for option in ["--client", "--renew"] {
+        assert!(works(certs, &["issue", "shop", option]).contains("'shop' for a client"));
+        assert!(!Credentials::load(certs, "shop").unwrap().is_for_node());
+    }
+    fails(certs, &["issue", "both", "--client", "--host", "db1"], 2);
+}
+
+#[test]
 fn a_ca_issues_certificates_that_nodes_load() {
     let folder = tempfile::tempdir().unwrap();
     let certs = folder.path().join("new/certs");

@@ -1,4 +1,4 @@
-//! Rights over QUIC: certificates name principals, and clients need none.
+//! Rights over TLS and QUIC: certificates name principals, and clients need none.
 
 use std::process::Command;
 
@@ -46,12 +46,22 @@ fn a_certificate_names_a_principal_and_a_clients_is_no_nodes() {
 }
 
 #[test]
-fn up_serves_clients_that_have_only_the_ca() {
+fn up_serves_clients_that_have_only_the_ca_by_quic() {
+    serve_clients_that_have_only_the_ca(&[], "QUIC");
+}
+
+#[test]
+fn up_serves_clients_that_have_only_the_ca_by_tls() {
+    serve_clients_that_have_only_the_ca(&["--transport", "tls"], "TLS");
+}
+
+fn serve_clients_that_have_only_the_ca(options: &[&str], transport: &str) {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let (certs, data) = (folder.path().join("certs"), folder.path().join("data"));
     make_certificates(&certs, &["root".to_owned()], &[]);
     let more = ["--certs", certs.to_str().unwrap(), "--access", "rights", "--shards", "2"];
-    let server = up(&data, "127.0.0.1:0", &more).unwrap();
+    let server = up(&data, "127.0.0.1:0", &[&more, options].concat()).unwrap();
+    User::at(&server.address, &[]).fails("colors", &format!("this port is for {transport}"));
     let guest = User::at(&server.address, &["--ca", certs.join("ca.pem").to_str().unwrap()]);
     guest.fails("colors", "not authenticated");
     let admin = guest.with_token_of(&format!("token create admin --token-file {}", data.join("node.key").display()));

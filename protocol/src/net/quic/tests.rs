@@ -243,7 +243,7 @@ async fn missing_certificate_or_wrong_alpn_is_refused() {
         let tls = tls.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().dangerous();
         let mut tls = tls.with_custom_certificate_verifier(trust.clone()).with_no_client_auth();
         tls.alpn_protocols = vec![protocol.to_vec()];
-        let tls = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
+        let tls = QuicClientConfig::try_from(tls).unwrap();
         let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
         let config = quinn::ClientConfig::new(Arc::new(tls));
         let dial = async {
