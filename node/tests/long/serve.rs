@@ -2,3 +2,5 @@
 
 mod chaos;
 mod healing;
+#[cfg(feature = "quic")]
+mod tls;
