@@ -1,4 +1,4 @@
-//! The metadata of a cluster of `flexlog serve` processes: its nodes, its settings, and the servers that each node runs.
+//! The metadata of a cluster of `flexlog serve` processes: its nodes, its settings, and each node's servers.
 //!
 //! A node runs one server for each of its replicas, which is also a candidate for the shard's leaf, and one for each
 //! other position that it may hold. A server's address is `HOST:PORT/NAME`. [`crate::placement`] decides what runs
@@ -6,6 +6,8 @@
 
 pub(crate) mod draft;
 mod operations;
+#[cfg(all(test, feature = "embedded"))]
+mod tests;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};

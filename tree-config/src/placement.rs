@@ -10,7 +10,7 @@
 //! - Once faults stop, the cluster becomes balanced, and the planner then returns no actions.
 //!
 //! ```text
-//! metadata, Observations ─▶ liveness ─▶ survey ─┬─▶ voters    voters, hosts of inner positions, departed nodes
+//! metadata, Observations ─▶ liveness ─▶ survey ─┬─▶ voters    voters, inner positions, departed nodes
 //!                                               ├─▶ shards    new shards and their activation
 //!                                               ├─▶ replicas  repair, retirement, balance
 //!                                               └─▶ leaders   holders of positions
@@ -25,6 +25,8 @@ mod replicas;
 mod report;
 mod shards;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod voters;
 
 use std::collections::BTreeMap;

@@ -29,14 +29,15 @@ pub const SHARDED_FORMAT: u32 = 4;
 pub const ACCESS_FORMAT: u32 = 5;
 /// The version in the journal of a voter, which holds Raft's log. The records in it are of [`FORMAT_VERSION`].
 pub const VOTER_FORMAT: u32 = 6;
-/// The version in the record of a cluster that is [prepared](crate::operations::prepare) for backups, moves and changes of shape. An
-/// earlier program would understand neither the [fields](crate::fields) that it may have, nor its shard logs.
+/// The version in the record of a cluster that is [prepared](crate::operations::prepare) for backups, moves and changes
+/// of shape. An earlier program would understand neither the [fields](crate::fields) that it may have, nor its shard
+/// logs.
 pub const CHANGES_FORMAT: u32 = 7;
 /// The version in the record of a cluster that [forgets](crate::operations::forget_colors) deleted colors. An earlier
 /// program would take the metadata for an older copy, and reuse the numbers of those colors.
 pub const FORGETTING_FORMAT: u32 = 8;
-/// The version in the record of a cluster of [nodes](crate::nodes). It includes what the lower versions mean. An earlier
-/// program would understand neither the addresses of its servers nor its placement.
+/// The version in the record of a cluster of [nodes](crate::nodes). It includes what the lower versions mean. An
+/// earlier program would understand neither the addresses of its servers nor its placement.
 pub const NODES_FORMAT: u32 = 9;
 /// The versions that a cluster's record may name.
 const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, NODES_FORMAT);

@@ -43,8 +43,8 @@ impl Draft {
         self.update_position(ROOT, |root| root.with_nodes(nodes));
     }
 
-    /// Derives the addresses of voters, replicas and candidates from those of their nodes, and updates the root's copy of
-    /// the next replica id.
+    /// Derives the addresses of voters, replicas and candidates from those of their nodes, and updates the root's copy
+    /// of the next replica id.
     pub(crate) fn derive_addresses(&mut self) {
         let next_replica = self.cluster.next_replica;
         self.update_position(ROOT, |root| root.with_next_replica(next_replica));

@@ -77,7 +77,7 @@ fn choices(survey: &Survey, shard: &ShardInfo, leader: &ReplicaInfo) -> Vec<Choi
     };
     let members: Vec<Choice> = shard.kept().filter(|replica| replica.is_good()).map(choice).collect();
     // A new leader would restart a copy, and must not be the replica that is about to be retired.
-    let is_busy = shard.copying().any(|replica| replica.is_running) || shard.kept().count() > survey.wanted_replicas;
+    let is_busy = shard.copying().any(|replica| replica.is_running) || shard.kept().count() > shard.wanted;
     if members.is_empty() || (is_busy && leader.is_member) { vec![choice(leader)] } else { members }
 }
 

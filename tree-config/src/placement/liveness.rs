@@ -15,7 +15,7 @@ const MAX_POLL_GAP: u64 = 5 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Liveness {
-    /// Unreachable for `replace_after`, or unreachable and leaving.
+    /// Unreachable for `replace_after`.
     Gone,
     /// Unreachable or shutting down, and expected back.
     Down,
@@ -56,7 +56,7 @@ impl History {
         match process {
             Some(_) if micros >= STABLE_AFTER => Liveness::Stable,
             Some(_) => Liveness::Up,
-            None if node.is_leaving || micros >= settings.replace_after_secs.saturating_mul(SECOND) => Liveness::Gone,
+            None if micros >= settings.replace_after_secs.saturating_mul(SECOND) => Liveness::Gone,
             None => Liveness::Down,
         }
     }

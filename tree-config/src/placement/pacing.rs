@@ -66,7 +66,9 @@ impl Pacing {
                         losses.backoff.extend(now, MAX_REFILL_DELAY);
                     }
                 } else if replica.is_good() {
-                    self.losses.remove(&key);
+                    if self.losses.get(&key).is_some_and(|losses| losses.newest < replica.id) {
+                        self.losses.remove(&key);
+                    }
                 } else if replica.is_running && replica.is_kept {
                     let due = self.readmissions.get(&replica.id).copied();
                     readmissions.insert(replica.id, due.unwrap_or(now.after(READMIT_AFTER)));

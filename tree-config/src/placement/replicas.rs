@@ -12,7 +12,7 @@ use super::Action;
 use super::action::majority;
 use super::load::Load;
 use super::pacing::Pacing;
-use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey, count_nodes};
+use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey, count_copies};
 
 /// The most replicas that a node copies at a time, except to replace lost ones.
 const MAX_COPIES_PER_NODE: usize = 2;
@@ -22,7 +22,9 @@ const MAX_COPIES: usize = 4;
 /// The nodes that could take a new replica of a shard.
 pub(super) fn free_nodes(survey: &Survey, shard: &ShardInfo) -> Vec<NodeIndex> {
     let mut nodes = survey.nodes_where(|node| node.is_usable());
-    nodes.retain(|node| shard.replicas.iter().all(|replica| replica.node != *node || replica.is_lost));
+    if !survey.is_single_node() {
+        nodes.retain(|node| shard.replicas.iter().all(|replica| replica.node != *node || replica.is_lost));
+    }
     nodes
 }
 
@@ -36,7 +38,7 @@ fn add(survey: &Survey, shard: &ShardInfo, node: NodeIndex, replaces: Option<Rep
 /// Adds a replica to each shard that keeps too few.
 pub(super) fn repair(survey: &Survey, pacing: &Pacing, load: &mut Load, actions: &mut Vec<Action>) {
     let mut shards: Vec<&ShardInfo> = survey.shards.iter().filter(|shard| shard.can_copy()).collect();
-    shards.retain(|shard| count_nodes(shard.kept()) < survey.wanted_replicas);
+    shards.retain(|shard| shard.is_short());
     shards.sort_by_key(|shard| shard.replicas.iter().filter(|replica| replica.is_good()).count());
     for shard in shards {
         let kept = shard.kept_nodes();
@@ -60,8 +62,8 @@ pub(super) fn repair(survey: &Survey, pacing: &Pacing, load: &mut Load, actions:
 pub(super) fn retire(survey: &Survey, pacing: &mut Pacing, load: &mut Load, actions: &mut Vec<Action>) {
     for shard in survey.shards.iter().filter(|shard| shard.can_copy()) {
         let view = shard.record.view.number;
-        let is_complete = shard.is_complete(survey.wanted_replicas);
-        let min_view = majority(survey.wanted_replicas);
+        let is_complete = shard.is_complete();
+        let min_view = majority(shard.wanted);
         // It rises only once all replicas have joined, or the shard could not spare one meanwhile.
         if min_view < shard.record.min_view || (min_view > shard.record.min_view && is_complete) {
             actions.push(Action::SetMinView { shard: shard.id(), min_view, view });
@@ -69,8 +71,9 @@ pub(super) fn retire(survey: &Survey, pacing: &mut Pacing, load: &mut Load, acti
         }
         let surplus = if is_complete { surplus(survey, shard, load) } else { None };
         let is_retired = |replica: &ReplicaInfo| is_complete && (!replica.is_kept || Some(replica.id) == surplus);
-        // A lost replica's record shows where its replacement belongs, so it stays until there is one.
-        let is_refilled = count_nodes(shard.kept()) >= survey.wanted_replicas;
+        // A lost replica's record shows where its replacement belongs, so it stays until the shard has one too many.
+        let first_lost = shard.replicas.iter().find(|replica| replica.is_lost && !replica.is_member);
+        let useless = first_lost.filter(|_| shard.replicas.len() > shard.wanted).map(|replica| replica.id);
         let leader = shard.leader();
         for replica in &shard.replicas {
             let drain = |leader: &ReplicaInfo, is_drained| Action::Drain {
@@ -78,9 +81,8 @@ pub(super) fn retire(survey: &Survey, pacing: &mut Pacing, load: &mut Load, acti
                 leader: leader.address.clone(),
                 is_drained,
             };
-            let has_successor = shard.replicas.iter().any(|other| other.node == replica.node && other.id > replica.id);
             if !is_retired(replica) {
-                if replica.is_lost && !replica.is_member && (is_refilled || has_successor) {
+                if Some(replica.id) == useless {
                     actions.push(Action::RemoveReplica { replica: replica.id, view });
                 } else if let Some(leader) = leader.filter(|_| pacing.try_readmit(replica.id)) {
                     actions.push(drain(leader, false));
@@ -107,14 +109,14 @@ fn leaders_on(survey: &Survey, node: NodeIndex) -> usize {
 
 /// The kept replica that a complete shard can best do without, if it has too many.
 fn surplus(survey: &Survey, shard: &ShardInfo, load: &mut Load) -> Option<ReplicaId> {
-    if shard.kept().count() <= survey.wanted_replicas {
+    if shard.kept().count() <= shard.wanted {
         return None;
     }
     let others = |replica: &ReplicaInfo| {
         let id = replica.id;
         shard.kept().filter(move |other| other.id != id && other.is_good())
     };
-    let dispensable = shard.kept().filter(|replica| count_nodes(others(replica)) >= survey.wanted_replicas);
+    let dispensable = shard.kept().filter(|replica| count_copies(others(replica)) >= shard.wanted);
     let worst = dispensable.max_by_key(|replica| {
         let nodes: Vec<NodeIndex> = others(replica).map(|other| other.node).collect();
         (!replica.is_good(), load.of_kept(survey, replica.node, &nodes, shard.home.as_ref()), !replica.is_leader)
@@ -133,14 +135,12 @@ struct Move<'a> {
 /// Starts the moves that best spread replicas over zones and nodes. Each lowers the total cost, so they come to an end.
 pub(super) fn balance(survey: &Survey, pacing: &Pacing, load: &mut Load, actions: &mut Vec<Action>) {
     // Repairs change the counts, so they come first.
-    let is_repairable = |shard: &ShardInfo| {
-        shard.can_copy() && count_nodes(shard.kept()) < survey.wanted_replicas && !free_nodes(survey, shard).is_empty()
-    };
+    let is_repairable =
+        |shard: &ShardInfo| shard.can_copy() && shard.is_short() && !free_nodes(survey, shard).is_empty();
     if !survey.is_calm() || survey.shards.iter().any(is_repairable) {
         return;
     }
-    let mut settled: Vec<&ShardInfo> =
-        survey.shards.iter().filter(|it| it.is_settled(survey.wanted_replicas)).collect();
+    let mut settled: Vec<&ShardInfo> = survey.shards.iter().filter(|it| it.is_settled()).collect();
     loop {
         let copies: usize = survey.nodes_where(|node| node.is_usable()).iter().map(|node| load.copies[*node]).sum();
         if copies >= MAX_COPIES {

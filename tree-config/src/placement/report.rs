@@ -11,7 +11,7 @@ use super::Observations;
 use super::action::has_duties;
 use super::liveness::Liveness;
 use super::replicas::free_nodes;
-use super::survey::{NodeIndex, ShardInfo, Survey, count_nodes};
+use super::survey::{NodeIndex, ShardInfo, Survey, count_copies};
 use super::voters::FEW_VOTERS;
 use crate::fields::Stage;
 use crate::operations::Tree;
@@ -97,8 +97,8 @@ fn survey<'a>(tree: &'a Tree, cluster: &'a ClusterRecord, seen: &'a Observations
     Survey::new(tree, cluster, seen, |_, state, _| if state.is_some() { Liveness::Stable } else { Liveness::Down })
 }
 
-/// Each single node and zone whose loss would stop a shard, a position or the metadata, given the nodes that are already
-/// unreachable.
+/// Each single node and zone whose loss would stop a shard, a position or the metadata, given the nodes that are
+/// already unreachable.
 #[must_use]
 pub fn risks(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec<Risk> {
     let survey = survey(tree, cluster, seen);
@@ -168,12 +168,15 @@ pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec
             let nodes = survey.names(&members().map(|replica| replica.node).collect::<Vec<_>>()).join(" or ");
             note(
                 true,
-                format!("shard {id} has no reachable copy of its records: start {nodes} with its original folder"),
+                format!(
+                    "shard {id} has no reachable copy of its records: start {nodes} with its original folder. \
+                     If that is lost for good, run `flexlog cluster give-up {id}`"
+                ),
             );
         } else if shard.replicas.iter().any(|replica| replica.is_lost) {
             note(false, format!("shard {id} is replacing a lost replica"));
-        } else if shard.replicas.len() != survey.wanted_replicas && shard.copying().next().is_none() {
-            let (count, wanted) = (shard.replicas.len(), survey.wanted_replicas);
+        } else if shard.replicas.len() != shard.wanted && shard.copying().next().is_none() {
+            let (count, wanted) = (shard.replicas.len(), shard.wanted);
             note(false, format!("shard {id} is changing its number of replicas from {count} to {wanted}"));
         }
     }
@@ -189,7 +192,7 @@ fn outlook_if_absent(survey: &Survey, node: NodeIndex) -> (bool, String) {
     let stranded = shards_where(survey, |shard| {
         let others = shard.kept().filter(|replica| replica.node != node);
         shard.kept_nodes().contains(&node)
-            && count_nodes(others) < survey.wanted_replicas
+            && count_copies(others) < shard.wanted
             && free_nodes(survey, shard).is_empty()
     });
     if stranded.is_empty() {
@@ -203,22 +206,26 @@ fn outlook_if_absent(survey: &Survey, node: NodeIndex) -> (bool, String) {
 fn why_still_there(survey: &Survey, node: NodeIndex) -> (bool, String) {
     let name = &survey.nodes[node].record.name;
     let staying = survey.nodes_where(|node| node.stays());
+    let is_voter = survey.voters().contains(name) || survey.voting.contains(name);
+    let is_vote_stuck = is_voter && staying.len() < FEW_VOTERS;
     let too_few = |what: &str, needed: usize| {
-        let remedy = format!("Add a node, or run `flexlog node remove {name} --cancel`");
+        let mut remedy = format!("Add a node, or run `flexlog node remove {name} --cancel`");
+        if !is_vote_stuck {
+            remedy += &format!(", or keep fewer copies with `flexlog cluster set --replicas {}`", staying.len());
+        }
         (true, format!("{what} needs {needed} nodes, and only {} would stay. {remedy}", staying.len()))
     };
     let has_replica = |shard: &ShardInfo| shard.replicas.iter().any(|replica| replica.node == node);
     let shards = shards_where(survey, has_replica);
-    let is_voter = survey.voters().contains(name) || survey.voting.contains(name);
     if !shards.is_empty() && staying.len() < survey.wanted_replicas {
         return too_few("each shard", survey.wanted_replicas);
     }
-    if is_voter && staying.len() < FEW_VOTERS {
+    if is_vote_stuck {
         return too_few("moving its metadata vote", FEW_VOTERS);
     }
     let absent: Vec<NodeIndex> = staying.iter().copied().filter(|it| survey.nodes[*it].state.is_none()).collect();
     let needs_absent = |shard: &ShardInfo| {
-        let lacks_target = count_nodes(shard.kept()) < survey.wanted_replicas && free_nodes(survey, shard).is_empty();
+        let lacks_target = shard.is_short() && free_nodes(survey, shard).is_empty();
         has_replica(shard) && (lacks_target || shard.kept().any(|replica| absent.contains(&replica.node)))
     };
     if !absent.is_empty() && survey.shards.iter().any(needs_absent) {

@@ -56,23 +56,62 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
         return true;
     }
 
-    new_leaders.iter().for_each(|leader| load.add(*leader));
-    for (shards, leader) in (survey.tree.shards.len()..).zip(&new_leaders) {
-        let mut nodes = vec![*leader];
-        while nodes.len() < survey.wanted_replicas {
-            let free = usable.iter().copied().filter(|node| !nodes.contains(node));
-            // Ties go to the nodes that follow the leader, so that no node is left over for the last shards.
-            let distance = |node: NodeIndex| (node + survey.nodes.len() - leader) % survey.nodes.len();
-            let Some(node) = free.min_by_key(|it| (load.of_new(survey, *it, &nodes, None), distance(*it))) else {
-                break;
-            };
-            load.add(node);
-            nodes.push(node);
-        }
-        let parent = survey.nodes[*leader].record.zone.as_ref().and_then(position_of).unwrap_or(ROOT);
-        actions.push(Action::AddShard { shards, parent, nodes: survey.names(&nodes) });
+    let mut new_shards = Vec::new();
+    for leader in new_leaders {
+        load.add(leader);
+        let home = survey.nodes[leader].record.zone.as_ref().filter(|zone| position_of(zone).is_some());
+        new_shards.push(NewShard { home, nodes: vec![leader] });
     }
-    !new_leaders.is_empty()
+    for shard in &mut new_shards {
+        fill(survey, &usable, load, shard);
+    }
+    // Moving a replica is free before it exists. The first replica is to lead, so it moves last.
+    loop {
+        let mut improve_any = |index| new_shards.iter_mut().any(|shard| improve(survey, &usable, load, shard, index));
+        if !(0..survey.wanted_replicas).rev().any(&mut improve_any) {
+            break;
+        }
+    }
+    for (shards, shard) in (survey.tree.shards.len()..).zip(&new_shards) {
+        let parent = shard.home.and_then(position_of).unwrap_or(ROOT);
+        actions.push(Action::AddShard { shards, parent, nodes: survey.names(&shard.nodes) });
+    }
+    !new_shards.is_empty()
+}
+
+/// A shard that is being planned.
+struct NewShard<'a> {
+    home: Option<&'a String>,
+    /// The nodes of its replicas, starting with its leader's.
+    nodes: Vec<NodeIndex>,
+}
+
+/// Chooses the nodes of a shard's other replicas.
+fn fill(survey: &Survey, usable: &[NodeIndex], load: &mut Load, shard: &mut NewShard) {
+    let leader = shard.nodes[0];
+    // Ties go to the nodes that follow the leader, so that no node is left over for the last shards.
+    let distance = |node: NodeIndex| (node + survey.nodes.len() - leader) % survey.nodes.len();
+    while shard.nodes.len() < survey.wanted_replicas {
+        let free = usable.iter().copied().filter(|node| !shard.nodes.contains(node));
+        let rank = |node: &NodeIndex| (load.of_new(survey, *node, &shard.nodes, shard.home), distance(*node));
+        let Some(node) = free.min_by_key(rank) else { return };
+        load.add(node);
+        shard.nodes.push(node);
+    }
+}
+
+/// Moves one replica of a shard to a cheaper node. Returns whether there is one.
+fn improve(survey: &Survey, usable: &[NodeIndex], load: &mut Load, shard: &mut NewShard, index: usize) -> bool {
+    let mut others = shard.nodes.clone();
+    let from = others.remove(index);
+    let free = usable.iter().copied().filter(|node| !shard.nodes.contains(node));
+    let best = free.map(|node| (load.of_new(survey, node, &others, shard.home), node)).min();
+    let current = load.of_kept(survey, from, &others, shard.home);
+    let Some((_, to)) = best.filter(|(cost, _)| *cost < current) else { return false };
+    load.remove(from);
+    load.add(to);
+    shard.nodes[index] = to;
+    true
 }
 
 /// Takes the next step for each shard and position that is joining.

@@ -1,5 +1,7 @@
 //! Joins the metadata and the observations into one picture, from which all decisions are made.
 
+use std::collections::BTreeSet;
+
 use flexlog_protocol::{ReplicaId, ShardId};
 
 use super::Observations;
@@ -63,6 +65,8 @@ pub(super) struct ShardInfo<'a> {
     pub(super) leaf: &'a PositionRecord,
     /// The zone of the position above its leaf.
     pub(super) home: Option<String>,
+    /// The replicas that it should have.
+    pub(super) wanted: usize,
     /// In ascending order of their ids.
     pub(super) replicas: Vec<ReplicaInfo>,
 }
@@ -71,6 +75,8 @@ pub(super) struct ShardInfo<'a> {
 pub(super) struct ReplicaInfo {
     pub(super) id: ReplicaId,
     pub(super) node: NodeIndex,
+    /// Replicas with the same place count as one copy. It is the node, unless the cluster has only one.
+    place: usize,
     pub(super) address: String,
     pub(super) is_member: bool,
     pub(super) is_running: bool,
@@ -88,12 +94,9 @@ impl ReplicaInfo {
     }
 }
 
-/// The number of different nodes that these replicas are on.
-pub(super) fn count_nodes<'a>(replicas: impl Iterator<Item = &'a ReplicaInfo>) -> usize {
-    let mut nodes: Vec<NodeIndex> = replicas.map(|replica| replica.node).collect();
-    nodes.sort_unstable();
-    nodes.dedup();
-    nodes.len()
+/// The number of different places that these replicas are in.
+pub(super) fn count_copies<'a>(replicas: impl Iterator<Item = &'a ReplicaInfo>) -> usize {
+    replicas.map(|replica| replica.place).collect::<BTreeSet<_>>().len()
 }
 
 impl ShardInfo<'_> {
@@ -124,14 +127,19 @@ impl ShardInfo<'_> {
         self.kept().filter(|replica| !replica.is_member && self.can_copy())
     }
 
+    /// Whether it needs another replica.
+    pub(super) fn is_short(&self) -> bool {
+        count_copies(self.kept()) < self.wanted
+    }
+
     /// Whether the replicas that stay are enough by themselves.
-    pub(super) fn is_complete(&self, wanted: usize) -> bool {
-        self.can_copy() && count_nodes(self.kept().filter(|replica| replica.is_good())) >= wanted
+    pub(super) fn is_complete(&self) -> bool {
+        self.can_copy() && count_copies(self.kept().filter(|replica| replica.is_good())) >= self.wanted
     }
 
     /// Whether it is complete and has no other replicas.
-    pub(super) fn is_settled(&self, wanted: usize) -> bool {
-        self.is_complete(wanted) && self.replicas.len() == wanted
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_complete() && self.replicas.len() == self.wanted
     }
 }
 
@@ -174,6 +182,7 @@ impl<'a> Survey<'a> {
             replicas.push(ReplicaInfo {
                 id,
                 node: index,
+                place: if self.is_single_node() { replicas.len() } else { index },
                 is_member: record.view.members.contains(&id),
                 is_running: !is_lost && node.runs(&name),
                 is_lost,
@@ -182,18 +191,25 @@ impl<'a> Survey<'a> {
                 address,
             });
         }
+        // A converted folder of `flexlog up` keeps its copies, which repair each other, until a second node joins.
+        let own_copies = replicas.len().min(self.settings.replicas as usize);
+        let wanted = if self.is_single_node() { own_copies } else { self.wanted_replicas };
         // A move is void if its new replica does not stay, or if the old one is needed in place of a third.
         for new in (0..replicas.len()).rev() {
             let old = self.tree.replica(replicas[new].id)?.replaces().filter(|_| replicas[new].is_kept);
             let others = replicas.iter().filter(|replica| replica.is_kept && Some(replica.id) != old);
-            if count_nodes(others) >= self.wanted_replicas
+            if count_copies(others) >= wanted
                 && let Some(old) = replicas.iter_mut().find(|replica| Some(replica.id) == old)
             {
                 old.is_kept = false;
             }
         }
         let home = self.tree.path(record.leaf).find_map(PositionRecord::zone);
-        Some(ShardInfo { record, leaf, home, replicas })
+        Some(ShardInfo { record, leaf, home, wanted, replicas })
+    }
+
+    pub(super) fn is_single_node(&self) -> bool {
+        self.nodes.len() == 1
     }
 
     pub(super) fn node_named(&self, name: &str) -> Option<NodeIndex> {

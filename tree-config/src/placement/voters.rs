@@ -15,7 +15,12 @@ const ZONE_HOSTS: usize = 3;
 pub(super) fn plan(survey: &Survey, actions: &mut Vec<Action>) {
     let from = survey.voters();
     let present = survey.indexes(&from);
-    if let Some(wanted) = choose_voters(survey, &present)
+    if from.is_empty() {
+        // Metadata that was restored from an export has no voters. Its only copy becomes the first.
+        if !survey.voting.is_empty() {
+            actions.push(Action::SetVoters { from, to: survey.voting.to_vec() });
+        }
+    } else if let Some(wanted) = choose_voters(survey, &present)
         && !is_same_set(&wanted, &present)
         && wanted.iter().all(|node| survey.nodes[*node].is_stable())
     {

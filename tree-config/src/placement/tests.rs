@@ -1,0 +1,7 @@
+//! Runs the planner against a model of a cluster.
+
+mod checks;
+mod model;
+mod random;
+mod reports;
+mod scenarios;

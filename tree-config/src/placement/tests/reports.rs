@@ -1,0 +1,55 @@
+//! What the operator is told.
+
+use super::model::{World, settings};
+use super::scenarios::{stable, waits};
+use crate::placement::risks;
+
+fn risks_of(world: &World) -> Vec<String> {
+    risks(world.tree(), &world.draft.cluster, &world.observe()).iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn three_nodes_or_zones_have_no_single_point_of_failure() {
+    for zones in ["---", "abc", "aaabc", "aabbcc"] {
+        let world = stable(zones, None);
+        assert_eq!((risks_of(&world), waits(&world)), (Vec::new(), Vec::new()), "{zones}");
+    }
+}
+
+#[test]
+fn each_critical_node_and_zone_is_named() {
+    let all = "losing node n0 would stop the metadata, sequencer 'root', shard 1";
+    assert_eq!(risks_of(&stable("-", None)), [all]);
+    assert_eq!(risks_of(&stable("aab", None)), ["losing zone a would stop the metadata, shards 1, 2, 3"]);
+}
+
+#[test]
+fn an_outage_makes_the_remaining_nodes_critical() {
+    let mut world = stable("---", Some(1));
+    world.stop(1);
+    let critical = ["n0", "n2"].map(|node| format!("losing node {node} would stop the metadata, shard 1"));
+    assert_eq!(risks_of(&world), critical);
+}
+
+#[test]
+fn a_removal_reports_its_progress_and_what_blocks_it() {
+    let mut world = stable("----", Some(1));
+    world.copy_steps = 100;
+    world.set_leaving(0, true);
+    world.run(2);
+    let progress =
+        ["node n0 is leaving: other nodes are taking over its part of shard 1", "node n3 is copying shard 1"];
+    assert_eq!(waits(&world), progress);
+    world.stop(1);
+    assert_eq!(waits(&world)[0], "node n0 is leaving: its shards also need n1. Start or remove the unavailable nodes");
+}
+
+#[test]
+fn fewer_replicas_are_suggested_where_that_unblocks_a_removal() {
+    let mut world = World::new("--", settings(3, None));
+    world.set_leaving(1, true);
+    assert!(waits(&world)[0].ends_with("`flexlog cluster set --replicas 1`"), "{:?}", waits(&world));
+    world.set_settings(settings(1, None));
+    world.settle();
+    assert!(!world.is_registered(1));
+}

@@ -1,0 +1,336 @@
+//! Specific faults and changes, with the actions that they must and must not cause.
+
+use flexlog_protocol::{ClusterId, ReplicaId, ShardId, Time};
+
+use super::model::{REPLACE_STEPS, World, node, settings};
+use crate::fields::{Balance, Stage};
+use crate::nodes::{self, Node};
+use crate::placement::{Action, Planner, SECOND, waiting};
+use crate::record::ReplicaRecord;
+
+/// A cluster with three replicas of each shard, whose nodes are stable.
+pub(super) fn stable(zones: &str, shards: Option<u32>) -> World {
+    let mut world = World::new(zones, settings(3, shards));
+    assert_eq!(world.run(4), []);
+    world
+}
+
+fn added_on(actions: &[Action]) -> Vec<&str> {
+    let added = actions.iter().filter_map(|action| match action {
+        Action::AddReplica { node, .. } => Some(node.as_str()),
+        _ => None,
+    });
+    added.collect()
+}
+
+fn only_moves_leaders(actions: &[Action]) -> bool {
+    actions.iter().all(|action| matches!(action, Action::MoveLeader { .. }))
+}
+
+fn leaders(world: &World, machine: usize) -> usize {
+    world.tree().shards.iter().filter(|shard| world.holder(shard.leaf) == Some(machine)).count()
+}
+
+pub(super) fn waits(world: &World) -> Vec<String> {
+    waiting(world.tree(), &world.draft.cluster, &world.observe()).iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn one_good_copy_refills_two_wiped_nodes() {
+    for has_appends in [false, true] {
+        let mut world = stable("---", None);
+        world.has_appends = has_appends;
+        world.wipe(0);
+        world.wipe(1);
+        assert_eq!(added_on(&world.run(2)).len(), 6, "at once");
+        assert_eq!(added_on(&world.settle()), [""; 0]);
+    }
+}
+
+#[test]
+fn a_wiped_node_gets_its_own_replicas_back() {
+    let mut world = stable("-----", None);
+    world.wipe(3);
+    assert_eq!(added_on(&world.settle()), ["n3"; 3]);
+}
+
+#[test]
+fn nothing_is_replaced_until_a_good_copy_answers() {
+    let mut world = stable("---", None);
+    let right_volume = world.wipe(0);
+    world.wipe(1);
+    world.wipe(2);
+    let before = world.tree().replicas.clone();
+    assert_eq!(world.run(3 * REPLACE_STEPS), []);
+    assert_eq!(world.tree().replicas, before);
+    assert!(waits(&world)[0].contains("shard 1 has no reachable copy"), "{:?}", waits(&world));
+    world.swap_volume(0, right_volume);
+    world.settle();
+}
+
+#[test]
+fn the_right_volume_still_counts_while_its_replacement_copies() {
+    let mut world = stable("---", None);
+    world.has_appends = false;
+    world.copy_steps = 10;
+    let right_volume = world.wipe(0);
+    assert_eq!(added_on(&world.run(3)), ["n0"; 3]);
+    // The copies that the replacement relied on are lost too.
+    world.wipe(1);
+    world.wipe(2);
+    world.swap_volume(0, right_volume.clone());
+    world.settle();
+    assert_eq!(world.machines[0].volume, right_volume);
+}
+
+#[test]
+fn a_restart_moves_nothing_until_the_node_is_stable() {
+    let mut world = stable("-----", Some(10));
+    world.stop(2);
+    assert_eq!(world.run(REPLACE_STEPS - 1), []);
+    // It crashes again and again.
+    for _ in 0..2 * REPLACE_STEPS {
+        world.start(2);
+        assert_eq!(world.run(2), []);
+    }
+    assert_eq!(leaders(&world, 2), 0);
+    assert!(only_moves_leaders(&world.settle()));
+    assert_eq!(leaders(&world, 2), 2);
+}
+
+#[test]
+fn an_absent_node_is_replaced_only_from_spare_capacity() {
+    let mut world = stable("---", None);
+    world.stop(1);
+    assert!(only_moves_leaders(&world.run(3 * REPLACE_STEPS)));
+    assert!(waits(&world)[0].ends_with("start it again, or add a node"), "{:?}", waits(&world));
+    world.add_node('-');
+    assert_eq!(added_on(&world.settle()), ["n3"; 3]);
+    assert_eq!(world.voters(), ["n0", "n2", "n3"]);
+}
+
+#[test]
+fn a_new_or_paused_planner_waits_the_whole_time() {
+    let mut world = stable("----", None);
+    world.stop(1);
+    for _ in 0..3 {
+        assert_eq!(world.run(REPLACE_STEPS - 1), []);
+        world.planner = Planner::new();
+    }
+    assert_eq!(world.run(1), []);
+    world.now = Time(world.now.0 + 3600 * SECOND);
+    assert_eq!(world.run(1), []);
+    assert_ne!(added_on(&world.run(REPLACE_STEPS)), [""; 0]);
+}
+
+#[test]
+fn a_controller_that_reaches_no_node_does_nothing() {
+    let mut world = stable("abcab", None);
+    world.machines.iter_mut().for_each(|machine| machine.is_cut_off = true);
+    assert_eq!(world.run(3 * REPLACE_STEPS), []);
+}
+
+#[test]
+fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three() {
+    let mut world = stable("-", None);
+    for (min_view, voters) in [(2, 1), (2, 3), (2, 3), (2, 5)] {
+        world.add_node('-');
+        world.settle();
+        assert_eq!((world.tree().shards[0].min_view, world.voters().len()), (min_view, voters));
+        assert_eq!(world.tree().shards.len(), world.machines.len());
+    }
+    world.set_leaving(0, true);
+    world.set_leaving(4, true);
+    world.settle();
+    let names: Vec<String> = nodes::nodes(world.tree()).into_iter().map(|node| node.name).collect();
+    assert_eq!(names, ["n1", "n2", "n3"]);
+    assert_eq!(world.tree().shards.len(), 5);
+}
+
+#[test]
+fn a_dead_node_is_removed_without_waiting() {
+    let mut world = stable("----", None);
+    world.set_settings(nodes::Settings::default());
+    world.stop(0);
+    world.set_leaving(0, true);
+    world.settle();
+    assert!(!world.is_registered(0));
+}
+
+#[test]
+fn a_removal_that_would_leave_too_few_nodes_waits() {
+    let mut world = stable("---", None);
+    world.set_leaving(2, true);
+    assert_eq!(added_on(&world.run(2 * REPLACE_STEPS)), [""; 0]);
+    assert_eq!(world.tree().replicas.len(), 9);
+    let why = "node n2 is leaving: each shard needs 3 nodes, and only 2 would stay. Add a node, or run \
+               `flexlog node remove n2 --cancel`";
+    assert_eq!(waits(&world), [why]);
+    world.add_node('-');
+    world.settle();
+    assert_eq!(waits(&world), [""; 0]);
+}
+
+#[test]
+fn a_long_copy_starts_once_and_limits_the_others() {
+    let mut world = stable("---", Some(12));
+    world.copy_steps = 100;
+    world.add_node('-');
+    assert_eq!(added_on(&world.run(50)), ["n3"; 2]);
+    world.planner = Planner::new();
+    let later = world.run(45);
+    assert!(later.iter().all(|action| matches!(action, Action::Drain { is_drained: false, .. })), "{later:?}");
+    world.copy_steps = 1;
+    assert_eq!(added_on(&world.settle()), ["n3"; 7]);
+}
+
+#[test]
+fn zones_that_are_added_later_spread_the_replicas() {
+    let mut world = stable("------", None);
+    for (machine, zone) in "aabbcc".chars().enumerate() {
+        world.machines[machine].node = node(machine, zone);
+        world.register(machine);
+        world.start(machine);
+        world.run(2);
+    }
+    world.settle();
+    world.add_node('c');
+    world.settle();
+    let path: Vec<&str> = world.tree().path(world.tree().shards[6].leaf).map(|it| it.name.as_str()).collect();
+    assert_eq!(path, ["shard-7", "zone-c", "root"]);
+}
+
+#[test]
+fn leaders_run_in_the_zones_of_their_subtrees_and_return_there() {
+    let mut world = stable("aabbcc", Some(12));
+    let is_home = |world: &World| {
+        world.tree().shards.iter().all(|shard| {
+            let home = world.tree().path(shard.leaf).find_map(|record| record.zone());
+            world.machines[world.holder(shard.leaf).unwrap()].node.zone == home
+        })
+    };
+    assert!(is_home(&world));
+    world.stop(0);
+    world.stop(1);
+    world.run(REPLACE_STEPS / 2);
+    world.start(0);
+    world.start(1);
+    assert!(only_moves_leaders(&world.settle()));
+    assert!(is_home(&world));
+    assert_eq!((0..6).map(|machine| leaders(&world, machine)).collect::<Vec<_>>(), [2; 6]);
+}
+
+#[test]
+fn a_lost_zone_is_replaced_and_used_again() {
+    let mut world = stable("aabbcc", None);
+    world.stop(4);
+    world.stop(5);
+    world.settle();
+    world.start(4);
+    world.start(5);
+    world.settle();
+}
+
+#[test]
+fn three_voters_are_chosen_if_one_zone_would_have_a_majority_of_five() {
+    let voters = |zones| World::new(zones, settings(3, None)).voters();
+    assert_eq!(voters("aaabc"), ["n0", "n3", "n4"]);
+    assert_eq!(voters("aabbc").len(), 5);
+    assert_eq!(voters("aaabb").len(), 5, "three would be no safer");
+}
+
+#[test]
+fn larger_nodes_get_more() {
+    let nodes: Vec<Node> =
+        [4, 4, 4, 4, 8].iter().enumerate().map(|(i, it)| Node { cores: *it, ..node(i, '-') }).collect();
+    let world = World::of(&nodes, settings(3, None));
+    assert_eq!((0..5).map(|machine| leaders(&world, machine)).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
+    assert_eq!(world.machines.iter().map(|machine| machine.volume.len()).collect::<Vec<_>>(), [3, 3, 3, 3, 6]);
+}
+
+#[test]
+fn the_largest_cluster_starts_balanced() {
+    let nodes: Vec<Node> = (0..nodes::MAX_NODES).map(|index| Node { cores: 64, ..node(index, '-') }).collect();
+    let (_, tree) =
+        nodes::first_records(ClusterId(uuid::Uuid::nil()), "n0", &nodes, nodes::Settings::default()).unwrap();
+    assert_eq!(tree.shards.len(), nodes::MAX_SHARDS as usize);
+    let hosts: Vec<String> = tree.replicas.iter().filter_map(ReplicaRecord::node).collect();
+    assert!(nodes.iter().all(|node| hosts.iter().filter(|host| **host == node.name).count() == 3));
+}
+
+#[test]
+fn balancing_by_load_is_not_undone() {
+    let mut world = stable("abc", Some(6));
+    world.draft.cluster = world.draft.cluster.clone().with_balance(Balance { leaders: true, ..Balance::default() });
+    for position in world.tree().positions.iter().map(|record| record.position).collect::<Vec<_>>() {
+        let mut candidates = nodes::candidates(world.tree(), position).into_iter();
+        let to = candidates.find(|address| address.starts_with("10.0.0.0:")).unwrap();
+        world.execute(&Action::MoveLeader { position, to });
+    }
+    assert_eq!(world.run(20), []);
+    assert_eq!(leaders(&world, 0), 6);
+}
+
+#[test]
+fn a_failing_disk_is_retried_less_and_less_often() {
+    let mut world = stable("---", Some(1));
+    world.machines[1].has_bad_disk = true;
+    world.wipe(1);
+    let attempts = added_on(&world.run(150)).len();
+    assert!((4..=10).contains(&attempts), "{attempts}");
+    assert!(world.tree().replicas.len() <= 4);
+    world.machines[1].has_bad_disk = false;
+    world.start(1);
+    world.settle();
+}
+
+#[test]
+fn a_forgotten_drain_is_cancelled() {
+    let mut world = stable("---", None);
+    world.execute(&Action::Drain { replica: ReplicaId(2), leader: String::new(), is_drained: true });
+    let actions = world.settle();
+    assert!(matches!(actions[..], [Action::Drain { replica: ReplicaId(2), is_drained: false, .. }]), "{actions:?}");
+}
+
+#[test]
+fn a_new_shard_that_loses_all_replicas_is_discarded() {
+    let mut world = stable("---", Some(1));
+    world.set_settings(settings(3, Some(2)));
+    world.run(2);
+    for machine in &mut world.machines {
+        machine.volume.retain(|replica| replica.0 <= 3);
+    }
+    assert!(world.settle().contains(&Action::DiscardShard(ShardId(2))));
+    let shards: Vec<_> = world.tree().shards.iter().map(|shard| (shard.shard.0, shard.stage())).collect();
+    assert_eq!(shards, [(1, Stage::Active), (3, Stage::Active)]);
+}
+
+#[test]
+fn metadata_without_voters_gets_them_again() {
+    let mut world = stable("--", None);
+    world.draft.cluster.set_voters(&[]);
+    assert_eq!(world.settle(), [Action::SetVoters { from: Vec::new(), to: vec!["n0".to_owned()] }]);
+}
+
+#[test]
+fn a_converted_folder_keeps_its_copies_until_other_nodes_take_them() {
+    let mut world = World::new("-", settings(3, Some(1)));
+    for replica in [2, 3].map(ReplicaId) {
+        let record = ReplicaRecord { replica, ..world.tree().replicas[0].clone() };
+        world.draft.tree.replicas.push(record);
+        world.draft.tree.shards[0].view.members.push(replica);
+    }
+    world.draft.tree.shards[0].min_view = 2;
+    world.draft.cluster.next_replica = ReplicaId(4);
+    world.draft.derive_addresses();
+    assert_eq!(world.run(20), []);
+
+    world.machines[0].volume.remove(&ReplicaId(1));
+    world.run_until_silent().unwrap();
+    assert_eq!(world.tree().shards[0].view.members, [2, 3, 4].map(ReplicaId));
+    assert_eq!(world.tree().replicas.len(), 3);
+
+    world.add_node('-');
+    world.add_node('-');
+    assert_eq!(added_on(&world.settle()), ["n1", "n2"]);
+}
