@@ -7,9 +7,9 @@
 //! One cluster begins on the first release and is updated under kills; then an operator [changes](changes) it and takes
 //! [backups] amid all the other faults.
 //!
-//! `FLEXLOG_CHAOS_SECONDS` says for how long each test makes trouble, `FLEXLOG_CHAOS_SEED` what it is; the seed is printed.
-//! The order of faults follows from it, their moments do not: these are real processes. `FLEXLOG_CHAOS_KEEP` names a folder
-//! that gets what all processes said when a test fails. `ci/chaos` runs this for long.
+//! `FLEXLOG_CHAOS_SECONDS` sets how long each test injects faults, and `FLEXLOG_CHAOS_SEED` their order; the seed is
+//! printed. Their timing is not reproducible, since these are real processes. A failing test copies all logs to the
+//! folder `FLEXLOG_CHAOS_KEEP`. `ci/chaos` runs these tests for longer.
 
 mod backups;
 mod bulk;
@@ -34,7 +34,7 @@ use rustix::process::Signal;
 use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::sleep;
 
-/// What is written to: name, owner, width.
+/// The colors of the workload: name, owner, width.
 const COLORS: [(&str, &str, u32); 6] = [
     ("of-leaf-1", "leaf-1", 1),
     ("of-leaf-2", "leaf-2", 1),
@@ -43,15 +43,15 @@ const COLORS: [(&str, &str, u32); 6] = [
     ("wide-inner", "inner", 2),
     ("wide-root", "root", 2),
 ];
-/// What fills a shard up.
+/// For each shard, the color that fills its areas, and its owner.
 const FILLERS: [(&str, &str); SHARDS] = [("filler-1", "leaf-1"), ("filler-2", "leaf-2")];
-/// Between two appends of a writer: two cores run all processes.
+/// The pause between two appends of a writer. It leaves processor time for the servers.
 const PACE: Duration = Duration::from_millis(25);
 /// How long a client may be kept waiting while faults come one after the other.
 const PATIENT: Duration = Duration::from_secs(60);
 /// How long the cluster may take to be whole again.
 const WHOLE: Duration = Duration::from_secs(40);
-/// Faults of sequencers that overlap.
+/// The number of concurrent faults of sequencers.
 const SEQUENCERS_AT_ONCE: u64 = 2;
 
 struct Chaos {
@@ -59,7 +59,7 @@ struct Chaos {
     load: Rc<Load>,
     begun: Instant,
     until: Cell<Instant>,
-    /// Processes that something is wrong with.
+    /// The processes that currently have a fault.
     busy: RefCell<BTreeSet<usize>>,
     counts: RefCell<std::collections::BTreeMap<&'static str, usize>>,
 }
@@ -87,7 +87,7 @@ impl Chaos {
         Instant::now() >= self.until.get()
     }
 
-    /// What may happen to any process. Afterwards it runs and is reached.
+    /// Kills, pauses or partitions a process. It is running and reachable again afterwards.
     async fn any(&self, at: usize, seeded: &mut Seeded) {
         match seeded.below(if self.fleet.net.is_some() { 3 } else { 2 }) {
             0 => {
@@ -114,7 +114,7 @@ impl Chaos {
         }
     }
 
-    /// Faults of sequencers, one after the other, of whichever has none.
+    /// Injects faults into sequencers, one at a time.
     async fn sequencers(self: Rc<Self>, mut seeded: Seeded) {
         while !self.is_over() {
             sleep(between(&mut seeded, 300, 3000)).await;
@@ -132,7 +132,7 @@ impl Chaos {
         }
     }
 
-    /// Faults of a shard's replicas, one after the other.
+    /// Injects faults into a shard's replicas, one at a time.
     async fn replicas(self: Rc<Self>, shard: usize, has_small_areas: bool, mut seeded: Seeded) {
         let client = self.fleet.client(shard * REPLICAS, Duration::from_secs(2)).await;
         while !self.is_over() {
@@ -150,7 +150,7 @@ impl Chaos {
                     if leaves.iter().any(|leaf| self.busy.borrow().contains(leaf)) {
                         continue;
                     }
-                    // Not waited for: a change that is under way may need this shard whole.
+                    // Waiting could deadlock: a change in progress may need all replicas of this shard.
                     let Ok(changing) = self.fleet.changing.try_lock() else { continue };
                     self.busy.borrow_mut().extend(&leaves);
                     self.tell("replaced", at, "");
@@ -165,7 +165,7 @@ impl Chaos {
                 4 => self.no_space(shard, at).await,
                 5 => self.blackout(shard, at, &mut seeded).await,
                 6 | 7 => {
-                    // As above: of a replica that lost something the others must have it.
+                    // As above: the other replicas must still have what this one loses.
                     let leaves = self.leaves(shard);
                     if leaves.iter().any(|leaf| self.busy.borrow().contains(leaf)) {
                         continue;
@@ -212,7 +212,7 @@ impl Chaos {
         Some(members)
     }
 
-    /// Waits until the view is as wanted, twice with an append between: what a node knows may be old.
+    /// Waits until the view matches twice, with an append in between, because one answer may be stale.
     async fn until_view(&self, client: &Client, shard: usize, what: &str, wanted: impl Fn(&[u32]) -> bool) {
         let begun = Instant::now();
         let mut seen = 0;
@@ -243,7 +243,7 @@ impl Chaos {
         self.until_view(client, shard, "whole", |view| view == wanted).await;
     }
 
-    /// A sync that fails: the replica takes nothing any more, is dropped, and is started again.
+    /// Fails a replica's syncs until it is dropped from the view, and restarts it.
     async fn failed_sync(&self, client: &Client, shard: usize, at: usize) {
         let Some(fault) = self.trace(at, "fdatasync:error=EIO") else { return };
         self.tell("fails to sync", at, "");
@@ -254,7 +254,7 @@ impl Chaos {
         self.fleet.run(at);
     }
 
-    /// Stopped until its subscribers have moved to other nodes.
+    /// Pauses a replica until its subscribers have moved to others.
     async fn frozen(&self, at: usize) {
         self.tell("stopped until readers go on", at, "");
         self.fleet.signal(at, Signal::STOP);
@@ -263,11 +263,11 @@ impl Chaos {
         self.fleet.signal(at, Signal::CONT);
     }
 
-    /// The shard gets so much that its records move to SSD files; one replica on a disk finds no space for its area meanwhile.
-    /// A trim makes room again.
+    /// Fills a shard until its records move to SSD files, while a replica on a disk cannot grow its area. A trim then
+    /// frees the space.
     async fn no_space(&self, shard: usize, at: usize) {
         let client = self.fleet.client(at, Duration::from_secs(2)).await;
-        // Before the fault begins: this fails while the metadata is away, and the fault would never end.
+        // Before the fault begins: this fails while the metadata is unreachable, and the fault would never end.
         let Ok(log) = client.existing_color(FILLERS[shard].0).await else { return };
         let fault = if self.fleet.is_on_disk(at) { self.trace(at, "fallocate:error=ENOSPC") } else { None };
         self.tell("fills up", at, if fault.is_some() { " and finds no space" } else { "" });
@@ -285,7 +285,7 @@ impl Chaos {
         if let Some(fault) = fault {
             end(fault).await;
         }
-        // Until it succeeds: else the others would be full for ever.
+        // Retry, or the replicas would stay full.
         let begun = Instant::now();
         while let Some(upto) = last {
             match log.trim(upto).await {
@@ -293,7 +293,7 @@ impl Chaos {
                 Err(error) => assert!(begun.elapsed() < self.whole_in(), "{error}"),
             }
         }
-        // And there is room again.
+        // Appends must succeed again.
         while let Err(error) = log.append(vec![7; 512 << 10]).await {
             assert!(begun.elapsed() < self.whole_in(), "no room after a trim up to {last:?}: {error}");
             sleep(Duration::from_millis(20)).await;
@@ -301,7 +301,7 @@ impl Chaos {
         client.close().await;
     }
 
-    /// All of a shard's replicas at once, and back in any order: nothing is promised while they are away, and all afterwards.
+    /// Kills all replicas of a shard at once, and restarts them in any order.
     async fn blackout(&self, shard: usize, at: usize, seeded: &mut Seeded) {
         self.tell("killed with its whole shard", at, "");
         let mut all = self.fleet.replicas_of(shard);
@@ -313,7 +313,7 @@ impl Chaos {
         }
     }
 
-    /// Has a replica's calls about its area fail, until it is ended. `None` where this machine does not let us.
+    /// Starts a tracer that fails a replica's system calls on its area. `None` if this machine does not allow it.
     fn trace(&self, at: usize, inject: &str) -> Option<Child> {
         use std::io::{BufRead, BufReader};
         let Some(strace) = tool("strace") else {
@@ -322,7 +322,7 @@ impl Chaos {
         };
         let calls = inject.split(':').next().unwrap();
         let mut said = String::new();
-        // A thread that ends at this moment cannot be traced, and nothing of its process is then.
+        // Attaching fails if a thread of the process exits at that moment.
         for _ in 0..5 {
             let mut command = Command::new(&strace);
             command.args(["-f", "-o", "/dev/null", "-e", &format!("trace={calls}"), "-e", &format!("inject={inject}")]);
@@ -341,7 +341,7 @@ impl Chaos {
         None
     }
 
-    /// All processes run and answer, and all replicas are in their views.
+    /// Waits until all processes answer, and all replicas are in their views.
     async fn heal(&self) {
         let begun = Instant::now();
         loop {
@@ -366,7 +366,7 @@ impl Chaos {
     }
 }
 
-/// Lets the process that is traced go on.
+/// Detaches a tracer.
 async fn end(mut fault: Child) {
     let pid = rustix::process::Pid::from_child(&fault);
     rustix::process::kill_process(pid, Signal::INT).unwrap();
@@ -422,14 +422,14 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
             spawn_local(Rc::clone(&chaos).replicas(shard, plan.has_small_areas, seeded(50 + shard as u64)))
         }),
     );
-    // A fault may last until the cluster has gone on, and that may need a process which has ended over an old file.
+    // A fault may last until the cluster makes progress, which may need a process that refused its topology file.
     let restart = async {
         loop {
             (0..chaos.fleet.count()).for_each(|at| chaos.fleet.assert_runs(at));
             sleep(Duration::from_millis(200)).await;
         }
     };
-    // A panic of a task ends the test at once: later things would hide its cause.
+    // A task's panic ends the test at once, before later failures can hide it.
     tokio::select! {
         ended = futures::future::try_join_all(lanes) => drop(ended.unwrap()),
         () = restart => {}
@@ -449,7 +449,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
             assert!(counts.contains_key(what), "nothing was {what}: {counts:?}");
         }
     }
-    // A claim that was under way may have cost a member its place since: it must be back before the folders are compared.
+    // A takeover in flight may have dropped a member since. It must be back before the stores are compared.
     chaos.heal().await;
     let Ok(chaos) = Rc::try_unwrap(chaos) else { panic!("somebody uses the cluster still") };
     chaos.fleet
