@@ -16,6 +16,8 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
         // The defaults would size the cluster for the whole machine, and take ports that other tests may want.
         command.env("FLEXLOG_CORES", "1").env("FLEXLOG_AREA_LIMIT", "64MiB").env("FLEXLOG_SEGMENT", "8MiB");
         command.env("FLEXLOG_HTTP", "none");
+        // On a busy machine, a process that waits for the processor must not be declared dead all the time.
+        command.env("FLEXLOG_DETECT", "3s").env("FLEXLOG_REPLICA_TIMEOUT", "6s");
         Process::launch(command)
     };
     let flexlog = |node: usize, words: &[&str], input: &str| {
