@@ -65,7 +65,7 @@ impl Node {
     /// The address of its server with this name.
     #[must_use]
     pub fn server_address(&self, server: &str) -> String {
-        format!("{}/{server}", self.address)
+        flexlog_protocol::address::join(&self.address, server)
     }
 
     /// Validates its name, address and zone.

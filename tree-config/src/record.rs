@@ -41,7 +41,7 @@ pub const FORGETTING_FORMAT: u32 = 8;
 pub const NODES_FORMAT: u32 = 9;
 /// The versions that a cluster's record may name.
 const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, NODES_FORMAT);
-/// The longest address of a node, in bytes.
+/// The longest address of a server, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
 pub const MAX_ADDRESSES: usize = 8;
@@ -100,7 +100,7 @@ pub struct Voter {
     pub address: String,
 }
 
-/// A position (node) of the ordering tree.
+/// A position in the ordering tree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PositionRecord {
     /// The position id. The root is 0.
@@ -278,11 +278,11 @@ pub enum RecordError {
     },
 }
 
-fn from_one(what: &'static str, n: u64) -> Result<(), RecordError> {
+fn require_nonzero(what: &'static str, n: u64) -> Result<(), RecordError> {
     if n == 0 { Err(RecordError::Zero { what }) } else { Ok(()) }
 }
 
-fn address(text: &str) -> Result<(), RecordError> {
+fn check_address(text: &str) -> Result<(), RecordError> {
     if text.len() > MAX_ADDRESS_BYTES || text.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err(RecordError::Address(text.to_owned()));
     }
@@ -313,9 +313,9 @@ impl ClusterRecord {
 
     pub(crate) fn check(&self) -> Result<(), RecordError> {
         CLUSTER_FORMATS.check(self.format)?;
-        from_one("the next epoch", self.next_epoch.0.into())?;
-        from_one("the next color", self.next_color.0)?;
-        from_one("the next replica", self.next_replica.0.into())
+        require_nonzero("the next epoch", self.next_epoch.0.into())?;
+        require_nonzero("the next color", self.next_color.0)?;
+        require_nonzero("the next replica", self.next_replica.0.into())
     }
 
     /// The number of colors ever created, including deleted ones. Serials start at 1 and are never reused.
@@ -341,10 +341,10 @@ impl PositionRecord {
         if !is_word(&self.name) {
             return Err(RecordError::Name { position: self.position, name: self.name.clone() });
         }
-        address(&self.address)?;
+        check_address(&self.address)?;
         let Some(holder) = &self.holder else { return Ok(()) };
-        from_one("the holder's epoch", holder.epoch.0.into())?;
-        address(&holder.address)
+        require_nonzero("the holder's epoch", holder.epoch.0.into())?;
+        check_address(&holder.address)
     }
 }
 
@@ -356,8 +356,8 @@ impl ShardRecord {
 
     /// Validates the record: view numbers start at 1, and a view has at least `min_view` members in ascending order.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        from_one("the view number", self.view.number.0.into())?;
-        from_one("min_view", self.min_view.into())?;
+        require_nonzero("the view number", self.view.number.0.into())?;
+        require_nonzero("min_view", self.min_view.into())?;
         let members = &self.view.members;
         if !members.is_sorted_by(|a, b| a < b) {
             return Err(RecordError::ViewOrder(self.shard));
@@ -365,7 +365,7 @@ impl ShardRecord {
         if members.len() < self.min_view as usize || members.len() > MAX_VIEW_MEMBERS {
             return Err(RecordError::ViewSize { shard: self.shard, members: members.len(), min_view: self.min_view });
         }
-        members.iter().try_for_each(|member| from_one("a member's replica id", member.0.into()))
+        members.iter().try_for_each(|member| require_nonzero("a member's replica id", member.0.into()))
     }
 
     /// A shard's first view, with `members` sorted.
@@ -383,15 +383,15 @@ impl ReplicaRecord {
     }
 
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        from_one("the replica id", self.replica.0.into())?;
+        require_nonzero("the replica id", self.replica.0.into())?;
         if self.addresses.len() > MAX_ADDRESSES {
             return Err(RecordError::TooManyAddresses { replica: self.replica, count: self.addresses.len() });
         }
         if let StoreState::Opened { n, .. } = self.store {
-            from_one("the open counter of an opened store", n)?;
+            require_nonzero("the open counter of an opened store", n)?;
         }
         for text in &self.addresses {
-            address(text)?;
+            check_address(text)?;
             if text.is_empty() {
                 return Err(RecordError::Address(String::new()));
             }
@@ -424,7 +424,7 @@ impl ColorRecord {
 
     /// Validates the record. The name was already validated on construction.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        from_one("the color id", self.color.0)?;
+        require_nonzero("the color id", self.color.0)?;
         let fits = (1..=MAX_WIDTH).contains(&self.width) && self.shards.len() == self.width as usize;
         if !fits || !self.shards.is_sorted_by(|a, b| a < b) {
             return Err(RecordError::Width { color: self.color, width: self.width, shards: self.shards.len() });
@@ -484,8 +484,8 @@ mod tests {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
         for found in [1, 2, NODES_FORMAT + 1] {
-            let of_another = ClusterRecord { format: found, ..cluster.clone() };
-            assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
+            let unsupported = ClusterRecord { format: found, ..cluster.clone() };
+            assert_eq!(unsupported.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }
     }
 
