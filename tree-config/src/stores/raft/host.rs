@@ -302,6 +302,16 @@ impl Host {
         }
     }
 
+    /// Makes the voter named `successor` the leader if this host leads, so that stopping it causes no election timeout.
+    ///
+    /// # Errors
+    /// A message if that voter does not take over in time. This host may still lead then.
+    pub async fn hand_over(&self, successor: &str) -> Result<(), String> {
+        let Some(member) = self.member() else { return Ok(()) };
+        let handover: BoxFuture<'_, _> = Box::pin(member.hand_over(successor));
+        timeout(self.locator.patience(), handover).await.map_err(|_| "it was not elected in time")?
+    }
+
     /// The locator that tracks the voters.
     #[must_use]
     pub fn locator(&self) -> &Arc<Locator> {

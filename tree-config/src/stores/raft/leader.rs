@@ -1,11 +1,13 @@
 //! The [`Metadata`] that a member serves during one term as leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant, ReadPolicy, ServerState};
+use tokio::sync::RwLock;
 
 use super::storage::Storage;
 use super::{Metrics, Outcome, Proposal, Raft, Vote};
@@ -24,6 +26,8 @@ pub(super) struct Leader {
     pub(super) storage: Storage,
     /// After this long without a majority's response, another leader may exist.
     pub(super) lease: Duration,
+    /// Locked for writing while the leadership is handed over.
+    pub(super) proposals: Arc<RwLock<()>>,
 }
 
 /// The vote by which a member leads, if it does.
@@ -73,6 +77,7 @@ impl Leader {
     /// Replicates and applies a transaction. `None` if the outcome is unknown.
     async fn propose(&self, transaction: Transaction) -> Option<Outcome> {
         let proposal = Proposal { leader: self.vote.leader_id, transaction };
+        let _proposing = self.proposals.read().await;
         loop {
             match self.raft.client_write(proposal.clone()).await {
                 Ok(response) => return Some(response.data),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use flexlog_protocol::ClusterId;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::{Config, SnapshotPolicy};
 use serde_json::Value as Json;
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::journal::cluster_of;
 use super::leader::{Leader, leadership, since_quorum};
 use super::membership::MIN_VOTERS;
-use super::network::{Peers, Role, VoterStatus};
+use super::network::{Call, Peers, Role, VoterStatus};
 use super::storage::Storage;
 use super::wire::{AppendReply, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
 use super::{Id, Locator, Raft, Snapshot, lock};
@@ -39,6 +39,8 @@ pub(super) struct Member {
     last_heartbeat: Mutex<Option<Instant>>,
     /// Held while it handles entries or a snapshot. openraft can apply out of order if a snapshot overlaps with either.
     receiving: tokio::sync::Mutex<()>,
+    /// Each proposal holds a read lock, and a handover the write lock.
+    proposals: Arc<tokio::sync::RwLock<()>>,
 }
 
 pub(super) fn json(answer: impl serde::Serialize) -> Result<Json, String> {
@@ -78,6 +80,7 @@ impl Member {
             absent: Mutex::default(),
             last_heartbeat: Mutex::default(),
             receiving: tokio::sync::Mutex::default(),
+            proposals: Arc::default(),
         };
         member.locator.learn(member.wanted());
         Ok(member)
@@ -109,7 +112,8 @@ impl Member {
             let vote = self.raft.metrics().wait_until(|it| leadership(it).is_some()).await.map(|it| it.vote);
             let Ok(vote) = vote else { return std::future::pending().await };
             let lease = self.locator.patience();
-            let leader = Leader { raft: self.raft.clone(), vote, storage: self.storage.clone(), lease };
+            let proposals = Arc::clone(&self.proposals);
+            let leader = Leader { raft: self.raft.clone(), vote, storage: self.storage.clone(), lease, proposals };
             leader.confirm().await;
             // Check that the confirmation was for this term, so that no server is created for an earlier one.
             if leadership(&self.raft.metrics().borrow_watched()) == Some(vote) {
@@ -119,6 +123,23 @@ impl Member {
                 return last.get_or_insert_with(server).clone();
             }
         }
+    }
+
+    /// Asks the voter `name` to succeed this leader, and waits until this member follows another.
+    pub(super) async fn hand_over(&self, name: &str) -> Result<(), String> {
+        // An entry that the successor lacks would make it lose the election.
+        let _proposals = self.proposals.write().await;
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let Some(vote) = leadership(&metrics) else { return Ok(()) };
+        let members = metrics.membership_config.membership();
+        let mut voters = members.voter_ids().filter_map(|id| Some((id, members.get_node(&id)?)));
+        let (id, voter) = voters.find(|(_, voter)| voter.name == name).ok_or("it does not vote")?;
+        let last_log_id = self.storage.applied();
+        let call = Call::Member(id, Rpc::Campaign { vote, last_log_id, marks: self.storage.marks() });
+        self.peers.get(voter).call::<()>(&call, self.locator.patience()).await?;
+        let mut metrics = self.raft.metrics();
+        let elected = metrics.wait_until(|it| it.vote.committed && it.vote != vote).await;
+        elected.map(drop).map_err(|_| "this voter has stopped".to_owned())
     }
 
     /// Handles another member's request. `received` has the snapshot chunks that arrived on this connection.
@@ -136,10 +157,16 @@ impl Member {
                 }
                 json(reply)
             }
-            Rpc::Vote { vote, last_log_id, marks } => {
+            Rpc::Vote { vote, last_log_id, marks, is_handover } => {
                 self.storage.merge_marks(marks)?;
-                let response = self.raft.vote(VoteRequest::new(vote, last_log_id)).await;
-                json(VoteReply::from(response.map_err(|error| stopped(&error))?))
+                let request = VoteRequest { vote, last_log_id, leadership_transfer: is_handover };
+                json(VoteReply::from(self.raft.vote(request).await.map_err(|error| stopped(&error))?))
+            }
+            Rpc::Campaign { vote, last_log_id, marks } => {
+                self.storage.merge_marks(marks)?;
+                let request = TransferLeaderRequest::new(vote, self.id, last_log_id);
+                let accepted = self.raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
+                json(accepted.map_err(|error| error.to_string())?)
             }
             Rpc::Chunk { offset, text } => {
                 received.truncate(if offset == 0 { 0 } else { received.len() });

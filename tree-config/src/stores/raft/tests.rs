@@ -15,7 +15,7 @@ use flexlog_protocol::Color;
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
-use self::world::{World, must, simulated, voters};
+use self::world::{DETECT, World, must, simulated, voters};
 use super::journal::{Change, Contents, apply};
 use super::*;
 use crate::conformance::{self, Fixture, join, key, set};
@@ -88,6 +88,46 @@ fn two_of_five_may_be_killed_or_fall_silent() {
             assert!(begun.elapsed() < Duration::from_secs(within), "{:?}", begun.elapsed());
         });
     }
+}
+
+#[test]
+fn a_handover_takes_no_election_timeout_and_loses_no_commit() {
+    for seed in 0..4 {
+        simulated(async {
+            let world = World::start(3, seed).await;
+            let store = world.client();
+            let leader = world.leader().await;
+            let successor = (leader + 1) % 3;
+            world.slow_down(leader, Duration::from_millis(2));
+            store.commit(set("a", 1)).await.unwrap();
+            assert_eq!(world.host(leader).hand_over("p7").await, Err("it does not vote".to_owned()));
+
+            let begun = Instant::now();
+            let host = world.host(leader);
+            let name = format!("p{successor}");
+            let commit = must(&store, async |store| store.commit(set("a", 2)).await);
+            let (_, handed_over) = tokio::join!(commit, host.hand_over(&name));
+            assert_eq!(handed_over, Ok(()));
+            world.kill(leader).await;
+            assert_eq!(number(&store, "a").await, Some(2));
+            assert!(begun.elapsed() < DETECT / 2, "{:?}", begun.elapsed());
+            assert_eq!(world.leader().await, successor);
+        });
+    }
+}
+
+#[test]
+fn a_leader_keeps_serving_if_its_successor_is_unreachable() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let leader = world.leader().await;
+        let successor = (leader + 1) % 3;
+        world.slow_down(leader, Duration::from_millis(2));
+        world.silence(successor);
+        assert!(world.host(leader).hand_over(&format!("p{successor}")).await.is_err());
+        world.client().commit(set("a", 1)).await.unwrap();
+        assert_eq!(world.leader().await, leader);
+    });
 }
 
 #[test]

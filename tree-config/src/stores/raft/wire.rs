@@ -29,7 +29,12 @@ pub(super) enum Rpc {
         last_log_id: Option<LogId>,
         #[serde(default)]
         marks: Marks,
+        /// The leader has asked for this election, so its lease does not count.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_handover: bool,
     },
+    /// Asks a follower to stand for election as soon as it has the last entry of the leader with this vote.
+    Campaign { vote: Vote, last_log_id: Option<LogId>, marks: Marks },
     /// The next chunk of a snapshot.
     Chunk { offset: usize, text: String },
     /// Installs the chunks received on this connection as a snapshot. Returns an [`InstallReply`].
