@@ -615,6 +615,11 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.routing.nodes.take_woken(into);
     }
 
+    /// The unreachable nodes that a new view has named since the last call. They are probably back.
+    pub(crate) fn take_redials(&mut self) -> Vec<NodeId> {
+        self.routing.nodes.take_redials()
+    }
+
     /// The nodes suspected since the last call: those silent until a request's deadline, or for [`SILENCE_MICROS`] with
     /// requests pending.
     pub fn take_silent(&mut self) -> Vec<NodeId> {

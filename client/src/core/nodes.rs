@@ -38,6 +38,8 @@ const FIRST_SHARD: ShardId = ShardId(1);
 const IDLE_MICROS: u64 = 60_000_000;
 /// The minimum interval between lookups of a shard, and their timeout, in microseconds.
 pub(super) const LOOKUP_AGAIN_MICROS: u64 = 2_000_000;
+/// The first interval after a lookup that returned an outdated view, in microseconds. It doubles with each try.
+const OUTDATED_RETRY_MICROS: u64 = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Link {
@@ -61,6 +63,8 @@ struct Node {
     shard: Option<ShardId>,
     /// Whether the current connection is bound.
     is_bound: bool,
+    /// Whether to connect now, without waiting for the backoff.
+    redial: bool,
 }
 
 /// The nodes that are known.
@@ -70,6 +74,8 @@ pub(super) struct Nodes {
     by_address: FxHashMap<String, NodeId>,
     /// Whether the set of wanted nodes has changed.
     changed: bool,
+    /// Whether some node has `redial` set.
+    has_redials: bool,
 }
 
 impl Nodes {
@@ -156,6 +162,22 @@ impl Nodes {
         }
     }
 
+    /// Ends the backoff of an unreachable node.
+    fn redial(&mut self, node: NodeId) {
+        if let Some(node) = self.list.get_mut(node.0 as usize).filter(|node| node.link == Link::Unreachable) {
+            node.redial = true;
+            self.has_redials = true;
+        }
+    }
+
+    pub(super) fn take_redials(&mut self) -> Vec<NodeId> {
+        if !std::mem::take(&mut self.has_redials) {
+            return Vec::new();
+        }
+        let nodes = (0..).map(NodeId).zip(&mut self.list);
+        nodes.filter_map(|(id, node)| std::mem::take(&mut node.redial).then_some(id)).collect()
+    }
+
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -220,11 +242,20 @@ pub(super) struct Location {
     looked_up: Option<Time>,
     /// The number of lookups without a recent enough answer.
     tries: u32,
+    /// Whether the last lookup was answered, with an older view than a member has reported.
+    is_outdated: bool,
 }
 
 impl Location {
     fn is_stale(&self) -> bool {
         self.suspect || self.heard > self.view.number
+    }
+
+    /// When the next lookup is due, if it is stale.
+    fn next_lookup(&self) -> Time {
+        // A node learns of a view only moments after its members, and appends wait for a member that is unknown.
+        let interval = if self.is_outdated { OUTDATED_RETRY_MICROS << self.tries.min(16) } else { u64::MAX };
+        self.looked_up.map_or(Time::default(), |at| at.after(interval.min(LOOKUP_AGAIN_MICROS)))
     }
 }
 
@@ -248,7 +279,7 @@ pub(super) struct Routing {
 impl Routing {
     /// `seed_nodes` are the addresses that the user gave, at least one.
     pub(super) fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
-        let mut nodes = Nodes { list: Vec::new(), by_address: FxHashMap::default(), changed: true };
+        let mut nodes = Nodes { list: Vec::new(), by_address: FxHashMap::default(), changed: true, has_redials: false };
         let mut ids: Vec<_> = seed_nodes.iter().map(|address| nodes.id_of(address)).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -270,8 +301,11 @@ impl Routing {
 
     /// Records a shard's location as reported by `from`. Returns whether it has changed.
     pub(super) fn learn(&mut self, from: NodeId, info: &ShardInfo, name: &str) -> bool {
-        if self.locations.get(&info.shard).is_some_and(|location| location.view.number > info.view.number) {
-            return false;
+        if let Some(location) = self.locations.get_mut(&info.shard) {
+            location.is_outdated = location.heard > info.view.number;
+            if location.view.number > info.view.number {
+                return false;
+            }
         }
         self.removed.retain(|shard| *shard != info.shard);
         let moves = info.addresses.iter().any(|address| !address.is_empty());
@@ -291,6 +325,8 @@ impl Routing {
             }
         }
         let nodes: Vec<_> = lanes.iter().map(|lane| lane.node).collect();
+        // A member that has restarted and rejoined is needed for the next append.
+        nodes.iter().for_each(|node| self.nodes.redial(*node));
         let before = self.locations.get(&info.shard);
         // Reads stay at their node.
         let start = before.and_then(|location| {
@@ -308,6 +344,7 @@ impl Routing {
             suspect: false,
             looked_up: before.and_then(|location| location.looked_up),
             tries: 0,
+            is_outdated: before.is_some_and(|location| location.is_outdated),
         };
         self.locations.insert(info.shard, location);
         true
@@ -446,13 +483,14 @@ impl Routing {
                 continue;
             }
             self.stale = true;
-            if found.is_none() && location.looked_up.is_none_or(|at| now >= at.after(LOOKUP_AGAIN_MICROS)) {
+            if found.is_none() && now >= location.next_lookup() {
                 // Alternate, because either may be silent for a long time.
                 let is_unreachable =
                     location.moves && location.lanes.iter().all(|lane| self.nodes.is_unreachable(lane.node));
                 let to = if is_unreachable || location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
                 location.tries = location.tries.wrapping_add(1);
                 location.looked_up = Some(now);
+                location.is_outdated = false;
                 found = Some((*shard, to, location.name.clone()));
             }
         }
@@ -483,9 +521,7 @@ impl Routing {
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let extra = self.nodes.list.iter().skip(1).any(|node| node.wanted);
         let lookup = self.locations.values().filter(|location| self.stale && location.is_stale());
-        let lookup =
-            lookup.map(|location| location.looked_up.map_or(Time::default(), |at| at.after(LOOKUP_AGAIN_MICROS)));
-        extra.then_some(self.sweep).into_iter().chain(lookup).min()
+        extra.then_some(self.sweep).into_iter().chain(lookup.map(Location::next_lookup)).min()
     }
 }
 
@@ -563,6 +599,34 @@ mod tests {
         assert_eq!(routing.pick(to), third);
         routing.connected(second);
         assert_eq!(routing.pick(to), second);
+    }
+
+    #[test]
+    fn a_member_that_rejoins_is_dialed_at_once() {
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["b", "c"]), "x");
+        routing.nodes.wake(NodeId(2));
+        routing.away(NodeId(2));
+        routing.learn(NodeId(0), &info(2, &["b"]), "x");
+        assert_eq!(routing.nodes.take_redials(), []);
+        routing.learn(NodeId(0), &info(3, &["b", "c"]), "x");
+        assert_eq!(routing.nodes.take_redials(), [NodeId(2)]);
+        routing.learn(NodeId(0), &info(3, &["b", "c"]), "x");
+        assert_eq!(routing.nodes.take_redials(), []);
+    }
+
+    #[test]
+    fn a_lookup_that_returns_an_outdated_view_is_repeated_with_backoff() {
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["b"]), "x");
+        routing.heard_of(ShardId(7), &info(2, &["b", "c"]).view);
+        let mut now = Time(0);
+        for tries in 1..20 {
+            assert!(routing.take_stale(now).is_some());
+            routing.learn(NodeId(0), &info(1, &["b"]), "x");
+            now = now.after((OUTDATED_RETRY_MICROS << tries).min(LOOKUP_AGAIN_MICROS));
+            assert_eq!(routing.next_deadline(), Some(now));
+        }
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub(super) struct Link {
     pub connector: Arc<dyn Connect>,
     /// Notified when there may be something to send, and when a flag is set.
     pub notifier: Notify,
+    /// Notified to end the wait between two attempts to connect.
+    pub redial: Notify,
     /// Nothing needs the connection any more.
     dismissed: AtomicBool,
     /// The node may have been silent for too long.
@@ -208,6 +210,8 @@ impl Shared {
         state.core.take_woken(&mut state.woken);
         let woken = state.woken.drain(..).filter(|node| Some(*node) != busy);
         woken.filter_map(|node| state.links.get(&node)).for_each(|link| link.notifier.notify_one());
+        let redials = state.core.take_redials();
+        redials.iter().filter_map(|node| state.links.get(node)).for_each(|link| link.redial.notify_one());
         if state.core.take_wanted_changed() {
             self.manager.notify_one();
         }
@@ -300,9 +304,14 @@ impl Shared {
         unwanted.for_each(|link| link.signal(&link.dismissed));
         for (node, address) in wanted {
             state.links.entry(node).or_insert_with(|| {
-                let (connector, notifier) = (self.connector(node, address), Notify::new());
-                let link =
-                    Arc::new(Link { node, connector, notifier, dismissed: false.into(), suspected: false.into() });
+                let link = Arc::new(Link {
+                    node,
+                    connector: self.connector(node, address),
+                    notifier: Notify::new(),
+                    redial: Notify::new(),
+                    dismissed: false.into(),
+                    suspected: false.into(),
+                });
                 start.push(Arc::clone(&link));
                 link
             });

@@ -192,7 +192,9 @@ async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConn
     loop {
         // Jitter, so that clients that lost the same node do not all reconnect at once.
         let jitter = rand::random_range(0.5..1.0);
-        tokio::time::sleep(wait.mul_f64(jitter)).await;
+        if tokio::time::timeout(wait.mul_f64(jitter), link.redial.notified()).await.is_ok() {
+            wait = Duration::ZERO;
+        }
         wait = (wait * 2).clamp(RECONNECT.0, RECONNECT.1);
         match link.connector.connect(&shared.config.hello).await {
             Ok(connection) => return connection,

@@ -379,7 +379,7 @@ impl Shared {
             let acks = Cell::new(0);
             let new_stream = self.new_stream.notified();
             let why = select! {
-                Err(why) = self.connection(&link, address, &acks) => why,
+                Err(why) = self.connection(&link, address.clone(), &acks) => why,
                 () = link.reconnect.notified() => "reconnecting".to_owned(),
             };
             link.writer.take();
@@ -393,6 +393,11 @@ impl Shared {
                 return;
             }
             failed = true;
+            // Appends wait for the link to a new leader, and failures at its old address say nothing about this one.
+            if *link.address.borrow() != address {
+                backoff = FIRST_BACKOFF;
+                continue;
+            }
             if acks.get() > 0 {
                 backoff = FIRST_BACKOFF;
             }
