@@ -1,7 +1,8 @@
-//! `changes`: the longest that an append or a read waits while an operator changes the cluster, beside the same for a crash.
+//! `changes`: the longest wait of an append or a read while an operator changes the cluster, and after a crash.
 //!
-//! One client appends to a color and reads its last record, in turn and without a pause. Each run has a new cluster: a root over two
-//! leaves with three replicas each, the first leaf with a standby. All timeouts are the defaults.
+//! One client alternates between appending to a color and reading its last record, without a pause. Each run has two
+//! new clusters: a root over two leaves with three replicas each, the first leaf with a standby; and three nodes of
+//! `flexlog serve`. All timeouts are the defaults.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,13 +10,15 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use clap::Args;
-use flexlog_client::{Log, Record, SeqNum};
+use flexlog_client::{Client, Log, Record, SeqNum};
 use serde_json::json;
+use tokio::runtime::Runtime;
 
 use crate::Outcome;
 use crate::cluster::{self, Cluster, PositionSpec, Setup, free_addresses};
 use crate::failover::quantile;
-use crate::measure::{self, Output, runtime, utf8};
+use crate::measure::{self, Output, folder_in, runtime, utf8};
+use crate::servers::{Process, again};
 
 /// Arguments of `bench changes`.
 #[derive(Args)]
@@ -44,6 +47,22 @@ struct Waits {
     is_over: AtomicBool,
 }
 
+impl Waits {
+    /// The longest wait during a change and just after it, in ms.
+    fn during(&self, change: impl FnOnce() -> Outcome<()>) -> Outcome<f64> {
+        self.longest_micros.store(0, Relaxed);
+        change()?;
+        thread::sleep(AFTERMATH);
+        // A request that is waiting now counts too.
+        let done = self.done.load(Relaxed);
+        let asked = Instant::now();
+        while self.done.load(Relaxed) < done + 2 && asked.elapsed() < Duration::from_secs(30) {
+            thread::sleep(Duration::from_millis(1));
+        }
+        Ok(self.longest_micros.load(Relaxed) as f64 / 1e3)
+    }
+}
+
 /// For each change in its order, the longest wait of each run in ms.
 type Rows = BTreeMap<(usize, &'static str), Vec<f64>>;
 
@@ -56,15 +75,12 @@ pub(crate) fn run(args: &ChangesArgs) -> Outcome<()> {
             Cluster::launch(&args.tmpfs, &specs, &Setup { min_view: Some(2), ..Setup::default() })?.ready()?;
         cluster.start("sequencer left --standby 1".to_owned())?;
         cluster::run(&["color", "create", "bench", "--owner", "left", "--cluster", &cluster.addresses[0]])?;
-        let (runtime, waits) = (runtime()?, Waits::default());
-        let log = runtime.block_on(fill(&cluster, args.records))?;
-        thread::scope(|scope| {
-            let client = scope.spawn(|| runtime.block_on(use_log(&log, &waits)).map_err(|error| error.to_string()));
-            let changed = change(&mut cluster, &waits, &mut rows);
-            waits.is_over.store(true, Relaxed);
-            client.join().map_err(|_| "the client has panicked")??;
-            changed
-        })?;
+        let runtime = runtime()?;
+        let log = runtime.block_on(cluster.connect())?;
+        under_load(&runtime, &log, args.records, |waits| change(&mut cluster, waits, &mut rows))?;
+        drop(cluster);
+        let longest = rolling_restart(args)?;
+        rows.entry((usize::MAX, "a rolling restart of three nodes")).or_default().push(longest);
     }
     rows.values_mut().for_each(|waits| waits.sort_by(f64::total_cmp));
     let all = rows.iter().map(|((_, change), waits)| json!({ "change": change, "ms": waits }));
@@ -77,12 +93,64 @@ pub(crate) fn run(args: &ChangesArgs) -> Outcome<()> {
     })
 }
 
-async fn fill(cluster: &Cluster, records: usize) -> Outcome<Log> {
-    let (log, record) = (cluster.connect().await?, Record::new(vec![7; 1024])?);
+/// Fills the log with `records`, and runs `changes` while a client uses it.
+fn under_load<T>(
+    runtime: &Runtime,
+    log: &Log,
+    records: usize,
+    changes: impl FnOnce(&Waits) -> Outcome<T>,
+) -> Outcome<T> {
+    let record = Record::new(vec![7; 1024])?;
     for _ in 0..records.div_ceil(1000) {
-        log.append_batch(vec![record.clone(); 1000]).await?;
+        runtime.block_on(async { log.append_batch(vec![record.clone(); 1000]).await })?;
     }
-    Ok(log)
+    let waits = Waits::default();
+    thread::scope(|scope| {
+        let client = scope.spawn(|| runtime.block_on(use_log(log, &waits)).map_err(|error| error.to_string()));
+        let changed = changes(&waits);
+        waits.is_over.store(true, Relaxed);
+        client.join().map_err(|_| "the client has panicked")??;
+        changed
+    })
+}
+
+/// The longest wait while each of three nodes is stopped by SIGTERM and started again, in ms.
+fn rolling_restart(args: &ChangesArgs) -> Outcome<f64> {
+    let folder = folder_in(&args.tmpfs)?;
+    let addresses = free_addresses(3)?;
+    let peers = addresses.join(",");
+    let spawn = |address: &String| -> Outcome<Process> {
+        let mut command = again(&["flexlog", "serve", "--listen", address, "--peers", &peers, "--http", "none"])?;
+        Ok(Process::spawn(command.arg("--dir").arg(folder.path().join(address)))?)
+    };
+    let nodes = addresses.iter().map(spawn).collect::<Outcome<Vec<_>>>()?;
+    retry(&["cluster", "init", "--cluster", &peers])?;
+    let is_whole = || retry(&["status", "--check", "--interval", "0", "--cluster", &peers]);
+    is_whole()?;
+    let runtime = runtime()?;
+    let log = runtime.block_on(async { Outcome::Ok(Client::connect(&peers).await?.color("bench").await?) })?;
+    let mut restarted = Vec::new();
+    let restart_all = || {
+        for (node, address) in nodes.into_iter().zip(&addresses) {
+            node.ask_to_end()?;
+            node.ended()?;
+            restarted.push(spawn(address)?);
+            is_whole()?;
+        }
+        Ok(())
+    };
+    under_load(&runtime, &log, args.records, |waits| waits.during(restart_all))
+}
+
+/// Runs a command until it succeeds, for at most a minute.
+fn retry(words: &[&str]) -> Outcome<()> {
+    let begun = Instant::now();
+    loop {
+        match cluster::run(words) {
+            Err(_) if begun.elapsed() < Duration::from_secs(60) => thread::sleep(Duration::from_millis(200)),
+            outcome => return outcome,
+        }
+    }
 }
 
 async fn use_log(log: &Log, waits: &Waits) -> Outcome<()> {
@@ -118,15 +186,7 @@ fn change(cluster: &mut Cluster, waits: &Waits, rows: &mut Rows) -> Outcome<()> 
         |id| Outcome::Ok(format!("[[shard.replica]]\nid = {id}\naddress = \"{}\"\n", free_addresses(1)?.concat()));
     let mut count = 0..;
     let mut watch = |name, act: &mut dyn FnMut() -> Outcome<()>| {
-        waits.longest_micros.store(0, Relaxed);
-        act()?;
-        thread::sleep(AFTERMATH);
-        // What waits now counts too.
-        let (done, asked) = (waits.done.load(Relaxed), Instant::now());
-        while waits.done.load(Relaxed) < done + 2 && asked.elapsed() < Duration::from_secs(30) {
-            thread::sleep(Duration::from_millis(1));
-        }
-        let longest = waits.longest_micros.load(Relaxed) as f64 / 1e3;
+        let longest = waits.during(act)?;
         rows.entry((count.next().unwrap_or_default(), name)).or_default().push(longest);
         Outcome::Ok(())
     };
@@ -157,7 +217,7 @@ fn change(cluster: &mut Cluster, waits: &Waits, rows: &mut Rows) -> Outcome<()> 
 /// Waits until all replicas are in their views.
 fn whole(address: &str) -> Outcome<()> {
     let is_whole = runtime()?.block_on(async {
-        let client = flexlog_client::Client::connect(address).await?;
+        let client = Client::connect(address).await?;
         crate::failover::is_whole_by(&client, Instant::now() + Duration::from_secs(60)).await
     })?;
     if is_whole { Ok(()) } else { Err("a replica has not come back".into()) }
