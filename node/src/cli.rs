@@ -20,6 +20,7 @@ mod log;
 mod manual;
 mod metadata;
 mod moment;
+mod node;
 mod output;
 mod printed;
 mod process;
@@ -112,6 +113,9 @@ enum Command {
     Restore(backup::RestoreArgs),
     /// Say how the cluster is.
     Status(status::StatusArgs),
+    /// List the nodes of a cluster, or remove one.
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Turn rights on or off, and say what you may do.
     #[command(subcommand)]
     Rights(rights::RightsCommand),
@@ -261,6 +265,7 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Backup(args) => backup::run(args).await,
             Command::Restore(args) => backup::run_restore(args).await,
             Command::Status(args) => status::run(args).await,
+            Command::Node(command) => node::run(command).await,
             Command::Rights(command) => rights::run(command).await,
             Command::Token(command) => token::run(command).await,
             Command::Role(command) => role::run(command).await,

@@ -32,6 +32,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Shard {{ $labels.shard }} goes on without replica {{ $labels.replica }}. Start it, or replace it."
+      - alert: FlexLogNodeDown
+        expr: max by (job, node) (flexlog_placement_node_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} does not answer the other nodes. Start it, or run `flexlog node remove`."
+      - alert: FlexLogPlacementBlocked
+        expr: max by (job) (flexlog_placement_blocked + flexlog_placement_lost_replicas) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster cannot finish a repair or a removal by itself. `flexlog status` says what it needs."
       - alert: FlexLogRecordsLost
         expr: flexlog_lost_records_total > 0
         labels: {severity: critical}

@@ -47,9 +47,13 @@ class Node:
     def spawn(self) -> None:
         self._process = subprocess.Popen([PROGRAM, *self.words], stdout=subprocess.PIPE, text=True)
 
-    def await_ready(self) -> None:
+    def await_line(self) -> str:
         assert self._process.stdout
-        line = self._process.stdout.readline()
+        line: str = self._process.stdout.readline()
+        return line
+
+    def await_ready(self) -> None:
+        line = self.await_line()
         assert line.startswith("ready "), f"{self.words} did not start"
         self.address = line.split()[-1]
 
@@ -83,6 +87,26 @@ def up(folder: Path, *more: str | Path, shards: int = 1) -> Iterator[Node]:
         yield node
     finally:
         node.kill()
+
+
+@contextmanager
+def serve(folder: Path, zones: list[str]) -> Iterator[list[Node]]:
+    """A node in each zone, named `node-1` and so on. They listen, and wait for `cluster init`."""
+    addresses = [free_address() for _ in zones]
+    # A busy machine must not pass for a failure.
+    options = ["--peers", ",".join(addresses), "--cores", "1", "--detect", "1s", "--replica-timeout", "5s", *SMALL]
+    nodes = []
+    with ExitStack() as running:
+        for number, (zone, address) in enumerate(zip(zones, addresses, strict=True), 1):
+            name = f"node-{number}"
+            node = Node("serve", "--dir", folder / name, "--name", name, "--zone", zone, "--listen", address, *options)
+            node.address = address
+            node.spawn()
+            running.callback(node.kill)
+            nodes.append(node)
+        for node in nodes:
+            node.await_line()
+        yield nodes
 
 
 @contextmanager

@@ -37,7 +37,7 @@ pub use self::action::{Action, apply};
 use self::liveness::{History, Liveness};
 use self::load::Load;
 use self::pacing::Pacing;
-pub use self::report::{Domain, Risk, Stopped, Wait, risks, waiting};
+pub use self::report::{Domain, Risk, Stopped, Wait, next_actions, risks, waiting};
 use self::survey::Survey;
 use crate::fields::Stage;
 use crate::nodes::draft::Draft;
@@ -87,23 +87,27 @@ impl Planner {
         let survey =
             Survey::new(tree, cluster, seen, |node, state, settings| self.history.observe(node, state, settings));
         self.history.retain(|name| survey.node_named(name).is_some());
+        self.decide(now, &survey)
+    }
+
+    fn decide(&mut self, now: Time, survey: &Survey) -> Vec<Action> {
         if survey.nodes.is_empty() {
             return Vec::new();
         }
-        self.pacing.observe(now, &survey);
+        self.pacing.observe(now, survey);
 
         let mut actions = Vec::new();
-        let mut load = Load::new(&survey);
-        voters::plan(&survey, &mut actions);
-        replicas::repair(&survey, &self.pacing, &mut load, &mut actions);
-        replicas::retire(&survey, &mut self.pacing, &mut load, &mut actions);
-        shards::activate(&survey, &mut actions);
+        let mut load = Load::new(survey);
+        voters::plan(survey, &mut actions);
+        replicas::repair(survey, &self.pacing, &mut load, &mut actions);
+        replicas::retire(survey, &mut self.pacing, &mut load, &mut actions);
+        shards::activate(survey, &mut actions);
         // New shards fill new nodes without any copying, so they come before moves.
-        let is_growing = shards::grow(&survey, &mut load, &mut actions);
+        let is_growing = shards::grow(survey, &mut load, &mut actions);
         if !is_growing {
-            replicas::balance(&survey, &self.pacing, &mut load, &mut actions);
+            replicas::balance(survey, &self.pacing, &mut load, &mut actions);
         }
-        leaders::plan(&survey, is_growing, &mut self.pacing, &mut actions);
+        leaders::plan(survey, is_growing, &mut self.pacing, &mut actions);
         actions
     }
 }

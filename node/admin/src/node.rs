@@ -1,10 +1,13 @@
 //! Operations on the nodes of a `flexlog serve` cluster, sent to a node's gateway as JSON.
 
+mod list;
+
 use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::Settings;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::list::{NodeInfo, NodeList, has_nodes};
 use crate::{Cluster, Error};
 
 /// A request to a node. Each is idempotent. A node without a cluster answers only the first two.
@@ -16,12 +19,26 @@ pub enum NodeOperation {
     Describe,
     /// Creates a cluster of the node's peers, unless it or one of them has one. Replies with [`Founded`].
     Init(Settings),
-    /// Lists the cluster's nodes.
+    /// Replies with a [`NodeList`]. Like the status, it needs only some role.
     List,
     /// Starts removing the node of this name.
     Remove(String),
     /// Cancels the removal of the node of this name.
     Keep(String),
+    /// Changes the cluster's settings. Replies with the new [`Settings`].
+    Configure(SettingsChange),
+}
+
+/// New values for some of the [`Settings`]. `None` keeps the current one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SettingsChange {
+    /// The replicas of each shard.
+    pub replicas: Option<u32>,
+    /// The number of shards.
+    pub shards: Option<u32>,
+    /// How long a node may be unreachable before it is replaced, in seconds.
+    pub replace_after_secs: Option<u64>,
 }
 
 /// The reply to [`NodeOperation::Init`].

@@ -2,6 +2,7 @@
 
 import { badge, figures, h, notice, prose, svg, table } from "./dom.js";
 import { count, counted, duration, size, UNKNOWN } from "./format.js";
+import { unreachable } from "./nodes.js";
 
 /** @import { Position, Process, Replica, Shard, Status } from "./types.js" */
 
@@ -13,8 +14,9 @@ export function health(status) {
 /** Notices that need an operator's attention. @param {Status} status */
 export function troubles(status) {
   const away = status.processes.filter((process) => process.away).map((process) => process.name);
+  const step = "Start the stopped processes; the table of processes has the reasons.";
   return [
-    away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, "Start the stopped processes; the table of processes has the reasons."),
+    status.nodes ? unreachable(status.nodes) : away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, step),
     status.metadata_away && notice("bad", "The metadata is away.", status.metadata_away),
     ...status.warnings.map((warning) => notice("warn", "Warning:", warning)),
   ];

@@ -42,6 +42,23 @@
  * @property {Position[]} positions
  * @property {Shard[]} shards
  * @property {Process[]} processes
+ * @property {ClusterNode[]} [nodes] only in a cluster of `flexlog serve`, like the next two
+ * @property {string[]} [placement]
+ * @property {string[]} [risks]
+ * @property {string} [waiting] only at a node without a cluster
+ */
+
+/**
+ * @typedef {object} ClusterNode
+ * @property {string} name
+ * @property {string} address
+ * @property {string | null} zone
+ * @property {string} state
+ * @property {string | null} away
+ * @property {string | null} version
+ * @property {number} replicas
+ * @property {number} leaders
+ * @property {boolean} voter
  */
 
 /**

@@ -12,6 +12,8 @@ mod export;
 mod forecast;
 mod health;
 mod meter;
+#[cfg(feature = "raft")]
+pub(crate) mod placement;
 #[cfg(feature = "http")]
 pub(crate) mod recent;
 mod report;

@@ -6,6 +6,7 @@ mod apply;
 mod balance;
 mod give_up;
 pub(super) mod init;
+mod set;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -35,6 +36,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) enum ClusterCommand {
     /// Create the cluster of `flexlog serve` nodes that wait for one. It is safe to repeat.
     Init(init::InitArgs),
+    /// Print or change the settings of a cluster of `flexlog serve` nodes.
+    Set(set::SetArgs),
     /// Run every process of the cluster on this machine until this command is stopped. An address for HTTP is the first replica's.
     Up {
         /// The file that describes the cluster.
@@ -121,6 +124,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     let (file, numbers_per_epoch, log, http) = match command {
         ClusterCommand::Up { file, numbers_per_epoch, log, http } => (file, numbers_per_epoch, log, http),
         ClusterCommand::Init(args) => return init::run(args).await,
+        ClusterCommand::Set(args) => return set::run(args).await,
         ClusterCommand::Apply(args) => return apply::run(args).await,
         ClusterCommand::Balance(args) => return balance::run(args).await,
         ClusterCommand::GiveUp(args) => return give_up::run(args).await,

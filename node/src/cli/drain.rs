@@ -21,7 +21,15 @@ pub(crate) struct DrainArgs {
 }
 
 pub(crate) async fn run(args: DrainArgs) -> Result<(), Stop> {
-    let (cluster, name) = (args.common.operator().await?, &args.process);
+    let cluster = args.common.operator().await?;
+    let name = &args.process;
+    if flexlog_admin::node::has_nodes(&cluster.client().status().await?.tree) {
+        return Err(Stop::Failed(
+            "a node of this cluster drains itself: stop it with SIGTERM, as systemd and Kubernetes do. To move its \
+             replicas away for good, run `flexlog node remove`"
+                .to_owned(),
+        ));
+    }
     let line = match (role_of(name), args.undo) {
         (ProcessRole::Replica(replica), true) => {
             drain::set_drained(&cluster, replica, false).await?;
@@ -38,7 +46,7 @@ pub(crate) async fn run(args: DrainArgs) -> Result<(), Stop> {
     args.common.output().result(&json!({ "process": name, "drained": !args.undo }), [line])
 }
 
-/// `number`: which of the position's processes it is; the first is 0.
+/// `number` is the index of the process among the position's candidates; the primary is 0.
 async fn hand_over(cluster: &Cluster, name: &str, position: &str, number: usize) -> Result<String, Stop> {
     let tree = drain::tree(cluster).await?;
     let found = tree.positions.iter().find(|known| known.name == position);

@@ -1,38 +1,49 @@
 //! `flexlog status`: asks one process, and then all others of the cluster that its answer names.
 //!
-//! What they say is put together by [`Report`]. Two samples make a rate; a process that does not answer is shown with
-//! the reason, and delays the command by no more than [`TIMEOUT`].
+//! [`Report`] combines the answers. Rates come from two samples. A process that does not answer is shown with the
+//! reason, and delays the command by no more than [`TIMEOUT`]. Each server of a node counts as a process.
 
 mod json;
+mod nodes;
 mod report;
 mod text;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_admin::Cluster;
+use flexlog_admin::node::{NodeList, has_nodes};
 use flexlog_client::{Client, ClientBuilder, ConnectError};
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::address::split;
 use flexlog_protocol::api::{Status, TreeInfo};
 use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
 
+pub(super) use self::nodes::table as node_table;
 use self::report::{Process, Report};
 use super::{Common, Stop, amount};
 
 /// How long a process of the cluster may take to connect, and as long again to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between the two samples unless told otherwise, in milliseconds.
+/// The default time between the two samples, in milliseconds.
 const INTERVAL: u64 = 500;
 
 /// Arguments of `flexlog status`.
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Count so long for what is given per second: 500ms, 2s, or milliseconds alone. 0 leaves rates away [default: 500ms for a
-    /// cluster of several processes, 0 for one].
+    /// Measure rates over this time: 500ms, 2s, or a number of milliseconds. 0 omits them [default: 500ms for a cluster
+    /// of several processes, 0 for one].
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::millis(text, 3_600))]
     interval: Option<u64>,
-    /// End with exit code 1 unless every process answers, every position and shard serves, and every replica is ok.
+    /// Exit with 1 unless every process answers, every position and shard serves, and every replica is ok. In a cluster
+    /// of nodes, every replica must also be in its shard's view.
     #[arg(long)]
     check: bool,
+    /// Also show the sequencers, shards and replicas of a cluster of nodes. Other clusters always show them.
+    #[arg(long)]
+    tree: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -40,20 +51,16 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
     let asked = client.status().await?;
-    let others = others(&asked);
-    let interval = args.interval.unwrap_or(if others.is_empty() { 0 } else { INTERVAL });
-    let builder = args.common.builder(TIMEOUT)?.request_timeout(TIMEOUT).cluster(client.cluster());
-    let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
-    let mut sampled = vec![(first, Some(client))];
-    sampled.extend(all_at_once(others.into_iter().map(|(name, address)| ask(builder.clone(), name, address))).await?);
+    let (mut sampled, nodes) = sample(client, asked, args.common.builder(TIMEOUT)?).await?;
+    let interval = args.interval.unwrap_or(if sampled.len() == 1 { 0 } else { INTERVAL });
     if interval > 0 {
         sleep(Duration::from_millis(interval)).await;
-        sampled = all_at_once(sampled.into_iter().map(ask_again)).await?;
+        sampled = concurrently(sampled.into_iter().map(ask_again)).await?;
     }
-    let report = Report::new(sampled.into_iter().map(|(process, _)| process).collect(), args.common.warnings());
+    let report = Report::new(sampled.into_iter().map(|(process, _)| process).collect(), nodes, args.common.warnings());
     let mut output = args.common.output();
     if !output.is_json() {
-        text::of(&report).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
+        text::of(&report, args.tree).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
     }
     output.result(&json::of(&report), [])?;
     if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
@@ -65,28 +72,67 @@ pub(crate) async fn as_json(
     builder: ClientBuilder,
 ) -> Result<serde_json::Value, flexlog_http::Problem> {
     let asked = client.status().await?;
-    let builder = builder.connect_timeout(TIMEOUT).request_timeout(TIMEOUT).cluster(client.cluster());
-    let others = all_at_once(others(&asked).into_iter().map(|(name, address)| ask(builder.clone(), name, address)));
-    let others = others.await.map_err(|_| flexlog_http::Problem::unavailable("the node stops"))?;
-    let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
-    let processes = std::iter::once(first).chain(others.into_iter().map(|(process, _)| process));
-    Ok(json::of(&Report::new(processes.collect(), Vec::new())))
+    let sampled = sample(client.clone(), asked, builder.connect_timeout(TIMEOUT)).await;
+    let (sampled, nodes) = sampled.map_err(|_| flexlog_http::Problem::unavailable("the node stops"))?;
+    Ok(json::of(&Report::new(sampled.into_iter().map(|(process, _)| process).collect(), nodes, Vec::new())))
 }
 
-/// The other processes of the cluster, by name and address; none where all is in one process.
+/// What a node without a cluster waits for; `None` for any other process.
+pub(super) fn waiting(status: &Status) -> Option<String> {
+    (status.cluster == ClusterId::default()).then(|| status.warnings.join("; "))
+}
+
+/// Lists the nodes, if the cluster has any, and takes the first sample of all processes. `asked` is that of `client`.
+async fn sample(
+    client: Client,
+    mut asked: Status,
+    builder: ClientBuilder,
+) -> Result<(Vec<Sampled>, Option<NodeList>), Stop> {
+    let builder = builder.request_timeout(TIMEOUT).cluster(client.cluster());
+    let mut nodes = None;
+    if has_nodes(&asked.tree) {
+        match Cluster::new(client.clone(), builder.clone()).nodes().await {
+            Ok(list) => nodes = list,
+            Err(error) => asked.warnings.push(format!("the nodes cannot be listed: {error}")),
+        }
+    }
+    let listed = nodes.as_ref().map_or(&[][..], |list| &list.nodes);
+    let gateways = listed.iter().filter(|node| node.name != asked.process);
+    let others = others(&asked).into_iter().chain(gateways.map(|node| (node.name.clone(), node.address.clone())));
+    let questions = others.map(|(name, address)| {
+        // A node that is down has already cost one timeout.
+        let away = listed.iter().find(|node| node.address == split(&address).0).and_then(|node| node.away.clone());
+        let builder = builder.clone();
+        async move {
+            match away {
+                Some(why) => (Process { name, address, answer: Err(why), later: None }, None),
+                None => ask(builder, name, address).await,
+            }
+        }
+    });
+    let questions = Vec::from_iter(questions);
+    let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
+    let mut sampled = vec![(first, Some(client))];
+    sampled.extend(concurrently(questions.into_iter()).await?);
+    Ok((sampled, nodes))
+}
+
+/// The other processes of the cluster, by name and address; none in a single-process cluster.
 pub(super) fn others(asked: &Status) -> Vec<(String, String)> {
     let TreeInfo { positions, shards, .. } = &asked.tree;
     let positions = positions.iter().flat_map(report::processes_of);
     let replicas = shards.iter().flat_map(|shard| &shard.replicas);
     let replicas = replicas.map(|replica| (Topology::replica_name(replica.replica), replica.address.clone()));
-    positions.chain(replicas).filter(|(name, address)| !address.is_empty() && *name != asked.process).collect()
+    // A node's replica is also a candidate for its shard's position.
+    let mut seen = BTreeSet::from([asked.process.clone()]);
+    positions.chain(replicas).filter(|(name, address)| !address.is_empty() && seen.insert(name.clone())).collect()
 }
 
 /// A process, and the client that is connected to it.
 type Sampled = (Process, Option<Client>);
 
 /// The results are in the order of the questions.
-async fn all_at_once(
+async fn concurrently(
     questions: impl Iterator<Item = impl Future<Output = Sampled> + Send + 'static>,
 ) -> Result<Vec<Sampled>, Stop> {
     let mut sampled = Vec::new();
@@ -99,18 +145,20 @@ async fn all_at_once(
 async fn ask(builder: ClientBuilder, name: String, address: String) -> Sampled {
     let (answer, client) = match builder.connect(address.as_str()).await {
         Ok(client) => (client.status().await.map_err(|error| error.to_string()), Some(client)),
-        Err(error) => (Err(in_short(error)), None),
+        Err(error) => (Err(short_reason(error)), None),
     };
     // Another process may have taken the address.
-    let answer = answer.and_then(|status| match status.process == name {
+    let server = split(&address).1;
+    let expected = if server.is_empty() { name.as_str() } else { server };
+    let answer = answer.and_then(|status| match status.process == expected {
         true => Ok(status),
         false => Err(format!("'{}' is at {address}", status.process)),
     });
     (Process { name, address, answer, later: None }, client)
 }
 
-/// Why there is no connection; the line has the address already.
-fn in_short(error: ConnectError) -> String {
+/// The cause of a failed connection, without the address that its line already shows.
+fn short_reason(error: ConnectError) -> String {
     match error {
         ConnectError::Unreachable { source, .. } => source.to_string(),
         ConnectError::TimedOut { after, .. } => format!("no answer within {} s", after.as_secs()),
@@ -119,8 +167,7 @@ fn in_short(error: ConnectError) -> String {
     }
 }
 
-/// Takes the second sample of a process that gave the first. Without it there is no rate; that the process went away in this
-/// moment, the next call will show.
+/// Takes the second sample of a process that gave the first. If that fails, the process only has no rates.
 async fn ask_again((mut process, client): Sampled) -> Sampled {
     if let (Ok(_), Some(client)) = (&process.answer, &client) {
         process.later = timeout(TIMEOUT, client.status()).await.ok().and_then(Result::ok);

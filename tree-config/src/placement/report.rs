@@ -1,18 +1,18 @@
 //! Explains a cluster's placement to the operator: its single points of failure, and what it is waiting for.
 //!
-//! Both need only one poll of the nodes, so any node can report them.
+//! These need only one poll of the nodes, so any node can report them.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use flexlog_protocol::ShardId;
+use flexlog_protocol::{ShardId, Time};
 
-use super::Observations;
 use super::action::has_duties;
 use super::liveness::Liveness;
 use super::replicas::free_nodes;
 use super::survey::{NodeIndex, ShardInfo, Survey, count_copies};
 use super::voters::FEW_VOTERS;
+use super::{Action, Observations, Planner};
 use crate::fields::Stage;
 use crate::operations::Tree;
 use crate::record::ClusterRecord;
@@ -137,6 +137,12 @@ fn stopped_without(survey: &Survey, failed: &[NodeIndex]) -> Vec<Stopped> {
         }
     }
     stopped
+}
+
+/// The actions that a planner takes once its timers have run out, if no node starts or stops meanwhile.
+#[must_use]
+pub fn next_actions(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec<Action> {
+    Planner::new().decide(Time::default(), &survey(tree, cluster, seen))
 }
 
 /// What placement is waiting for. Empty if all nodes answer, none is leaving, and every shard has exactly its replicas.

@@ -6,6 +6,9 @@ use flexlog_protocol::{Color, Note};
 
 use super::caller::Action;
 
+/// The operation that lists the nodes, as JSON. It is part of the status, so it needs no more than that.
+const LIST_NODES: &[u8] = br#""list""#;
+
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Requirement<'a> {
@@ -66,6 +69,7 @@ impl<'a> Requirement<'a> {
             }
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
+            AuxRequest::Operation(json) if json == LIST_NODES => Self::AnyColor(Action::Describe, "status"),
             AuxRequest::Shard(_)
             | AuxRequest::Operation(_)
             | AuxRequest::Malformed(AuxKind::Shard | AuxKind::Operation) => Self::ByName(Action::Manage, ""),
@@ -148,6 +152,7 @@ mod tests {
             (ShardRequest { shard, ask: Ask::Release(1) }.to_request(id), ByName(Manage, "")),
             (Locate { color }.to_request(id), ById(Describe, color)),
             (Operation("{}".into()).to_request(id), ByName(Manage, "")),
+            (Operation(LIST_NODES.into()).to_request(id), AnyColor(Describe, "status")),
             (AccessRequest::Authenticate("token".into()).into_request(id), Nothing),
             (AccessRequest::Administer("{}".into()).into_request(id), Nothing),
             (QuotaRequest::Tags.to_request(id, color), ById(Describe, color)),

@@ -12,7 +12,7 @@ from chromium import browser
 from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, expect
 
 from flexlog import Client, NewRecord
-from nodes import Node, cluster, up
+from nodes import Node, cluster, serve, up
 
 __all__ = ["browser"]
 
@@ -146,6 +146,30 @@ def test_a_cluster_of_processes_shows_who_holds_what(page: Page, tmp_path: Path)
         expect(page.locator("tr", has_text="of-east")).to_contain_text("0 B")
         expect(page.locator("tr", has_text="of-west")).not_to_contain_text("0 B")
         expect(page.get_by_role("alert")).to_be_hidden()
+
+
+def test_nodes_come_first_and_the_tree_on_request(page: Page, tmp_path: Path) -> None:
+    with serve(tmp_path, zones=["east", "east", "west"]) as nodes:
+        page.goto(nodes[0].url)
+        expect(page.get_by_role("status")).to_have_text("Waiting")
+        expect(page.locator(".notice")).to_contain_text("flexlog cluster init")
+
+        nodes[0].command("cluster", "init")
+        expect(page.get_by_role("status")).to_have_text("Healthy")
+        expect(page.get_by_role("heading", level=2).first).to_have_text("Nodes")
+        rows = page.get_by_role("table", name="Nodes").locator("tbody tr")
+        expect(rows).to_contain_text([re.compile(f"node-{number}up.*yes") for number in (1, 2, 3)])
+        expect(page.locator("footer", has_text="Risk")).to_contain_text("east")
+        expect(page.locator(".tree")).to_be_hidden()
+        page.get_by_text("Sequencers and shards").click()
+        expect(page.locator(".tree")).to_contain_text("leads shard 1")
+
+        nodes[2].kill()
+        expect(rows.last).to_contain_text("down")
+        expect(page.get_by_text("No answer from node-3.")).to_be_visible()
+        expect(page.get_by_role("status")).to_have_text("Needs attention")
+        expect(page.locator(".tree")).to_be_visible()
+        check_looks(page, "nodes")
 
 
 def test_colors_are_paged_and_filtered(page: Page, node: Node, client: Client) -> None:

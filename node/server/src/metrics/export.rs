@@ -33,6 +33,8 @@ pub(super) fn families(view: &View) -> Vec<MetricFamily> {
     }
     system::export(&mut families);
     http(&mut families);
+    #[cfg(feature = "raft")]
+    super::placement::export(&mut families);
     for (report, snapshot) in &view.servers {
         process(&mut families, view, report, snapshot);
         traffic(&mut families, report);

@@ -1,7 +1,166 @@
-//! The controller, which runs on the node that leads the metadata.
+//! The controller: on the node that leads the metadata, it polls all nodes, runs the [`Planner`] and executes its
+//! actions.
+//!
+//! It relies on every action being safe when it is stale or repeated, so it needs no lease and retries nothing. It
+//! promises that a node which does not answer delays neither the polls of the others nor their actions.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use flexlog_protocol::Time;
+use flexlog_tree_config::ClusterRecord;
+use flexlog_tree_config::nodes::{self, Node};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::placement::{self, Action, Observations, Planner};
+use flexlog_tree_config::raft::Role;
+use flexlog_tree_config::record::ReplicaRecord;
+use flexlog_tree_config::topology::Topology;
+use tokio::time::sleep;
 
 use super::LocalNode;
+use super::poller::Poller;
+use super::requests::Requests;
+use crate::logging;
+use crate::metrics::placement::{self as metrics, Gauges};
 
-pub(super) async fn run(_node: Rc<LocalNode>) {}
+/// Interval between two polls of a node, and between two plans.
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The pause after a plan that had actions, since they often enable the next ones.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs the controller whenever this node leads the metadata.
+pub(super) async fn run(node: Rc<LocalNode>) {
+    loop {
+        if leads(&node) {
+            logging::info!("this node leads the metadata, and places the replicas");
+            Controller::new(&node).run().await;
+        }
+        sleep(POLL_EVERY).await;
+    }
+}
+
+fn leads(node: &LocalNode) -> bool {
+    !node.is_stopping() && matches!(node.host().status().role, Role::Leader | Role::Single)
+}
+
+/// The state of one term as leader.
+struct Controller<'a> {
+    node: &'a Rc<LocalNode>,
+    started: Instant,
+    planner: Planner,
+    poller: Poller,
+    requests: Requests,
+    /// The nodes whose silence has been logged.
+    down: BTreeSet<String>,
+}
+
+impl Drop for Controller<'_> {
+    fn drop(&mut self) {
+        metrics::set_gauges(None);
+    }
+}
+
+impl<'a> Controller<'a> {
+    fn new(node: &'a Rc<LocalNode>) -> Self {
+        Self {
+            node,
+            started: Instant::now(),
+            planner: Planner::new(),
+            poller: Poller::new(node, POLL_EVERY),
+            requests: Requests::new(node),
+            down: BTreeSet::new(),
+        }
+    }
+
+    async fn run(mut self) {
+        self.poller.follow(&self.node.tree());
+        sleep(BUSY_PAUSE).await;
+        while leads(self.node) {
+            let has_acted = self.round().await.unwrap_or_else(|error| {
+                logging::info!(%error, "placement waits for the metadata");
+                false
+            });
+            sleep(if has_acted { BUSY_PAUSE } else { POLL_EVERY }).await;
+        }
+    }
+
+    /// Plans and executes once. Returns whether that changed the metadata or sent a request.
+    async fn round(&mut self) -> Result<bool, OperationError> {
+        // This read also stops a leader that has lost its majority from planning.
+        let Some(cluster) = operations::cluster(&*self.node.metadata).await? else { return Ok(false) };
+        let tree = self.node.tree();
+        self.poller.follow(&tree);
+        let seen = Observations::new(self.poller.states(), self.voting());
+        self.log_reachability();
+        metrics::set_gauges(Some(self.gauges(&tree, &cluster, &seen)));
+
+        let now = Time(self.started.elapsed().as_micros() as u64);
+        let mut has_acted = false;
+        for action in self.planner.plan(now, &tree, &cluster, &seen) {
+            has_acted |= match action {
+                Action::Drain { .. } | Action::MoveLeader { .. } => self.request(action),
+                _ => self.apply(&action).await,
+            };
+        }
+        Ok(has_acted)
+    }
+
+    fn voting(&self) -> Vec<String> {
+        let status = self.node.host().status();
+        if status.role == Role::Single { vec![self.node.name.clone()] } else { status.voting }
+    }
+
+    fn request(&mut self, action: Action) -> bool {
+        self.requests.send(action, |action, outcome| record(action, outcome.map(|()| true)))
+    }
+
+    async fn apply(&self, action: &Action) -> bool {
+        let outcome = placement::apply(&*self.node.metadata, action).await.map_err(|error| error.to_string());
+        let is_done = outcome == Ok(true);
+        record(action, outcome);
+        is_done
+    }
+
+    fn log_reachability(&mut self) {
+        let failures = self.poller.failures();
+        for (node, why) in failures.iter().filter(|(node, _)| !self.down.contains(*node)) {
+            logging::warn!(node, why, "a node does not answer: see `flexlog status`");
+        }
+        for node in self.down.iter().filter(|node| !failures.contains_key(*node)) {
+            logging::info!(node, "a node answers again, or was removed");
+        }
+        self.down = failures.into_keys().collect();
+    }
+
+    fn gauges(&self, tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Gauges {
+        let is_copying = |record: &&ReplicaRecord| {
+            let state = record.node().and_then(|node| seen.nodes.get(&node));
+            let is_running = state.is_some_and(|state| state.running.contains(&Topology::replica_name(record.replica)));
+            is_running && tree.shard(record.shard).is_some_and(|shard| !shard.view.members.contains(&record.replica))
+        };
+        let is_up = |node: Node| {
+            let is_up = !self.down.contains(&node.name);
+            (node.name, is_up)
+        };
+        Gauges {
+            nodes: nodes::nodes(tree).into_iter().map(is_up).collect(),
+            copying: tree.replicas.iter().filter(is_copying).count(),
+            lost: seen.nodes.values().map(|state| state.lost.len()).sum(),
+            blocked: placement::waiting(tree, cluster, seen).iter().filter(|wait| wait.is_blocked).count(),
+            risks: placement::risks(tree, cluster, seen).len(),
+        }
+    }
+}
+
+/// Logs and counts an action. `Ok(false)` means that it was outdated.
+fn record(action: &Action, outcome: Result<bool, String>) {
+    match &outcome {
+        Ok(true) => logging::info!("placement: {action}"),
+        Ok(false) => logging::debug!("placement skips an outdated step: {action}"),
+        Err(why) => logging::warn!(why, "placement failed to {action}; it retries while that is needed"),
+    }
+    if outcome != Ok(false) {
+        metrics::count_action(outcome.is_ok());
+    }
+}

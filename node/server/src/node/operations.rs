@@ -1,13 +1,92 @@
-//! Executes the operations on a cluster's nodes.
+//! The operations that list and remove nodes, and change the settings. Any node executes them.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flexlog_admin::node::NodeOperation;
+use flexlog_admin::node::{NodeList, NodeOperation, SettingsChange};
 use flexlog_protocol::api::Failure;
+use flexlog_tree_config::ClusterRecord;
+use flexlog_tree_config::nodes::{self, Node, Settings};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::raft::{Role, VoterStatus};
+use flexlog_tree_config::record::Voter;
+use futures::future::join_all;
+use tokio::time::timeout;
 
-use super::LocalNode;
+use super::requests::Channel;
+use super::{DESCRIBE_TIMEOUT, LocalNode};
+use crate::logging;
+use crate::server::{failure, reply};
 
-pub(super) async fn operate(_node: &Rc<LocalNode>, _operation: NodeOperation) -> Result<Bytes, Failure> {
-    Err(Failure::Unsupported("this operation".to_owned()))
+/// Executes an operation. The caller has checked the rights.
+pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
+    match operation {
+        NodeOperation::List => reply(list(node).await),
+        NodeOperation::Remove(name) => reply(set_leaving(node, &name, true).await?),
+        NodeOperation::Keep(name) => reply(set_leaving(node, &name, false).await?),
+        NodeOperation::Configure(change) => reply(configure(node, change).await.map_err(failure)?),
+        _ => Err(Failure::Unsupported("this operation: update the node".to_owned())),
+    }
+}
+
+async fn set_leaving(node: &LocalNode, name: &str, is_leaving: bool) -> Result<(), Failure> {
+    nodes::set_leaving(&*node.metadata, name, is_leaving).await.map_err(failure)?;
+    logging::info!(node = name, "the removal of a node was {}", if is_leaving { "requested" } else { "cancelled" });
+    Ok(())
+}
+
+async fn configure(node: &LocalNode, change: SettingsChange) -> Result<Settings, OperationError> {
+    let before = nodes::settings(&operations::tree(&*node.metadata).await?);
+    let mut settings = before;
+    settings.replicas = change.replicas.unwrap_or(before.replicas);
+    settings.shards = change.shards.or(before.shards);
+    settings.replace_after_secs = change.replace_after_secs.unwrap_or(before.replace_after_secs);
+    if settings != before {
+        nodes::set_settings(&*node.metadata, settings).await?;
+        logging::info!(?settings, "the cluster's settings were changed");
+    }
+    Ok(settings)
+}
+
+/// Asks all nodes now. It also works while the metadata is unreachable, from this node's last copy of the tree.
+async fn list(node: &LocalNode) -> NodeList {
+    let current = timeout(DESCRIBE_TIMEOUT, read_metadata(node)).await.ok().flatten();
+    let (cluster, tree) = current.map_or_else(|| (None, node.tree()), |(cluster, tree)| (Some(cluster), tree));
+    let voters = cluster.as_ref().map_or_else(|| node.voter.locator().voters(), ClusterRecord::voters);
+    let describe = async |other: Node| {
+        let state = match other.name == node.name {
+            true => Ok(node.state()),
+            false => Channel::new(node, &other.address).describe(&other.name).await,
+        };
+        (other.name, state)
+    };
+    let (states, voting) = tokio::join!(join_all(nodes::nodes(&tree).into_iter().map(describe)), voting(node, &voters));
+    NodeList::new(&tree, cluster.as_ref(), &BTreeMap::from_iter(states), voting)
+}
+
+async fn read_metadata(node: &LocalNode) -> Option<(ClusterRecord, Tree)> {
+    let (cluster, tree) = tokio::join!(operations::cluster(&*node.metadata), operations::tree(&*node.metadata));
+    Some((cluster.ok()??, tree.ok()?))
+}
+
+/// The names of the nodes that vote, according to the leader or else to the configuration.
+async fn voting(node: &LocalNode, voters: &[Voter]) -> Vec<String> {
+    let locator = node.voter.locator();
+    let ask = async |voter: &Voter| match voter.name == node.name {
+        true => Some(node.host().status()),
+        false => locator.status(voter).await.ok(),
+    };
+    let statuses: Vec<Option<VoterStatus>> = join_all(voters.iter().map(ask)).await;
+    let mut voting = match statuses.iter().flatten().find(|status| status.role == Role::Leader) {
+        Some(leader) => leader.voting.clone(),
+        None => voters.iter().map(|voter| voter.name.clone()).collect(),
+    };
+    // A node that has lost its copy is still listed, until its new copy replaces the old member.
+    for (voter, status) in voters.iter().zip(&statuses) {
+        if status.as_ref().is_some_and(|status| matches!(status.role, Role::Empty | Role::Learner)) {
+            voting.retain(|name| *name != voter.name);
+        }
+    }
+    voting
 }

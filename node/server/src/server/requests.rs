@@ -23,6 +23,9 @@ use super::position::PositionHolder;
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
 
+/// The operation with which nodes poll one another, as JSON. It counts as a ping.
+const DESCRIBE_NODE: &[u8] = br#""describe""#;
+
 /// One connected client.
 pub(super) struct Client {
     pub(super) conn: ConnId,
@@ -44,7 +47,7 @@ impl Client {
         }
     }
 
-    /// A standby connects as a client, and sends only heartbeats.
+    /// A standby or a node that polls connects as a client, and sends only heartbeats.
     pub(super) fn is_standby(&self) -> bool {
         self.only_pings.get() == Some(true)
     }
@@ -66,7 +69,10 @@ impl Server {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.on_request(&request);
-            let is_ping = matches!(request, DecodedRequest::Ping { .. });
+            let is_ping = match &request {
+                DecodedRequest::Aux { request: AuxRequest::Operation(json), .. } => json == DESCRIBE_NODE,
+                other => matches!(other, DecodedRequest::Ping { .. }),
+            };
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {
                 self.run();

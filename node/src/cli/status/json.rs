@@ -13,7 +13,7 @@ pub(super) fn of(report: &Report) -> Value {
     let (appends, connections) =
         if report.is_one_process() { (status.appends, status.connections) } else { (appends, report.connections()) };
     let tree = report.tree();
-    object!(Some(status) => version, process, directory;
+    let mut object = object!(Some(status) => version, process, directory;
         "cluster": status.cluster.to_string(),
         "uptime_s": status.uptime_micros as f64 / 1e6,
         "connections": connections,
@@ -26,7 +26,17 @@ pub(super) fn of(report: &Report) -> Value {
         "positions": tree.positions.iter().map(|info| position(report, info)).collect::<Vec<_>>(),
         "shards": tree.shards.iter().map(|place| shard(report, place)).collect::<Vec<_>>(),
         "processes": report.processes.iter().map(|each| process(report, each)).collect::<Vec<_>>(),
-    )
+    );
+    if let Some(list) = &report.nodes {
+        object["nodes"] = json!(list.nodes);
+        object["settled"] = json!(list.settled);
+        object["placement"] = json!(list.placement);
+        object["risks"] = json!(list.risks);
+    }
+    if let Some(why) = super::waiting(status) {
+        object["waiting"] = json!(why);
+    }
+    object
 }
 
 fn position(report: &Report, info: &PositionInfo) -> Value {

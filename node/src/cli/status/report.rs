@@ -1,7 +1,9 @@
-//! What the processes of a cluster say, put together: who speaks for which position, shard and replica.
+//! Combines the statuses of all processes, and picks the authoritative one for each position, shard and replica.
 
 use std::collections::BTreeMap;
 
+use flexlog_admin::node::{NodeInfo, NodeList, has_nodes};
+use flexlog_protocol::address::split;
 use flexlog_protocol::api::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };
@@ -12,7 +14,7 @@ use flexlog_tree_config::topology::Topology;
 
 /// A process, and its status.
 pub(super) struct Process {
-    /// Its name in the topology.
+    /// Its name in the topology, or that of a node or server.
     pub(super) name: String,
     /// Where it was asked.
     pub(super) address: String,
@@ -28,42 +30,53 @@ impl Process {
         self.later.as_ref().or(self.answer.as_ref().ok())
     }
 
-    /// How fast something grows, per second; `None` without two samples.
+    /// A counter's increase per second; `None` without two samples.
     fn rate(&self, of: impl Fn(&Status) -> u64) -> Option<f64> {
         let (first, later) = (self.answer.as_ref().ok()?, self.later.as_ref()?);
-        // One that was started again in between counts from the beginning.
+        // The counters of a process that has restarted in between began at zero again.
         let micros = later.uptime_micros.checked_sub(first.uptime_micros).filter(|micros| *micros > 0)?;
         Some(of(later).saturating_sub(of(first)) as f64 * 1e6 / micros as f64)
     }
 }
 
-/// A cluster.
+/// The status of a whole cluster.
 pub(super) struct Report {
-    /// The one that was asked first, and answered, before all others.
+    /// All processes. The first is the one that the command connected to, and it has answered.
     pub(super) processes: Vec<Process>,
-    /// The cluster, as the first of them has it.
+    /// The status of that first process.
     pub(super) asked: Status,
-    /// What is to be done where this command runs.
-    pub(super) own: Vec<String>,
+    /// Only in a cluster of `flexlog serve`.
+    pub(super) nodes: Option<NodeList>,
+    /// Warnings about the machine where this command runs.
+    own: Vec<String>,
 }
 
-/// The processes that may hold a position, the first one before its standbys: their names and addresses.
+/// The names and addresses of a position's candidates: the primary, then its standbys.
 pub(super) fn processes_of(info: &PositionInfo) -> impl Iterator<Item = (String, String)> + '_ {
     let standbys = (1..).zip(&info.standbys);
     let standbys = standbys.map(|(number, address)| (Topology::standby_name(&info.name, number), address.clone()));
-    std::iter::once((info.name.clone(), info.address.clone())).chain(standbys)
+    let candidates = std::iter::once((info.name.clone(), info.address.clone())).chain(standbys);
+    candidates.map(|(name, address)| {
+        let name = match split(&address) {
+            (_, "") => name,
+            // Several nodes run a server that is named after the position.
+            (node, server) if server == info.name => format!("{server}@{node}"),
+            (_, server) => server.to_owned(),
+        };
+        (name, address)
+    })
 }
 
-/// Whether a replica takes appends, and has room for some time.
+/// Whether a replica takes appends, and is not nearly full.
 pub(super) fn is_well(status: &ReplicaStatus) -> bool {
     status.is_ok() && !status.full && status.shortage.is_empty()
 }
 
 impl Report {
     /// The first of `processes` has answered.
-    pub(super) fn new(processes: Vec<Process>, own: Vec<String>) -> Self {
+    pub(super) fn new(processes: Vec<Process>, nodes: Option<NodeList>, own: Vec<String>) -> Self {
         let asked = processes.first().and_then(Process::status).cloned().unwrap_or_default();
-        Self { processes, asked, own }
+        Self { processes, asked, nodes, own }
     }
 
     pub(super) fn tree(&self) -> &TreeInfo {
@@ -72,6 +85,11 @@ impl Report {
 
     pub(super) fn is_one_process(&self) -> bool {
         self.tree().positions.iter().all(|position| position.address.is_empty())
+    }
+
+    /// The node that runs the server at `address`.
+    pub(super) fn node_at(&self, address: &str) -> Option<&NodeInfo> {
+        self.nodes.as_ref()?.nodes.iter().find(|node| node.address == split(address).0)
     }
 
     fn process(&self, name: &str) -> Option<&Process> {
@@ -91,23 +109,23 @@ impl Report {
         self.process(name)?.answer.as_ref().err().map(String::as_str)
     }
 
-    /// How a position is, and the numbers that it grants per second.
+    /// A position's status, and the numbers that it grants per second.
     pub(super) fn position(&self, position: Position) -> Option<(&PositionStatus, Option<f64>)> {
         let all = self.processes.iter().filter_map(|process| {
             let status = process.status()?.position.as_ref().filter(|status| status.position == position)?;
             Some((status, process.rate(|status| status.position.as_ref().map_or(0, |position| position.granted))))
         });
-        // Its standbys are in no epoch.
+        // Standbys report epoch 0.
         all.max_by_key(|(status, _)| status.epoch)
     }
 
-    /// The process that holds a position, or without a holder the first one that may: its name and address.
+    /// The name and address of a position's holder, or of its primary if it has none.
     pub(super) fn holder(&self, info: &PositionInfo) -> (String, String) {
         let holder = processes_of(info).find(|(_, address)| *address == info.holder);
-        holder.unwrap_or_else(|| (info.name.clone(), info.address.clone()))
+        holder.or_else(|| processes_of(info).next()).unwrap_or_default()
     }
 
-    /// The processes that may hold a position and do not: their names and addresses, why one is away, and how it is.
+    /// The candidates other than the holder: name, address, why it is unreachable, and its state.
     pub(super) fn standbys(&self, info: &PositionInfo) -> impl Iterator<Item = (String, String, Option<&str>, String)> {
         let (holder, _) = self.holder(info);
         processes_of(info).filter(move |(name, _)| *name != holder).map(move |(name, address)| {
@@ -124,11 +142,11 @@ impl Report {
         })
     }
 
-    /// How a shard is: as its leaf says, or where that is away, the replica that is furthest. A member may know of a
-    /// stall that the leaf does not see.
+    /// A shard's status according to its leader, or else to its most advanced replica. A member may know of a stall
+    /// that the leader does not see.
     pub(super) fn shard(&self, place: &ShardPlace) -> Option<&ShardStatus> {
         let found = self.statuses().filter_map(|status| {
-            let leads = status.position.as_ref().is_some_and(|position| position.position == place.leaf);
+            let leads = status.position.as_ref().is_some_and(|it| it.position == place.leaf && !it.standby);
             Some((leads, status.shards.iter().find(|shard| shard.shard == place.shard)?))
         });
         let (_, best) = found.max_by_key(|(leads, shard)| (*leads, shard.epoch, shard.commit))?;
@@ -144,11 +162,11 @@ impl Report {
     }
 
     pub(super) fn connections(&self) -> u64 {
-        // What was opened to ask for this is no client.
+        // This command's own connection does not count.
         self.statuses().map(|status| status.connections.saturating_sub(1)).sum()
     }
 
-    /// Appends, and how many come in a second. Each replica of a shard counts all of them.
+    /// The total and the rate of appends. Each replica of a shard counts all of them.
     pub(super) fn appends(&self) -> (u64, Option<f64>) {
         let mut shards: BTreeMap<ShardId, (u64, Option<f64>)> = BTreeMap::new();
         for process in &self.processes {
@@ -185,7 +203,7 @@ impl Report {
         status.awaited.iter().map(name).collect()
     }
 
-    /// What a position does, in words, its epoch first.
+    /// A position's epoch and state, as text.
     pub(super) fn state(&self, info: &PositionInfo, status: &PositionStatus) -> String {
         let epoch = status.epoch;
         if epoch.0 == 0 {
@@ -210,17 +228,24 @@ impl Report {
         words
     }
 
-    /// What processes say is to be done, each with the name of the process where there are several.
+    /// The warnings of all processes, each with the name of its process or node if there are several.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut all = self.own.clone();
         for process in &self.processes {
-            let name = if self.is_one_process() { String::new() } else { format!("{}: ", process.name) };
-            all.extend(process.status().iter().flat_map(|status| &status.warnings).map(|text| format!("{name}{text}")));
+            let node = self.node_at(&process.address);
+            let name = node.map_or(&process.name, |node| &node.name);
+            for text in process.status().iter().flat_map(|status| &status.warnings) {
+                let warning = if self.is_one_process() { text.clone() } else { format!("{name}: {text}") };
+                // All servers of a node warn about its certificate and its address.
+                if node.is_none() || !all.contains(&warning) {
+                    all.push(warning);
+                }
+            }
         }
         all
     }
 
-    /// How many places for tags a shard has taken.
+    /// The number of tag slots that a shard uses.
     pub(super) fn tags(&self, shard: ShardId) -> u64 {
         self.shards().filter(|of| of.shard == shard).map(|of| of.tags).max().unwrap_or(0)
     }
@@ -230,7 +255,7 @@ impl Report {
         self.tags(shard) <= (MAX_TAG_TAILS - MAX_RECORDS_PER_TOKEN * MAX_TAGS) as u64
     }
 
-    /// What to do about a shard that has no room for many more tags.
+    /// Advice for a shard that has used half of its tag slots.
     pub(super) fn tags_low(&self, shard: ShardId) -> Option<String> {
         let (tags, most) = (self.tags(shard), MAX_TAG_TAILS as u64);
         (tags >= most / 2).then(|| {
@@ -238,19 +263,20 @@ impl Report {
         })
     }
 
-    /// Links that are down although both ends answer: who, to whom, how.
+    /// Links that are down although both ends answer: source, target, link and cause.
     pub(super) fn broken_links(&self) -> impl Iterator<Item = (&str, String, &LinkStatus, &str)> {
         self.processes.iter().flat_map(move |process| {
             let links = process.status().map(|status| status.links.as_slice()).unwrap_or_default();
             links.iter().filter_map(move |link| {
                 let to = self.name_of(link.peer);
                 let down = link.down.as_deref()?;
-                self.away(&to).is_none().then_some((process.name.as_str(), to, link, down))
+                let is_node_down = self.node_at(&link.address).is_some_and(|node| node.away.is_some());
+                (self.away(&to).is_none() && !is_node_down).then_some((process.name.as_str(), to, link, down))
             })
         })
     }
 
-    /// Whether a position serves, and is joined to all around it.
+    /// Whether a position serves, and is joined to its parent and children.
     pub(super) fn position_serves(&self, info: &PositionInfo) -> bool {
         self.position(info.position).is_some_and(|(status, _)| {
             let joined = info.parent.is_none() || status.parent_epoch.is_some();
@@ -266,13 +292,16 @@ impl Report {
         self.replica(replica).is_some_and(is_well)
     }
 
-    /// Whether all is as it is meant to be.
+    /// The verdict of `--check`.
     pub(super) fn is_healthy(&self) -> bool {
         let shard = |place: &ShardPlace| {
             self.shard_serves(place) && place.view.members.iter().all(|replica| self.replica_is_well(*replica))
         };
         let tree = self.tree();
+        let is_whole = |place: &ShardPlace| place.replicas.iter().all(|it| place.view.members.contains(&it.replica));
         tree.stale.is_none()
+            && super::waiting(&self.asked).is_none()
+            && (!has_nodes(tree) || self.nodes.is_some() && tree.shards.iter().all(is_whole))
             && self.processes.iter().all(|process| process.answer.is_ok())
             && tree.positions.iter().all(|info| self.position_serves(info))
             && tree.shards.iter().all(shard)

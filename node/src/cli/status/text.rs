@@ -1,41 +1,64 @@
 //! A status as text, in lines of at most [`WIDTH`] columns.
 
 use clap::builder::styling::Style;
+use flexlog_admin::node::NodeList;
 use flexlog_protocol::api::{PositionInfo, ReplicaInfo, ReplicaStatus, ShardPlace, Status};
 use flexlog_tree_config::topology::Topology;
 
+use super::nodes;
 use super::report::{Report, is_well};
 use crate::cli::count;
 use crate::cli::terminal::{PLAIN, TROUBLE, WARNING};
 
-/// Columns that are used.
+/// The maximum line width.
 const WIDTH: usize = 100;
 
 /// Lines, and the style of each on a terminal.
-type Lines = Vec<(Style, String)>;
+pub(super) type Lines = Vec<(Style, String)>;
 
-pub(super) fn of(report: &Report) -> Lines {
-    if report.is_one_process() { one_process(report) } else { tree(report) }
+/// `with_tree` applies only to a cluster of nodes. All others show their tree.
+pub(super) fn of(report: &Report, with_tree: bool) -> Lines {
+    let status = &report.asked;
+    if let Some(why) = super::waiting(status) {
+        let mut lines = Lines::new();
+        add(PLAIN, "node       ", &format!("{} (flexlog {})", status.process, status.version), &mut lines);
+        add(WARNING, "waiting    ", &why, &mut lines);
+        return lines;
+    }
+    if report.is_one_process() {
+        return one_process(report);
+    }
+    let mut lines = head(report);
+    if let Some(list) = &report.nodes {
+        lines.extend(nodes::table(list));
+        lines.extend(nodes::remarks(list));
+    }
+    if report.nodes.is_none() || with_tree {
+        tree(report, &mut lines);
+    } else {
+        problems(report, &mut lines);
+    }
+    broken_links(report, &mut lines);
+    lines
 }
 
-/// Puts `words` behind `before`, on as many lines as they need, in this style.
-fn add(style: Style, before: &str, words: &str, lines: &mut Lines) {
+/// Like [`wrapped`], in a style.
+pub(super) fn add(style: Style, before: &str, words: &str, lines: &mut Lines) {
     let mut more = Vec::new();
     wrapped(before, words, &mut more);
     lines.extend(more.into_iter().map(|line| (style, line)));
 }
 
-/// What is well does not stand out.
-fn style_of(is_well: bool) -> Style {
+/// Only problems are highlighted.
+pub(super) fn style_of(is_well: bool) -> Style {
     if is_well { PLAIN } else { TROUBLE }
 }
 
-/// What is to be done, a line or more for each.
 fn warnings(report: &Report, lines: &mut Lines) {
     report.warnings().iter().for_each(|warning| add(WARNING, "warning    ", warning, lines));
 }
 
-/// Nodes leave paths out for others than admins.
+/// Nodes send paths only to admins.
 fn shown(path: &str) -> &str {
     if path.is_empty() { "(a path that only admins see)" } else { path }
 }
@@ -62,7 +85,7 @@ fn one_process(report: &Report) -> Lines {
             add(WARNING, "  ", &low, &mut lines);
         }
         for replica in &shard.replicas {
-            // Its store did not open: there is no more to say.
+            // Its store did not open, so it has no figures.
             if replica.opened == 0 {
                 lines.push((TROUBLE, format!("  replica {}  {}", replica.replica, replica.state)));
                 continue;
@@ -90,7 +113,7 @@ fn one_process(report: &Report) -> Lines {
     lines
 }
 
-/// A line of the tree: who, where, and how.
+/// A line of the tree: a position, a standby, a shard or a replica.
 struct Row {
     depth: usize,
     name: String,
@@ -99,13 +122,22 @@ struct Row {
     is_well: bool,
 }
 
-fn tree(report: &Report) -> Lines {
+/// The totals and warnings of a cluster of several processes.
+fn head(report: &Report) -> Lines {
     let Status { cluster, version, colors, tree, process, .. } = &report.asked;
     let (appends, rate) = report.appends();
-    let there = report.processes.iter().filter(|process| process.answer.is_ok()).count();
+    let answering = match &report.nodes {
+        Some(NodeList { nodes, .. }) => {
+            ("nodes", format!("{} of {} answer", nodes.iter().filter(|it| it.away.is_none()).count(), nodes.len()))
+        }
+        None => {
+            let answering = report.processes.iter().filter(|process| process.answer.is_ok()).count();
+            ("processes", format!("{answering} of {} answer", report.processes.len()))
+        }
+    };
     let head = [
         ("cluster", format!("{cluster} (flexlog {version})")),
-        ("processes", format!("{there} of {} answer", report.processes.len())),
+        answering,
         ("clients", count(report.connections(), "connection")),
         ("colors", if tree.stale.is_some() { "unknown".to_owned() } else { colors.to_string() }),
         ("appends", format!("{appends} since the start{}", per_second(rate))),
@@ -119,16 +151,43 @@ fn tree(report: &Report) -> Lines {
     }
     warnings(report, &mut lines);
     lines.push((PLAIN, String::new()));
+    lines
+}
+
+/// The rows of the tree that need attention, except those that a node's being down explains.
+fn problems(report: &Report, lines: &mut Lines) {
+    for Row { name, address, words, is_well, .. } in rows(report) {
+        match report.node_at(&address) {
+            _ if is_well => {}
+            Some(node) if node.away.is_some() => {}
+            Some(node) => add(TROUBLE, "problem    ", &format!("{name} on {}: {words}", node.name), lines),
+            None => add(TROUBLE, "problem    ", &format!("{name}: {words}"), lines),
+        }
+    }
+    for ShardPlace { shard, .. } in &report.tree().shards {
+        if let Some(low) = report.tags_low(*shard) {
+            add(WARNING, "warning    ", &format!("shard {shard} has {low}"), lines);
+        }
+    }
+}
+
+fn tree(report: &Report, lines: &mut Lines) {
+    if report.nodes.is_some() {
+        lines.push((PLAIN, String::new()));
+    }
     let rows = rows(report);
     let names = rows.iter().map(|row| 2 * row.depth + row.name.chars().count()).max().unwrap_or_default();
     let addresses = rows.iter().map(|row| row.address.chars().count()).max().unwrap_or_default();
     for Row { depth, name, address, words, is_well } in rows {
         let name = format!("{}{name}", "  ".repeat(depth));
-        // A shard has no address; its text needs the room.
+        // A shard has no address, and its text needs the space.
         let before =
             if address.is_empty() { format!("{name}  ") } else { format!("{name:<names$}  {address:<addresses$}  ") };
-        add(style_of(is_well), &before, &words, &mut lines);
+        add(style_of(is_well), &before, &words, lines);
     }
+}
+
+fn broken_links(report: &Report, lines: &mut Lines) {
     let mut broken = report.broken_links().peekable();
     if broken.peek().is_some() {
         lines.push((PLAIN, String::new()));
@@ -136,22 +195,24 @@ fn tree(report: &Report) -> Lines {
     }
     for (from, to, link, down) in broken {
         let waiting = if link.queued_bytes > 0 { format!(", {} B wait", link.queued_bytes) } else { String::new() };
-        add(PLAIN, &format!("  {from} to {to}  "), &format!("{}: {down}{waiting}", link.address), &mut lines);
+        add(PLAIN, &format!("  {from} to {to}  "), &format!("{}: {down}{waiting}", link.address), lines);
     }
-    lines
 }
 
 fn rows(report: &Report) -> Vec<Row> {
     let tree = report.tree();
     let mut rows = Vec::new();
-    // The tree may be deep, so those still to come are on a stack of our own.
+    // The tree may be deep, so this uses an explicit stack.
     let mut next: Vec<(usize, &PositionInfo)> =
         tree.positions.iter().filter(|position| position.parent.is_none()).map(|root| (0, root)).collect();
     while let Some((depth, info)) = next.pop() {
         let words = position(report, info);
         let (_, address) = report.holder(info);
         rows.push(Row { depth, name: info.name.clone(), address, words, is_well: report.position_serves(info) });
-        for (name, address, away, state) in report.standbys(info) {
+        // On nodes, the standbys of a leaf are its shard's replicas, which have their own rows.
+        let has_own_row =
+            |address: &str| tree.shards.iter().flat_map(|it| &it.replicas).any(|it| it.address == address);
+        for (name, address, away, state) in report.standbys(info).filter(|(_, address, ..)| !has_own_row(address)) {
             rows.push(Row {
                 depth: depth + 1,
                 name,
@@ -241,7 +302,7 @@ fn store(status: &ReplicaStatus) -> String {
     words
 }
 
-/// `ok`, or what it is not.
+/// `ok`, or the replica's problem.
 fn state(status: &ReplicaStatus) -> &str {
     match status.state.as_str() {
         _ if status.is_ok() && status.full => "full",
@@ -250,7 +311,7 @@ fn state(status: &ReplicaStatus) -> &str {
     }
 }
 
-/// What was found damaged, and when all was looked at last.
+/// The damage found, and the age of the last complete scrub.
 fn damage(status: &ReplicaStatus) -> Vec<String> {
     let mut texts = Vec::new();
     if status.damaged > 0 {
@@ -271,7 +332,7 @@ fn per_second(rate: Option<f64>) -> String {
     }
 }
 
-/// Puts `words` behind `before`, on as many lines as they need.
+/// Appends `words` after the prefix `before`, wrapped and indented to the end of that prefix.
 fn wrapped(before: &str, words: &str, lines: &mut Vec<String>) {
     let mut indent = before.chars().count();
     let mut line = before.to_owned();
@@ -281,7 +342,7 @@ fn wrapped(before: &str, words: &str, lines: &mut Vec<String>) {
         line = " ".repeat(indent);
     }
     let mut used = indent;
-    // Reasons come from other processes: nothing of them may move the cursor.
+    // Reasons come from other processes: they must not be able to move the cursor.
     for word in words.split_whitespace() {
         let word: String = word.chars().filter(|c| !c.is_control()).collect();
         let len = word.chars().count();
@@ -314,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_no_room_has_its_words_on_the_next_line() {
+    fn text_after_a_long_prefix_starts_on_the_next_line() {
         let mut lines = Vec::new();
         wrapped(&format!("  {}  ", "x".repeat(60)), "serving \u{1b}[2J", &mut lines);
         assert_eq!(lines, [format!("  {}", "x".repeat(60)), "      serving [2J".to_owned()]);

@@ -29,6 +29,8 @@ fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
     let is_metric = |word: &&str| word.starts_with("flexlog_") || word.starts_with("process_");
     let is_crate = |word: &&str| ["flexlog_node", "flexlog_engine"].contains(word);
+    // Only `flexlog serve` has these, and `serve/status.rs` checks them.
+    let words = words.filter(|word| !word.starts_with("flexlog_placement_"));
     words.filter(is_metric).filter(|word| !is_crate(word)).map(|word| word.trim_end_matches("_bucket")).collect()
 }
 

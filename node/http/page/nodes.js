@@ -1,0 +1,48 @@
+// Renders the nodes of a `flexlog serve` cluster, what placement does, and the single points of failure.
+
+import { badge, h, notice, prose, table } from "./dom.js";
+import { count, UNKNOWN } from "./format.js";
+
+/** @import { ClusterNode, Status } from "./types.js" */
+
+/** The notice about nodes that do not answer. @param {ClusterNode[]} nodes */
+export function unreachable(nodes) {
+  const down = nodes.filter((node) => node.away).map((node) => node.name);
+  const step = "Start them, or remove those that are lost with `flexlog node remove`.";
+  return down.length > 0 && notice("bad", `No answer from ${down.join(", ")}.`, step);
+}
+
+/** @param {ClusterNode} node */
+function state({ state, away }) {
+  if (away) return h("div", {}, badge("bad", state), h("small", {}, away));
+  return badge(state === "up" ? "good" : "warn", state);
+}
+
+/** @param {string} title @param {string} text */
+function remark(title, text) {
+  return h("footer", { class: "bar long" }, h("b", {}, `${title}: `), ...prose(text));
+}
+
+/** @param {Status} status */
+export function nodes({ nodes = [], placement = [], risks = [] }) {
+  return h(
+    "div",
+    { class: "card" },
+    table(
+      "Nodes",
+      [
+        { title: "Node", class: "long", cell: (it) => it.name },
+        { title: "State", class: "long", cell: state },
+        { title: "Address", class: "long", cell: (it) => it.address },
+        { title: "Zone", class: "long", cell: (it) => it.zone ?? UNKNOWN },
+        { title: "Version", cell: (it) => it.version ?? UNKNOWN },
+        { title: "Replicas", class: "number", cell: (it) => count(it.replicas) },
+        { title: "Leaders", class: "number", cell: (it) => count(it.leaders) },
+        { title: "Voter", cell: (it) => (it.voter ? "yes" : "no") },
+      ],
+      nodes,
+    ),
+    ...placement.map((text) => remark("Placement", text)),
+    ...risks.map((text) => remark("Risk", text)),
+  );
+}

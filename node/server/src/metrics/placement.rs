@@ -1,0 +1,50 @@
+//! The metrics of a node's controller. Only the node that leads the metadata has them.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::lock;
+
+static GAUGES: Mutex<Option<Gauges>> = Mutex::new(None);
+static DONE: AtomicU64 = AtomicU64::new(0);
+static FAILED: AtomicU64 = AtomicU64::new(0);
+
+/// The cluster as the controller last saw it.
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "nothing exports them"))]
+pub(crate) struct Gauges {
+    /// Each node's name, and whether it answers.
+    pub(crate) nodes: Vec<(String, bool)>,
+    pub(crate) copying: usize,
+    pub(crate) lost: usize,
+    pub(crate) blocked: usize,
+    pub(crate) risks: usize,
+}
+
+/// `None` when this node stops being the controller.
+pub(crate) fn set_gauges(gauges: Option<Gauges>) {
+    *lock(&GAUGES) = gauges;
+}
+
+pub(crate) fn count_action(is_done: bool) {
+    (if is_done { &DONE } else { &FAILED }).fetch_add(1, Ordering::Relaxed);
+}
+
+#[cfg(feature = "http")]
+pub(super) fn export(families: &mut super::export::Families) {
+    let Some(gauges) = &*lock(&GAUGES) else { return };
+    for (node, is_up) in &gauges.nodes {
+        families.with(&[("node", node)]).gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
+    }
+    for (name, help, value) in [
+        ("flexlog_placement_copying_replicas", "Replicas that run, and are outside their views.", gauges.copying),
+        ("flexlog_placement_lost_replicas", "Replicas whose stores are missing, outdated or damaged.", gauges.lost),
+        ("flexlog_placement_blocked", "Repairs and removals that wait for the operator.", gauges.blocked),
+        ("flexlog_placement_risks", "Single nodes and zones whose loss would stop something.", gauges.risks),
+    ] {
+        families.with(&[]).gauge(name, help, value as u64);
+    }
+    for (outcome, count) in [("done", &DONE), ("failed", &FAILED)] {
+        let mut out = families.with(&[("outcome", outcome)]);
+        out.counter("flexlog_placement_actions_total", "Steps that this node took.", count.load(Ordering::Relaxed));
+    }
+}

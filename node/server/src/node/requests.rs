@@ -1,0 +1,112 @@
+//! Sends operations to the cluster's other nodes and servers.
+//!
+//! A [`Client`](flexlog_client::Client) would retry until its timeout. Here a closed connection fails at once, because
+//! the callers decide from current states what to ask next.
+
+use std::rc::Rc;
+
+use flexlog_admin::node::NodeOperation;
+use flexlog_admin::operation::Operation;
+use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer as _};
+use flexlog_protocol::api::{Answer, Hello};
+use flexlog_protocol::transfer;
+use flexlog_tree_config::nodes::NodeState;
+use flexlog_tree_config::placement::Action;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::timeout;
+
+use super::{DESCRIBE_TIMEOUT, LocalNode};
+
+/// A connection to one address, with a node's rights. It is opened on first use, and again after a failure.
+pub(super) struct Channel {
+    connector: Box<dyn Connect>,
+    hello: Hello,
+    connection: Option<ClientConnection>,
+}
+
+impl Channel {
+    pub(super) fn new(node: &LocalNode, address: &str) -> Self {
+        let hello = Hello::client(node.connector.cluster());
+        Self { connector: node.dialer().dial(address), hello, connection: None }
+    }
+
+    /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster.
+    pub(super) async fn describe(&mut self, name: &str) -> Result<NodeState, String> {
+        let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        if state.node.name != name {
+            return Err(format!("node '{}' has its address now", state.node.name));
+        }
+        if state.cluster != Some(self.hello.cluster) {
+            return Err("it runs with an empty folder, and has not joined again: check its --peers".to_owned());
+        }
+        Ok(state)
+    }
+
+    async fn ask<T: DeserializeOwned>(&mut self, operation: &impl Serialize) -> Result<T, String> {
+        let request = serde_json::to_vec(operation).map_err(|error| error.to_string())?;
+        let late = |_| format!("no answer within {} s", DESCRIBE_TIMEOUT.as_secs());
+        let reply = timeout(DESCRIBE_TIMEOUT, self.exchange(request)).await.map_err(late)??;
+        serde_json::from_slice(&reply).map_err(|error| format!("unexpected reply ({error}): update its program"))
+    }
+
+    /// Keeps the connection only after a reply, so that a late one is never taken for that of the next request.
+    async fn exchange(&mut self, request: Vec<u8>) -> Result<bytes::Bytes, String> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connector.connect(&self.hello).await.map_err(|error| match error {
+                // Its advice is for clients.
+                ConnectError::Unreachable { source, .. } => source.to_string(),
+                error => error.to_string(),
+            })?,
+        };
+        let mut batch = vec![transfer::Operation(request.into()).to_request(1)];
+        connection.sender.send(&mut batch).await.map_err(|error| error.to_string())?;
+        let mut answers = Vec::new();
+        while connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
+            for answer in answers.drain(..) {
+                match answer {
+                    Answer::Aux { value: Some(reply), .. } => {
+                        self.connection = Some(connection);
+                        return Ok(reply);
+                    }
+                    Answer::Failed { why, .. } => return Err(why.to_string()),
+                    Answer::Closing { reason } => return Err(reason),
+                    _ => {}
+                }
+            }
+        }
+        Err("it closed the connection".to_owned())
+    }
+}
+
+/// The placement actions that are requests to a server, while they are in flight. Each has its own task, which ends
+/// within [`DESCRIBE_TIMEOUT`].
+pub(super) struct Requests {
+    node: Rc<LocalNode>,
+    in_flight: Vec<(Action, JoinHandle<()>)>,
+}
+
+impl Requests {
+    pub(super) fn new(node: &Rc<LocalNode>) -> Self {
+        Self { node: Rc::clone(node), in_flight: Vec::new() }
+    }
+
+    /// Starts the request, and calls `done` with its outcome. Returns `false` if the same request is in flight, or the
+    /// action is no request.
+    pub(super) fn send(&mut self, action: Action, done: fn(&Action, Result<(), String>)) -> bool {
+        self.in_flight.retain(|(_, task)| !task.is_finished());
+        let (address, operation) = match &action {
+            _ if self.in_flight.iter().any(|(other, _)| *other == action) => return false,
+            &Action::Drain { replica, ref leader, is_drained } => (leader, Operation::Drain { replica, is_drained }),
+            Action::MoveLeader { to, .. } => (to, Operation::TakeOver),
+            _ => return false,
+        };
+        let mut channel = Channel::new(&self.node, address);
+        let sent = action.clone();
+        let task = spawn_local(async move { done(&sent, channel.ask(&operation).await) });
+        self.in_flight.push((action, task));
+        true
+    }
+}
