@@ -37,14 +37,18 @@ pub(super) fn families(view: &View) -> Vec<MetricFamily> {
     super::placement::export(&mut families);
     for (report, snapshot) in &view.servers {
         process(&mut families, view, report, snapshot);
+        // A node has two replicas of a shard while it replaces one, or after a conversion.
+        let replicas = view.servers.iter().filter(|(other, _)| other.shard.is_some() && other.shard == report.shard);
+        families.server = (snapshot.is_hosted && replicas.count() > 1).then(|| report.process.clone());
         traffic(&mut families, report);
         snapshot.position.iter().for_each(|state| position(&mut families, state));
         for state in &snapshot.shards {
             shard(&mut families, state);
             state.status.replicas.iter().for_each(|status| replica(&mut families, report, state, status));
         }
+        families.server = None;
     }
-    families.0.into_values().collect()
+    families.by_name.into_values().collect()
 }
 
 fn http(families: &mut Families) {
@@ -186,9 +190,13 @@ fn replica(families: &mut Families, report: &Report, state: &ShardState, status:
     }
 }
 
-/// Metric families by name.
+/// The metric families of one scrape.
 #[derive(Default)]
-pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
+pub(super) struct Families {
+    by_name: BTreeMap<&'static str, MetricFamily>,
+    /// If set, new series also get this as their label `process`.
+    server: Option<String>,
+}
 
 impl Families {
     /// A builder for series with these labels.
@@ -199,7 +207,9 @@ impl Families {
             pair.set_value(value.to_owned());
             pair
         };
-        Series { families: self, labels: labels.iter().map(pair).collect() }
+        let server = self.server.as_deref().map(|server| pair(&("process", server)));
+        let labels = labels.iter().map(pair).chain(server).collect();
+        Series { families: self, labels }
     }
 }
 
@@ -229,7 +239,7 @@ impl Series<'_> {
     }
 
     fn add(&mut self, name: &'static str, help: &str, kind: MetricType, mut metric: Metric) {
-        let family = self.families.0.entry(name).or_insert_with(|| {
+        let family = self.families.by_name.entry(name).or_insert_with(|| {
             let mut family = MetricFamily::default();
             family.set_name(name.to_owned());
             family.set_help(help.to_owned());

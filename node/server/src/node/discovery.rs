@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::ClusterId;
 use flexlog_tree_config::nodes::NodeState;
+use flexlog_tree_config::raft::Role;
 use flexlog_tree_config::record::Voter;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -73,8 +74,8 @@ pub(super) async fn run(node: Rc<LocalNode>) {
                 node.voter.locator().configure(Vec::new());
                 continue;
             }
-            discovery.note(node.voter.locator().voters());
         }
+        discovery.note(node.voter.locator().voters());
         discovery.round().await;
         // A founder must tell its locator of its new copy at once.
         let mut phase = node.phase.subscribe();
@@ -102,8 +103,9 @@ impl Discovery<'_> {
             self.adopt_cluster(&answers).await;
         }
         let states = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let members: Vec<_> = states.filter(|it| it.cluster.is_some() && it.cluster == node.cluster_id()).collect();
-        for state in members.iter().filter(|state| state.process != node.process) {
+        let others = states.filter(|state| state.process != node.process);
+        let members: Vec<_> = others.filter(|it| it.cluster.is_some() && it.cluster == node.cluster_id()).collect();
+        for state in &members {
             self.note(state.voters.clone());
         }
         self.configure(&members);
@@ -135,12 +137,14 @@ impl Discovery<'_> {
     /// Tells the locator where the voters are. A node's own word about its address outweighs any record.
     fn configure(&mut self, members: &[&NodeState]) {
         let node = self.node;
-        self.note(node.host().status().wanted);
-        if node.host().is_single() {
+        let copy = node.host().status();
+        self.note(copy.wanted);
+        if copy.role == Role::Single {
             self.voters.insert(node.name.clone(), node.address.clone());
         }
-        let own = node.record();
-        for member in members.iter().map(|state| &state.node).chain([&own]) {
+        // Without a copy, this node may only be the namesake of a voter, which it must be able to reach.
+        let own = Some(node.record()).filter(|_| copy.role != Role::Empty);
+        for member in members.iter().map(|state| &state.node).chain(&own) {
             self.voters.entry(member.name.clone()).and_modify(|address| address.clone_from(&member.address));
         }
         let voter = |(name, address): (&String, &String)| Voter { name: name.clone(), address: address.clone() };

@@ -56,6 +56,10 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
         let wants_gateway = shown.server.is_none_or(str::is_empty);
         match theirs.role {
             Role::Metadata => voter.refusal(shown, shown.has_node_certificate),
+            // So that `cluster init` creates no cluster of nodes that would refuse each other.
+            Role::Client if wants_gateway && is_node.get() && node.options.needs_proof() => {
+                voter.refusal(shown, shown.has_node_certificate)
+            }
             Role::Client if wants_gateway && (is_node.get() || node.cluster_id().is_none()) => None,
             // An empty reason looks as if nothing listened yet, so the peer retries.
             Role::Client | Role::Node => Some(String::new()),

@@ -237,7 +237,12 @@ impl Server {
         }
         self.engine.borrow_mut().set_children(tree.children(position).map(|child| child.position).collect());
         self.engine.borrow_mut().lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
-        shards.into_iter().for_each(|led| self.set_replicas(led.shard, led.replicas));
+        // Once the watch has passed the claim, it may also have passed `tree`, and will not report those changes again.
+        let watched = self.catalog.tree().position(position).and_then(|record| Some(record.holder.as_ref()?.epoch));
+        for led in shards {
+            let known = self.catalog.tree().replicas_of(led.shard).map(|record| record.replica).collect();
+            self.set_replicas(led.shard, if watched == Some(epoch) { known } else { led.replicas });
+        }
         self.run();
         self.check_position();
     }

@@ -1,0 +1,173 @@
+//! How nodes find or create their cluster, and what they refuse.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use flexlog_testkit::nodes::{Nodes, Plan};
+use flexlog_testkit::{binary, http, json_lines, memory_folder, outcome, text, turn};
+use serde_json::Value;
+
+/// The status and the body of a response of a node's HTTP port.
+fn request(nodes: &Nodes, node: usize, line: &str, body: &str) -> (u16, String) {
+    let response = nodes.wait_until("an HTTP response", || http::request(&nodes.http(node), line, "", body.as_bytes()));
+    (response.status, text(&response.body))
+}
+
+fn init_at(nodes: &Nodes, node: usize, options: &[&str]) -> Result<Value, String> {
+    let command = nodes.command_at(&nodes.address(node), &[&["cluster", "init", "--json"], options].concat());
+    Ok(json_lines(&outcome(command, "")?).remove(0))
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(outcome: Result<T, String>, expected: &str) {
+    let error = outcome.unwrap_err();
+    assert!(error.contains(expected), "{error}");
+}
+
+#[track_caller]
+fn assert_records(nodes: &Nodes, options: &[&str], expected: &[&str]) {
+    let output = nodes.wait_until("a read", || nodes.try_run(&[&["tail", "orders"], options].concat()));
+    let records: Vec<&str> = output.lines().filter_map(|line| line.split_whitespace().last()).collect();
+    assert_eq!(records, expected);
+}
+
+fn wait_until_all_are_ready(nodes: &Nodes) {
+    nodes.running().into_iter().for_each(|node| nodes.wait_until_ready(node));
+}
+
+#[test]
+fn three_nodes_in_one_folder_form_one_cluster_and_survive_crashes_and_new_addresses() {
+    let _turn = turn();
+    let folder = memory_folder();
+    let nodes = Plan::new(3).options(&["--dir", folder.path().to_str().unwrap()]).prepare();
+    nodes.restart(1);
+    nodes.restart(2);
+    nodes.wait_for_log(1, "waits for `flexlog cluster init");
+    let (status, body) = request(&nodes, 1, "GET /ready", "");
+    assert!(status == 503 && body.contains("cluster init"), "{status} {body}");
+    assert_eq!(request(&nodes, 1, "GET /health", "").0, 200);
+    assert_fails(init_at(&nodes, 1, &["--timeout", "1ms"]), "no cluster was created");
+
+    nodes.restart(0);
+    let replies: Vec<Value> = std::thread::scope(|scope| {
+        let nodes = &nodes;
+        let init = |node| scope.spawn(move || init_at(nodes, node, &["--shards", "2", "--timeout", "5m"]).unwrap());
+        [0, 1, 2].map(init).map(|thread| thread.join().unwrap()).into()
+    });
+    let cluster = &replies[0]["cluster"];
+    assert!(replies.iter().all(|reply| reply["cluster"] == *cluster), "{replies:?}");
+    // None says so if the reply to the founder's request was too late.
+    assert!(replies.iter().filter(|reply| reply["created"] == true).count() <= 1, "{replies:?}");
+    wait_until_all_are_ready(&nodes);
+    nodes.run_with(&["append", "orders"], "one\n");
+
+    let (_, metrics) = request(&nodes, 0, "GET /metrics", "");
+    let series: Vec<&str> = metrics
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| Some(line.rsplit_once(' ')?.0))
+        .collect();
+    assert_eq!(series.iter().collect::<BTreeSet<_>>().len(), series.len(), "{metrics}");
+    assert_eq!(series.iter().filter(|series| series.starts_with("flexlog_appends_total{")).count(), 2, "{metrics}");
+
+    // The founder holds the root and leads the metadata.
+    nodes.kill(0);
+    assert_records(&nodes, &[], &["one"]);
+    nodes.run_with(&["append", "orders"], "two\n");
+    let again = init_at(&nodes, 2, &[]).unwrap();
+    assert_eq!((&again["cluster"], &again["created"]), (cluster, &Value::Bool(false)));
+    nodes.restart(0);
+    wait_until_all_are_ready(&nodes);
+
+    for node in nodes.all() {
+        nodes.kill(node);
+        nodes.change_address(node);
+    }
+    let peers = nodes.addresses();
+    for node in nodes.all().rev() {
+        nodes.add_options(node, &["--peers", &peers]);
+        nodes.restart(node);
+    }
+    wait_until_all_are_ready(&nodes);
+    assert_records(&nodes, &[], &["one", "two"]);
+    nodes.run_with(&["append", "orders"], "three\n");
+    assert_records(&nodes, &[], &["one", "two", "three"]);
+    let read = || Some(request(&nodes, 1, "GET /v1/colors/orders/records", "")).filter(|(status, _)| *status == 200);
+    let (_, body) = nodes.wait_until("a read by HTTP", read);
+    assert!(body.contains("three"), "{body}");
+}
+
+#[test]
+fn a_single_node_needs_its_secret_for_init_and_keeps_its_name_and_its_cluster() {
+    let _turn = turn();
+    let nodes = Plan::new(1).prepare();
+    let secret = nodes.secret_file();
+    let secret = secret.to_str().unwrap();
+    let token = ["--token-file", secret];
+    nodes.add_options(0, &["--secret-file", secret, "--access", "rights"]);
+    // What a crash during an earlier init leaves behind.
+    fs::create_dir_all(nodes.dir(0).join("metadata.new")).unwrap();
+    fs::write(nodes.dir(0).join("metadata.new/journal"), "torn").unwrap();
+    nodes.restart(0);
+    assert_fails(init_at(&nodes, 0, &[]), "--token-file");
+
+    // A node with other peers creates nothing, and joins once its seed has a cluster.
+    let second = nodes.prepare_node(0);
+    let peers = format!("{},{}", nodes.address(0), nodes.address(second));
+    nodes.add_options(second, &["--secret-file", secret, "--peers", &peers]);
+    nodes.restart(second);
+    assert_fails(init_at(&nodes, second, &token), "the same --peers");
+    let options = ["--token-file", secret, "--replicas", "1", "--shards", "1", "--timeout", "5m"];
+    let cluster = init_at(&nodes, 0, &options).unwrap()["cluster"].clone();
+    wait_until_all_are_ready(&nodes);
+    assert_eq!(init_at(&nodes, second, &[]).unwrap()["cluster"], cluster);
+    nodes.run_with(&["append", "orders", "--token-file", secret], "one\n");
+    // The HTTP port connects with the node's secret, which its callers must not inherit.
+    assert_eq!(request(&nodes, 0, "POST /v1/colors/orders/records", "anonymous").0, 401);
+    nodes.kill(second);
+
+    let namesake = nodes.prepare_node(0);
+    nodes.add_options(namesake, &["--secret-file", secret, "--name", "node-1"]);
+    nodes.restart(namesake);
+    assert_eq!(nodes.wait_for_exit(namesake).code(), Some(1));
+    assert!(nodes.log(namesake).contains("node 'node-1' runs at"), "{}", nodes.log(namesake));
+
+    nodes.stop(&[0]);
+    let renamed = nodes.prepare_node(0);
+    let (dir, address) = (nodes.dir(0), nodes.address(0));
+    nodes.add_options(renamed, &["--dir", dir.to_str().unwrap(), "--listen", &address]);
+    assert_fails(outcome(nodes.serve_command(renamed), ""), "belongs to node 'node-1'");
+
+    nodes.change_address(0);
+    nodes.restart(0);
+    nodes.wait_until_ready(0);
+    assert_records(&nodes, &token, &["one"]);
+}
+
+#[test]
+fn unsafe_options_and_foreign_folders_are_refused_untouched() {
+    let folder = memory_folder();
+    let serve = |options: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(["serve", "--listen", "127.0.0.1:0"]).args(options);
+        command.env("FLEXLOG_DIR", folder.path()).env("FLEXLOG_HTTP", "none").env("FLEXLOG_ZONE", "");
+        outcome(command, "")
+    };
+    assert_fails(serve(&["--advertise", "node.invalid:7481"]), "--access rights");
+    assert_fails(serve(&["--advertise", "node.invalid:7481", "--access", "open"]), "--secret-file");
+    assert_fails(serve(&["--advertise", "0.0.0.0:7481"]), "--advertise HOST:PORT");
+    assert_fails(serve(&["--name", "a/b"]), "invalid node name");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+
+    for path in ["metadata", "replica-1"] {
+        fs::create_dir(folder.path().join(path)).unwrap();
+    }
+    fs::write(folder.path().join("metadata/journal"), "").unwrap();
+    assert_fails(serve(&[]), "--convert");
+    let newer = r#"{"format":2}"#;
+    fs::write(folder.path().join("node.json"), newer).unwrap();
+    assert_fails(serve(&[]), "has format 2");
+    assert_eq!(fs::read_to_string(folder.path().join("node.json")).unwrap(), newer);
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+}
