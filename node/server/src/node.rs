@@ -65,7 +65,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A step of a node's start, for its command to announce.
 pub enum Event {
-    /// The node has its address and its folder.
+    /// The node has its address and its folder. It is repeated if the cluster knows the node by another name.
     Listening {
         /// The node's name.
         name: String,
@@ -109,9 +109,9 @@ pub fn run<'a>(
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
         let folder = Rc::new(Folder::open(&options, &address)?);
-        let name = folder.identity().name;
-        on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
         loop {
+            let name = folder.identity().name;
+            on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
             let node = LocalNode::open(&options, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
             let ended = LocalSet::new().run_until(node.live(Rc::clone(&listener), &mut stop)).await;
             node.voter.host().stop().await;

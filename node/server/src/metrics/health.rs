@@ -184,11 +184,8 @@ impl Findings {
         } else if snapshot.position.is_none() || snapshot.is_hosted {
             let is_led = shard.members.iter().all(|member| member.is_led || !shard.view.contains(&member.replica));
             if !is_led || snapshot.broken_link(shard.leaf).is_some() {
-                self.add(
-                    Severity::Unready,
-                    "no_leader",
-                    format!("shard {id} has no leader: start its sequencer, or a standby"),
-                );
+                let absent = if snapshot.is_hosted { "the nodes that are down" } else { "its sequencer, or a standby" };
+                self.add(Severity::Unready, "no_leader", format!("shard {id} has no leader: start {absent}"));
             }
         }
     }

@@ -169,3 +169,27 @@ impl Discovery<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flexlog_tree_config::nodes::Node;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn answer(address: &str, cluster: Option<u128>) -> (String, Result<NodeState, String>) {
+        let mut state = NodeState::new(Node::new(address, address), Uuid::nil());
+        state.cluster = cluster.map(|id| ClusterId(Uuid::from_u128(id)));
+        (address.to_owned(), Ok(state))
+    }
+
+    #[test]
+    fn peers_of_different_clusters_name_no_cluster() {
+        let mut answers = vec![answer("a:1", None), ("b:1".to_owned(), Err("silent".to_owned()))];
+        assert_eq!(cluster_of(&answers), Ok(None));
+        answers.extend([answer("c:1", Some(1)), answer("d:1", Some(1))]);
+        assert_eq!(cluster_of(&answers), Ok(Some(ClusterId(Uuid::from_u128(1)))));
+        answers.push(answer("e:1", Some(2)));
+        assert!(cluster_of(&answers).unwrap_err().contains("c:1 and e:1 belong to different clusters"));
+    }
+}

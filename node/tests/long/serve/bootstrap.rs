@@ -5,7 +5,8 @@ use std::fs;
 use std::process::Command;
 
 use flexlog_testkit::nodes::{Nodes, Plan};
-use flexlog_testkit::{binary, http, json_lines, memory_folder, outcome, text, turn};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{binary, free_addresses, http, json_lines, memory_folder, outcome, text, turn};
 use serde_json::Value;
 
 /// The status and the body of a response of a node's HTTP port.
@@ -143,6 +144,28 @@ fn a_single_node_needs_its_secret_for_init_and_keeps_its_name_and_its_cluster() 
     nodes.restart(0);
     nodes.wait_until_ready(0);
     assert_records(&nodes, &token, &["one"]);
+}
+
+#[test]
+fn a_node_without_a_name_is_known_by_its_first_address_after_a_move_and_a_wipe() {
+    let _turn = turn();
+    let nodes = Plan::new(1).prepare();
+    nodes.restart(0);
+    init_at(&nodes, 0, &["--replicas", "1", "--shards", "1", "--timeout", "5m"]).unwrap();
+    let dir = nodes.scratch().join("nameless");
+    let serve = |address: &str, peers: &str| {
+        let mut command = Command::new(binary());
+        command.args(["serve", "--listen", address, "--peers", peers, "--http", "none", "--dir"]).arg(&dir);
+        command
+    };
+    let [first, second] = free_addresses(2).try_into().unwrap();
+
+    let seed = nodes.address(0);
+    drop(Process::start(serve(&first, &seed)));
+    let named = format!("node '{first}' at {second}");
+    assert!(Process::start(serve(&second, &seed)).output().contains(&named));
+    fs::remove_dir_all(&dir).unwrap();
+    assert!(Process::start(serve(&second, &seed)).output().contains(&named));
 }
 
 #[test]

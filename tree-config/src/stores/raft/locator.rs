@@ -219,7 +219,7 @@ impl Dial for Arc<Locator> {
 
     fn advice(&self) -> &'static str {
         "Check with `flexlog metadata status` that most of these processes run and reach one another. If they do, \
-         their disks or network are too slow for an election: raise detect_ms in [failover]"
+         their disks or network are too slow for an election: raise detect_ms in [failover], or --detect of a node"
     }
 
     fn silence(&self) -> Option<Duration> {

@@ -228,7 +228,7 @@ impl Member {
         (sync > self.locator.detect() * 2 / 3 && !self.has_live_leader()).then(|| {
             format!(
                 "this voter has no leader, and its last disk sync took {} ms: raise detect_ms in [failover] to {} or \
-                 more, or use a faster disk",
+                 more (--detect of a node), or use a faster disk",
                 sync.as_millis(),
                 3 * sync.as_millis()
             )
