@@ -73,9 +73,10 @@ def wait_for_nodes(kubelet: Kubelet, count: int) -> None:
 
     def is_settled() -> bool:
         admin = kubelet.pod("flexlog-0").host
-        listed = nodes(admin)
-        assert sorted(listed) == [f"flexlog-{index}" for index in range(count)]
-        assert all(node["replicas"] for node in listed.values()), listed
+        listed = json.loads(admin.run("flexlog", "node", "ls", "--json"))
+        assert listed["settled"], listed
+        assert sorted(node["name"] for node in listed["nodes"]) == [f"flexlog-{index}" for index in range(count)]
+        assert all(node["replicas"] for node in listed["nodes"]), listed
         admin.run("flexlog", "status", "--check")
         return True
 
