@@ -1,7 +1,7 @@
 """The network of all tests. Run them with ci/kubernetes."""
 
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,15 @@ def network() -> Network:
     (FOLDER / "logs").mkdir(parents=True)
     os.environ["HOME"] = str(FOLDER)
     return Network(FOLDER)
+
+
+@pytest.fixture(autouse=True)
+def _power_off_hosts(network: Network) -> Iterator[None]:
+    yield
+    while network.hosts:
+        host = network.hosts.pop()
+        host.power_off()
+        host.log.unlink(missing_ok=True)
 
 
 @pytest.hookimpl(wrapper=True)

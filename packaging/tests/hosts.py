@@ -4,10 +4,12 @@ import itertools
 import os
 import re
 import shutil
+import signal
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
@@ -20,8 +22,8 @@ PATIENCE = 240
 TEST_VARIABLES = {
     "FLEXLOG_AREA_LIMIT": "64MiB",
     "FLEXLOG_SEGMENT": "8MiB",
-    "FLEXLOG_DETECT": "1s",
-    "FLEXLOG_REPLICA_TIMEOUT": "3s",
+    "FLEXLOG_DETECT": "2s",
+    "FLEXLOG_REPLICA_TIMEOUT": "4s",
 }
 
 
@@ -54,6 +56,7 @@ class Network:
         self.names = folder / "names"
         self.names.mkdir()
         self.publish([])
+        self.hosts: list[Host] = []
         self._numbers = itertools.count(2)
         self._lock = threading.Lock()
         run("ip", "link", "set", "lo", "up")
@@ -109,6 +112,7 @@ class Host:
         self.mount(Path("/proc"), "/proc")
         for device in "/dev/null", "/dev/random", "/dev/urandom":
             self.mount(Path(device), device)
+        network.hosts.append(self)
 
     def path(self, inside: str) -> Path:
         return self.root / inside.lstrip("/")
@@ -149,6 +153,10 @@ class Host:
     def power_off(self) -> None:
         """Disconnects the host before it kills its processes, so that their peers get no reset."""
         run("ip", "link", "set", self._link, "down")
+        # These include the daemons that its commands have started.
+        for pid in run("ip", "netns", "pids", self._link).split():
+            with suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGKILL)
         for process in self._processes:
             process.kill()
             process.wait()

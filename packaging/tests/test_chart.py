@@ -121,7 +121,7 @@ def issue_certificate(api: ControlPlane, folder: Path, spec: Json) -> None:
     api.call("POST", f"{CORE}/secrets", {"metadata": {"name": spec["secretName"]}, "stringData": files})
 
 
-def test_the_chart_passes_lint_and_names_this_version(network: Network) -> None:
+def test_the_chart_passes_lint_and_names_this_version() -> None:
     run("helm", "lint", "--strict", CHART, "--values", "-", stdin=json.dumps(IMAGE))
     version = run(PROGRAM, "-V").split()[1]
     assert f'appVersion: "{version}"' in (CHART / "Chart.yaml").read_text()
@@ -138,7 +138,7 @@ def test_the_chart_passes_lint_and_names_this_version(network: Network) -> None:
         ("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret"),
     ],
 )
-def test_wrong_values_are_refused(network: Network, setting: str, message: str) -> None:
+def test_wrong_values_are_refused(setting: str, message: str) -> None:
     with pytest.raises(AssertionError, match=f"(?s)Error: .*{message}"):
         run("helm", "template", "flexlog", CHART, "--set=image.repository=flexlog", f"--set={setting}")
 

@@ -117,8 +117,6 @@ def test_three_empty_machines_become_a_secured_monitored_and_backed_up_cluster(n
     wait("three ready nodes in Prometheus", lambda: ready_nodes() == 3, interval=0.5)
     prometheus.kill()
     prometheus.wait(PATIENCE)
-    for machine in machines.values():
-        machine.run("bash", "-c", 'kill -9 "$(</run/pid)"')
 
 
 def test_the_readme_starts_three_nodes_on_one_machine(network: Network) -> None:
@@ -132,4 +130,3 @@ def test_the_readme_starts_three_nodes_on_one_machine(network: Network) -> None:
     assert append[:3] == ["echo", "hello", "|"]
     host.run(*append[3:], stdin="hello\n")
     assert host.run("flexlog", "read", "orders", "--cluster", "127.0.0.1:7483") == "hello\n"
-    host.power_off()
