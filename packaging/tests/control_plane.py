@@ -5,6 +5,7 @@ import secrets
 import ssl
 import subprocess
 import threading
+import time
 from contextlib import suppress
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -43,18 +44,22 @@ class ControlPlane:
             process.wait()
 
     def request(self, method: str, path: str, body: Json | None = None) -> tuple[int, str]:
-        if not hasattr(self._local, "connection"):
+        """Each thread keeps its connection, unless it has been idle for so long that the server may close it."""
+        local = self._local
+        if not hasattr(local, "connection"):
             context = ssl.create_default_context(cafile=self._certificate)
-            self._local.connection = HTTPSConnection("127.0.0.1", PORT, context=context, timeout=PATIENCE)
-        connection: HTTPSConnection = self._local.connection
+            local.connection = HTTPSConnection("127.0.0.1", PORT, context=context, timeout=PATIENCE)
+        elif time.monotonic() - local.last_used > 10:
+            local.connection.close()
+        local.last_used = time.monotonic()
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": content_type}
         try:
-            connection.request(method, path, json.dumps(body) if body else None, headers)
-            response = connection.getresponse()
+            local.connection.request(method, path, json.dumps(body) if body else None, headers)
+            response = local.connection.getresponse()
             return response.status, response.read().decode()
         except OSError:
-            connection.close()
+            local.connection.close()
             raise
 
     def call(self, method: str, path: str, body: Json | None = None) -> Json:

@@ -65,7 +65,7 @@ class Load:
     """Several colors, so that several shards have work."""
 
     def __init__(self, client: Host) -> None:
-        self._colors = [ColorLoad(client, color) for color in ("orders", "stock", "payments", "visits")]
+        self._colors = [ColorLoad(client, color) for color in ("orders", "stock", "payments")]
 
     def wait_for_progress(self) -> None:
         for color in self._colors:

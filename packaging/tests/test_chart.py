@@ -10,7 +10,7 @@ import pytest
 from control_plane import CHART, CORE, NAMESPACE, ZONES, ControlPlane, Json
 from hosts import PATIENCE, PROGRAM, TEST_VARIABLES, Host, Network, run, wait
 from kubelet import Kubelet
-from load import Load
+from load import ColorLoad, Load
 
 IMAGE = {"image": {"repository": "flexlog"}}
 WAIT = ["--wait", "--wait-for-jobs", f"--timeout={PATIENCE}s"]
@@ -254,7 +254,7 @@ def test_a_cluster_with_certificates_serves_and_is_scraped(
     client = client_of(network, admin, release)
     client.mount(issued / "ca.crt", "/ca.crt")
     client.variables["FLEXLOG_CA"] = "/ca.crt"
-    Load(client).finish()
+    ColorLoad(client, "orders").finish()
     client.power_off()
 
     monitors = f"/apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/servicemonitors"

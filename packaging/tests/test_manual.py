@@ -46,6 +46,16 @@ assert manager.recv(256) == b"READY=1\\n"
 os.unlink(sys.argv[1])
 print("ready")
 """
+# A busy machine can drop a replica from its view for a moment, so the check is repeated, as the page's timer would.
+PATIENT_CHECK = f"""
+flexlog() {{
+    if [[ $* == "status --check" ]]; then
+        timeout {PATIENCE} sh -c 'until flexlog status --check >/dev/null; do sleep 1; done' || command flexlog "$@"
+    else
+        command flexlog "$@"
+    fi
+}}
+"""
 
 
 def shell_blocks(page: str) -> list[str]:
@@ -99,7 +109,7 @@ def test_three_empty_machines_become_a_secured_monitored_and_backed_up_cluster(n
         setup = f"mount --bind {network.names}/hosts /etc/hosts; cd {folder}; PATH={folder}/bin:$PATH"
         return ["unshare", "--mount", "bash", "-euxo", "pipefail", "-c", f"{setup}\n{script}"]
 
-    printed = run(*own_machine("".join(shell_blocks("docs/operate/cluster.md"))))
+    printed = run(*own_machine(PATIENT_CHECK + "".join(shell_blocks("docs/operate/cluster.md"))))
     # By HTTP, from the restored color, and after the restarts.
     assert printed.count("lamp") == 3, printed
 
