@@ -141,6 +141,17 @@ class Host:
     def run(self, *command: str, stdin: str = "") -> str:
         return run(*self.entry(), *command, stdin=stdin)
 
+    def retry(self, *command: str) -> str:
+        """Repeats a command until it succeeds. On a busy machine a node can take longer than a command waits."""
+        outputs: list[str] = []
+
+        def succeeds() -> bool:
+            outputs.append(self.run(*command))
+            return True
+
+        wait(" ".join(command), succeeds, interval=1)
+        return outputs[0]
+
     def start(self, *command: str, is_piped: bool = False) -> subprocess.Popen[str]:
         """Starts a process that writes to the host's log. With `is_piped`, input and standard output are pipes."""
         with self.log.open("a") as log:

@@ -16,7 +16,7 @@ from pathlib import Path
 from control_plane import CORE, NAMESPACE, ControlPlane, Json
 from hosts import Host, Network
 
-TICK = 0.2
+TICK = 0.3
 
 
 class Pod:

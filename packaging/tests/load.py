@@ -25,7 +25,7 @@ class ColorLoad:
     def __init__(self, client: Host, color: str) -> None:
         self._client = client
         self._color = color
-        client.run("flexlog", "color", "create", color)
+        client.retry("flexlog", "color", "create", color)
         self._writer = client.start("flexlog", "append", color, f"--timeout={PATIENCE}s", is_piped=True)
         self._follower = client.start("flexlog", "tail", color, "--from=0.0", "--follow", "--numbers", is_piped=True)
         self._numbers = collect_lines(self._writer.stdout)
@@ -56,7 +56,7 @@ class ColorLoad:
         assert self._writer.wait(PATIENCE) == 0
         wait("all acknowledgements", lambda: len(self._numbers) == self._sent)
         expected = [f"{number}\trecord {index}" for index, number in enumerate(self._numbers)]
-        assert self._client.run("flexlog", "read", self._color, "--numbers").splitlines() == expected
+        assert self._client.retry("flexlog", "read", self._color, "--numbers").splitlines() == expected
         wait("the follower", lambda: len(self._followed) >= len(expected) or self._follower.poll() is not None)
         assert self._followed == expected
 

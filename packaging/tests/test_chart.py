@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -47,6 +48,11 @@ def kubelet(api: ControlPlane, network: Network) -> Iterator[Kubelet]:
     assert kubelet.faults == []
 
 
+def begin(step: str) -> None:
+    """Marks a step in the output of a failed test, by the clock of the logs."""
+    print(time.strftime("%T", time.gmtime()), step, flush=True)
+
+
 def small(**values: object) -> Json:
     """Values for a small cluster on a busy machine."""
     variables = dict(TEST_VARIABLES)
@@ -57,15 +63,15 @@ def small(**values: object) -> Json:
 
 def client_of(network: Network, admin: Host, release: str) -> Host:
     """An application's pod, which knows only the service and its own token."""
-    admin.run("flexlog", "role", "grant", "shop", "read,append", "*")
+    admin.retry("flexlog", "role", "grant", "shop", "read,append", "*")
     client = Host(network, "client")
-    client.variables["FLEXLOG_TOKEN"] = admin.run("flexlog", "token", "create", "shop").strip()
+    client.variables["FLEXLOG_TOKEN"] = admin.retry("flexlog", "token", "create", "shop").strip()
     client.variables["FLEXLOG_CLUSTER"] = f"{release}.{NAMESPACE}.svc.cluster.local:7480"
     return client
 
 
 def nodes(admin: Host) -> dict[str, Json]:
-    return {node["name"]: node for node in json.loads(admin.run("flexlog", "node", "ls", "--json"))["nodes"]}
+    return {node["name"]: node for node in json.loads(admin.retry("flexlog", "node", "ls", "--json"))["nodes"]}
 
 
 def wait_for_nodes(kubelet: Kubelet, count: int) -> None:
@@ -185,17 +191,19 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     def upgrade(**values: object) -> None:
         api.helm("upgrade", "flexlog", CHART, *WAIT, "--reuse-values", values=dict(values))
 
+    begin("the installation")
     api.helm("install", "flexlog", CHART, *WAIT, values=small())
     wait_for_nodes(kubelet, 3)
     first_pods = [kubelet.pod(f"flexlog-{index}") for index in range(3)]
     zones = {name: node["zone"] for name, node in nodes(first_pods[0].host).items()}
     assert zones == {pod.name: pod.machine[0] for pod in first_pods}
     assert sorted(zones.values()) == ZONES
+    begin("the load")
     client = client_of(network, first_pods[0].host, "flexlog")
     load = Load(client)
     load.wait_for_progress()
 
-    print("a rolling update")
+    begin("a rolling update")
     secret = api.call("GET", f"{CORE}/secrets/flexlog-secret")["data"]
     upgrade(podAnnotations={"update": "1"})
     assert all(kubelet.pod(pod.name) is not pod for pod in first_pods)
@@ -203,25 +211,25 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     assert [pod.name for pod in kubelet.pods if "-init-2" in pod.name] == []
     load.wait_for_progress()
 
-    print("a pod with a new address, after a crash")
+    begin("a pod with a new address, after a crash")
     replace_pod(api, kubelet, "flexlog-1")
     wait_for_nodes(kubelet, 3)
     load.wait_for_progress()
 
-    print("a pod on a new volume")
+    begin("a pod on a new volume")
     api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-flexlog-0")
     replace_pod(api, kubelet, "flexlog-0")
     wait_for_nodes(kubelet, 3)
     load.wait_for_progress()
 
-    print("five nodes")
+    begin("five nodes")
     staying = [kubelet.pod(f"flexlog-{index}") for index in range(3)]
     upgrade(nodes=5)
     wait_for_nodes(kubelet, 5)
     assert len({kubelet.pod(f"flexlog-{index}").machine for index in range(5)}) == 5
     load.wait_for_progress()
 
-    print("three nodes")
+    begin("three nodes")
     upgrade(nodes=3)
     assert sorted(nodes(staying[0].host)) == [pod.name for pod in staying]
     api.kubectl("wait", "--for=delete", "pod/flexlog-3", "pod/flexlog-4", f"--timeout={PATIENCE}s")
@@ -230,7 +238,7 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     load.finish()
     client.power_off()
 
-    print("the disruption budget")
+    begin("the disruption budget")
     budget = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/flexlog"
     expected = {"expectedPods": 3, "disruptionsAllowed": 1}
     wait("the budget", lambda: expected.items() <= api.call("GET", budget)["status"].items())

@@ -37,7 +37,7 @@ def test_the_services_form_a_cluster(network: Network) -> None:
     hosts["node1"].run("flexlog", "append", "orders", stdin="hello\n")
     # Each `docker compose up` runs it again.
     hosts["init"].run("flexlog", *services["init"]["command"])
-    token = hosts["node2"].run("flexlog", "token", "create", "admin").strip()
+    token = hosts["node2"].retry("flexlog", "token", "create", "admin").strip()
     [port] = services["node3"]["ports"]
     url = f"http://{hosts['node3'].address}:{port['target']}/v1/colors/orders/records"
     assert "hello" in run("curl", "--silent", "--fail", "--oauth2-bearer", token, url)

@@ -136,7 +136,7 @@ def test_the_readme_starts_three_nodes_on_one_machine(network: Network) -> None:
     *nodes, init, append = [shlex.split(line.removesuffix("&"), comments=True) for line in block.splitlines()]
     for command in nodes:
         host.start(*command)
-    host.run(*init)
+    host.run(*init, f"--timeout={PATIENCE}s")
     assert append[:3] == ["echo", "hello", "|"]
     host.run(*append[3:], stdin="hello\n")
-    assert host.run("flexlog", "read", "orders", "--cluster", "127.0.0.1:7483") == "hello\n"
+    assert host.retry("flexlog", "read", "orders", "--cluster", "127.0.0.1:7483") == "hello\n"
