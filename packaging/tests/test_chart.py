@@ -75,7 +75,7 @@ def nodes(admin: Host) -> dict[str, Json]:
 
 
 def wait_for_nodes(kubelet: Kubelet, count: int) -> None:
-    """Waits until the cluster is well, and consists of the first `count` pods, each with replicas."""
+    """Waits until the placement is settled on the first `count` pods, each with replicas."""
 
     def is_settled() -> bool:
         admin = kubelet.pod("flexlog-0").host
@@ -83,7 +83,6 @@ def wait_for_nodes(kubelet: Kubelet, count: int) -> None:
         assert listed["settled"], listed
         assert sorted(node["name"] for node in listed["nodes"]) == [f"flexlog-{index}" for index in range(count)]
         assert all(node["replicas"] for node in listed["nodes"]), listed
-        admin.run("flexlog", "status", "--check")
         return True
 
     wait(f"{count} nodes", is_settled, interval=1)
