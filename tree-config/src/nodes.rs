@@ -4,8 +4,10 @@
 //! other position that it may hold. A server's address is `HOST:PORT/NAME`. [`crate::placement`] decides what runs
 //! where.
 
+mod convert;
 pub(crate) mod draft;
 mod operations;
+mod reset;
 #[cfg(all(test, feature = "embedded"))]
 mod tests;
 
@@ -13,7 +15,9 @@ use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::convert::{convert, is_convertible};
 pub use self::operations::{create_cluster, first_records, register, set_leaving, set_settings};
+pub use self::reset::reset_shard;
 use crate::operations::{OperationError, Tree};
 use crate::record::{MAX_ADDRESS_BYTES, MAX_POSITION_NAME_BYTES, PositionRecord, Voter};
 use crate::topology::Topology;

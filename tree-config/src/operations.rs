@@ -38,6 +38,7 @@ pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub(crate) use self::layout::create_with_record;
 pub use self::layout::{Layout, create_cluster};
+pub(crate) use self::lost_shard::delete_colors_on;
 pub use self::lost_shard::{give_up_shard, given_up_shards, note_served_without, reset_shard, served_for_transfers};
 pub use self::naming::{DeletionBound, epoch_to_pass};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};

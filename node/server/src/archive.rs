@@ -39,6 +39,10 @@ fn open_objects(address: &str, attempts: u32) -> Result<Objects, Error> {
     Objects::open_in(&Location::parse(address)?, &settings, &Environment::of_process())
 }
 
+fn prefix_of(Owner { cluster, replica }: Owner) -> String {
+    format!("{}/replica-{replica}/", cluster.0)
+}
+
 impl Archives {
     /// Opens an archive for an offline command, whose requests are retried for minutes. Sends no request.
     pub fn open(address: &str) -> Result<Self, Error> {
@@ -63,12 +67,23 @@ impl Archives {
     }
 
     /// The part of the archive that belongs to one store.
-    pub fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
+    pub fn of_store(&self, owner: Owner, store: StoreId) -> Arc<dyn Archive> {
         Arc::new(StoreArchive {
             objects: self.objects.clone(),
             reader: self.reader.clone(),
-            prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0),
+            prefix: format!("{}{}/", prefix_of(owner), store.0),
         })
+    }
+
+    /// Deletes the objects of a retired replica, and logs a failure. Blocks.
+    #[cfg(feature = "raft")]
+    pub(crate) fn delete_replica(&self, owner: Owner) {
+        let prefix = prefix_of(owner);
+        let delete = || self.objects.list(&prefix)?.iter().try_for_each(|object| self.objects.delete(&object.name));
+        if let Err(error) = delete() {
+            let objects = self.objects.describe(&prefix);
+            logging::warn!(%error, objects, "cannot delete the archived files of a retired replica; delete them by hand");
+        }
     }
 
     pub(crate) fn archiving(&self, options: &Options, owner: Owner, store: StoreId) -> Archiving {

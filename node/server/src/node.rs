@@ -11,6 +11,7 @@
 //! Everything here runs on the main thread. Only the hosted servers have threads of their own.
 
 mod controller;
+mod convert;
 mod discovery;
 mod folder;
 mod founding;
@@ -108,6 +109,9 @@ pub fn run<'a>(
         let listener = Rc::new(options.transport.listen(&options.listen).await?);
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
+        if options.convert {
+            convert::convert(&options, &address).await?;
+        }
         let folder = Rc::new(Folder::open(&options, &address)?);
         loop {
             let name = folder.identity().name;

@@ -16,6 +16,9 @@ pub const SSD_LIMIT_BYTES: u64 = 10 << 30;
 /// The shard that every single-process cluster has. The root leads it.
 pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
+/// The file that marks the folder of a `flexlog serve` node.
+pub(crate) const NODE_IDENTITY_FILE: &str = "node.json";
+
 /// The location of the SSD files, to which older records move when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum SsdPlace {

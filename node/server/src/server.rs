@@ -15,6 +15,7 @@ mod driver;
 mod follow;
 mod forgetting;
 mod hosting;
+mod locations;
 mod lost_shards;
 mod monitor;
 mod operations;

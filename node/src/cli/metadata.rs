@@ -33,7 +33,7 @@ pub(crate) enum MetadataCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Write the newest of some voters' copies as metadata that the root can start from, for when most copies are lost.
+    /// Write the newest of some voters' copies as metadata that a node or the root can start from, for when most copies are lost.
     Export {
         /// The folders `metadata` of voters, or copies of them. They are only read.
         #[arg(required = true, value_name = "FOLDER")]
@@ -73,6 +73,9 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
             return Ok(writeln!(std::io::stdout(), "{} has the metadata of {newest}", to.display())?);
         }
     };
+    if !args.config.exists() {
+        note("a cluster of `flexlog serve` has no topology file: `flexlog node ls` shows its voters");
+    }
     let topology = Topology::load(&args.config)?;
     let role = role_of(args.name.as_deref().unwrap_or(&topology.root().name));
     let options = Options::new(topology, role);

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use flexlog_admin::Cluster;
+use flexlog_admin::node::has_nodes;
 use flexlog_client::{Client, ClientBuilder, Failure, StatusError};
 use flexlog_server::access::command::{CallerInfo, Command, Prepared};
 use flexlog_server::access::exposure::HttpEndpoint;
@@ -239,7 +241,14 @@ pub(super) struct Processes {
 impl Processes {
     pub(super) async fn of(client: &Client) -> Result<Self, Stop> {
         let status = client.status().await?;
-        Ok(Self { others: status::others(&status), own: status.process, cluster: client.cluster() })
+        let others = if has_nodes(&status.tree) {
+            // The servers of a node share its policy, key and audit log.
+            let nodes = Cluster::new(client.clone(), Client::builder()).nodes().await?.unwrap_or_default().nodes;
+            nodes.into_iter().filter(|node| node.name != status.process).map(|node| (node.name, node.address)).collect()
+        } else {
+            status::others(&status)
+        };
+        Ok(Self { others, own: status.process, cluster: client.cluster() })
     }
 
     /// Asks all others at once.

@@ -27,6 +27,9 @@ pub(crate) struct ServeArgs {
     /// The folder for this node's data; created if necessary.
     #[arg(long, value_name = "DIR", default_value = "./flexlog-data")]
     dir: PathBuf,
+    /// Make the folder of a stopped `flexlog up` that of a cluster's first node, with its data. It cannot be undone.
+    #[arg(long)]
+    convert: bool,
     /// Where to listen for clients and other nodes.
     #[arg(long, value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"), value_parser = address)]
     listen: String,
@@ -118,6 +121,7 @@ impl ServeArgs {
         let available = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         Ok(Options {
             storage: self.storage.options(&self.dir),
+            convert: self.convert,
             listen: self.listen.clone(),
             advertise: self.advertise.clone(),
             peers: self.peers.clone(),

@@ -2,6 +2,9 @@
 
 mod bootstrap;
 mod chaos;
+mod commands;
+mod convert;
 mod healing;
+mod released;
 #[cfg(feature = "quic")]
 mod tls;

@@ -70,7 +70,7 @@ pub async fn reset_shard(store: &dyn Metadata, shard: ShardId) -> Result<(), Ope
 }
 
 /// Deletes a shard's colors, and aborts the transfers from and to it.
-async fn delete_colors_on(store: &dyn Metadata, shard: ShardId) -> Result<(), OperationError> {
+pub(crate) async fn delete_colors_on(store: &dyn Metadata, shard: ShardId) -> Result<(), OperationError> {
     for Transfer { from, to, .. } in transfers(store).await? {
         let loses_source = match from {
             Some(from) => is_on(store, from, &[shard]).await?,

@@ -14,7 +14,7 @@ use flexlog_protocol::limits::MAX_LOCAL_SHARDS;
 use flexlog_protocol::{ClusterId, ReplicaId, ShardId, disk};
 use flexlog_storage_pm::{Owner, inspect};
 use flexlog_tree_config::operations::{self, Layout, OperationError, Tree};
-use flexlog_tree_config::record::{ClusterRecord, MAX_VIEW_MEMBERS, ShardRecord, StoreState};
+use flexlog_tree_config::record::{ClusterRecord, MAX_VIEW_MEMBERS, NODES_FORMAT, ShardRecord, StoreState};
 use flexlog_tree_config::topology::is_segment;
 use flexlog_tree_config::{Embedded as EmbeddedMetadata, Key, Metadata};
 use uuid::Uuid;
@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::DEFAULT_REPLICAS;
 use crate::error::StartError;
 use crate::logging;
-use crate::options::{FIRST_SHARD, Options, SsdPlace};
+use crate::options::{FIRST_SHARD, NODE_IDENTITY_FILE, Options, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
 
@@ -83,6 +83,7 @@ async fn open_metadata(
         Some((replica, _)) => Err(StartError::NoMetadata { journal: journal.clone(), replica }),
         None => Ok(()),
     };
+    refuse_node_folder(directory)?;
     if is_missing(&journal) && !options.rebuild_metadata {
         refuse_records()?;
     }
@@ -92,6 +93,7 @@ async fn open_metadata(
     if let Some(cluster) = operations::cluster(&*metadata).await? {
         // Not a first start, so nothing is removed if it fails.
         *rollback = Rollback::default();
+        refuse_converted(directory, &cluster)?;
         return Ok((metadata, cluster.id));
     }
     if options.rebuild_metadata
@@ -119,6 +121,29 @@ async fn open_metadata(
         add_shard(&*metadata, shard, replicas).await?;
     }
     Ok((metadata, cluster))
+}
+
+/// Refuses the folder of a node.
+pub(super) fn refuse_node_folder(directory: &Path) -> Result<(), StartError> {
+    if is_missing(&directory.join(NODE_IDENTITY_FILE)) {
+        return Ok(());
+    }
+    Err(StartError::Topology(format!(
+        "{} is the folder of a node, not of `flexlog up`. Nothing was changed: start it with `flexlog serve`, or \
+         choose another folder",
+        directory.display()
+    )))
+}
+
+/// Refuses a folder whose conversion into that of a node was interrupted.
+pub(super) fn refuse_converted(directory: &Path, cluster: &ClusterRecord) -> Result<(), StartError> {
+    if cluster.format < NODES_FORMAT {
+        return Ok(());
+    }
+    Err(StartError::Topology(format!(
+        "{} has the metadata of a cluster of nodes. Nothing was changed: start it with `flexlog serve --convert`",
+        directory.display()
+    )))
 }
 
 fn min_view(replicas: u32) -> u32 {

@@ -6,7 +6,7 @@ use flexlog_protocol::{ClusterId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::{Embedded as EmbeddedMetadata, Key};
 
-use super::folder::check_cluster;
+use super::folder::{check_cluster, refuse_converted, refuse_node_folder};
 use crate::error::StartError;
 use crate::rollback::is_missing;
 use crate::stores::replica_folder;
@@ -29,12 +29,14 @@ impl LostShard {
     pub async fn open(directory: &Path, shard: ShardId) -> Result<Self, StartError> {
         let refused = |why: String| Err(StartError::Shards(format!("shard {shard} was not given up, because {why}")));
         let not_single = || refused(format!("{} is not a folder of `flexlog up`: check --dir", directory.display()));
+        refuse_node_folder(directory)?;
         let folder = directory.join("metadata");
         if is_missing(&folder.join("journal")) {
             return not_single();
         }
         let metadata = EmbeddedMetadata::open(&folder)?;
         let cluster = operations::cluster(&metadata).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        refuse_converted(directory, &cluster)?;
         let tree = operations::tree(&metadata).await?;
         if tree.replicas.iter().any(|record| !record.addresses.is_empty()) {
             return not_single();

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::Options;
 use crate::error::StartError;
 use crate::logging;
+use crate::options::NODE_IDENTITY_FILE as IDENTITY_FILE;
 use crate::rollback::{Rollback, is_missing};
 
-const IDENTITY_FILE: &str = "node.json";
 const LOCK_FILE: &str = "node.lock";
 /// The newest format of the identity file.
 const FORMAT: u32 = 1;
@@ -167,7 +167,7 @@ fn entries(folder: &Path, prefix: &str) -> Vec<(String, PathBuf)> {
     found
 }
 
-fn replicas_in(folder: &Path) -> Vec<ReplicaId> {
+pub(super) fn replicas_in(folder: &Path) -> Vec<ReplicaId> {
     entries(folder, "replica-").into_iter().filter_map(|(id, _)| id.parse().ok().map(ReplicaId)).collect()
 }
 

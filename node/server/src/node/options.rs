@@ -18,6 +18,8 @@ use crate::transport::Transport;
 pub struct Options {
     /// The folder, and the settings of each replica.
     pub storage: crate::options::Options,
+    /// Whether the folder is that of a `flexlog up`, to be converted first.
+    pub convert: bool,
     /// The address to listen on.
     pub listen: String,
     /// The address at which others reach the node; by default `listen`.

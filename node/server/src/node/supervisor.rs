@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::ReplicaId;
-use flexlog_storage_pm::inspect;
+use flexlog_storage_pm::{Owner, inspect};
 use flexlog_tree_config::nodes::{self, Assignment};
 use flexlog_tree_config::operations::{self, Tree};
 use tokio::sync::{Notify, watch};
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::LocalNode;
 use super::hosted::{HostedServer, StoreFault};
+use crate::archive::Archives;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::SsdPlace;
@@ -188,6 +189,8 @@ async fn run_once(server: HostedServer, state: &Supervised) -> Result<(), StartE
 async fn tidy(node: Rc<LocalNode>) {
     let mut undeletable = BTreeSet::new();
     let mut has_warned = false;
+    // A lost replica has no folder, but may have SSD files elsewhere and archived ones.
+    let mut lost = BTreeSet::new();
     loop {
         let tree = node.tree();
         let updated = node.folder.update(|identity| {
@@ -200,12 +203,13 @@ async fn tidy(node: Rc<LocalNode>) {
             logging::warn!(%error, "cannot record the addresses of the cluster; a restart will depend on --peers");
         }
         has_warned = updated.is_err();
-        for replica in node.folder.replicas() {
-            if is_unneeded(&tree, replica)
-                && !undeletable.contains(&replica)
-                && !node.supervisor.has_replica(replica)
-                && let Err(why) = delete_store(&node, replica).await
-            {
+        lost.extend(node.supervisor.lost());
+        for replica in &lost | &BTreeSet::from_iter(node.folder.replicas()) {
+            if !is_unneeded(&tree, replica) || undeletable.contains(&replica) || node.supervisor.has_replica(replica) {
+                continue;
+            }
+            lost.remove(&replica);
+            if let Err(why) = delete_store(&node, replica).await {
                 logging::warn!(%replica, why, "the folder of a replica that the cluster lacks is kept; check it by hand");
                 undeletable.insert(replica);
             }
@@ -242,8 +246,13 @@ async fn delete_store(node: &LocalNode, replica: ReplicaId) -> Result<(), String
         SsdPlace::In(parent) => Some(replica_folder(parent, replica)),
         SsdPlace::Beside | SsdPlace::Nowhere => None,
     };
+    let archives = Archives::of(&node.options.storage).map_err(|error| error.to_string())?;
+    let owner = Owner { cluster: node.connector.cluster(), replica };
     // The replica's own folder goes last, so that a deletion that is interrupted is found again.
-    let delete = move || ssd.into_iter().chain([folder]).filter(|it| !is_missing(it)).try_for_each(fs::remove_dir_all);
+    let delete = move || {
+        archives.iter().for_each(|archives| archives.delete_replica(owner));
+        ssd.into_iter().chain([folder]).filter(|it| !is_missing(it)).try_for_each(fs::remove_dir_all)
+    };
     spawn_blocking(delete).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     logging::info!(%replica, "deleted the folder of a retired replica");
     Ok(())

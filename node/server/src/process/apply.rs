@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_admin::node::has_nodes;
 use flexlog_admin::operation::{Operation, Survey, Target};
 use flexlog_admin::{Cluster, drain, lost, mover};
 use flexlog_client::Client;
@@ -16,6 +17,7 @@ use flexlog_tree_config::plan::{self, Present, Step};
 use flexlog_tree_config::record::PositionRecord;
 use flexlog_tree_config::topology::Topology;
 
+use super::guard::nodes_refusal;
 use super::{Options, Process, Voters};
 use crate::error::{StartError, is_transient};
 use crate::transport::NodeDialer;
@@ -70,6 +72,10 @@ impl<'a> Apply<'a> {
         let builder = builder.dialer(NodeDialer::new(process.transport.clone(), process.key()));
         let client = builder.clone().connect_any(topology.addresses()).await.map_err(flexlog_admin::Error::from)?;
         let cluster = Cluster::new(client, builder);
+        // Checked here too, because nodes may not admit this command to their metadata.
+        if has_nodes(&cluster.client().status().await.map_err(flexlog_admin::Error::from)?.tree) {
+            return Err(nodes_refusal(topology).into());
+        }
         // Ask the cluster: the file may name future voters, and the root may be at another address.
         let locator = process.locator();
         locator.learn(cluster.operate::<Survey>(&Operation::Survey).await?.voters);

@@ -9,6 +9,7 @@ use flexlog_protocol::ClusterId;
 use flexlog_storage_pm::inspect;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::plan::{self, Step};
+use flexlog_tree_config::record::{ClusterRecord, NODES_FORMAT};
 use flexlog_tree_config::topology::{MetadataPlace, Topology};
 use flexlog_tree_config::{Key, Metadata};
 use futures::future::join_all;
@@ -24,10 +25,11 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const FOUNDING_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Process<'_> {
-    /// Refuses empty metadata if a folder or a process of the file already belongs to a cluster.
+    /// Refuses empty metadata if a folder or a process of the file already belongs to a cluster, and the metadata of
+    /// a cluster of nodes.
     pub(super) async fn check_founding(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
-        if operations::cluster(metadata).await?.is_some() {
-            return Ok(());
+        if let Some(cluster) = operations::cluster(metadata).await? {
+            return check_kind(self.topology, &cluster);
         }
         let Some(evidence) = self.existing_cluster().await else { return Ok(()) };
         // Another process of a first start may have created it meanwhile.
@@ -65,6 +67,7 @@ impl Process<'_> {
     /// Refuses a file that is of another cluster than `metadata`, or stale. Returns the cluster's id.
     pub(super) async fn check_file(&self, metadata: &dyn Metadata) -> Result<ClusterId, StartError> {
         let cluster = operations::cluster(metadata).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        check_kind(self.topology, &cluster)?;
         check_folders(self.topology, cluster.id)?;
         if self.topology.metadata == MetadataPlace::Embedded {
             self.check_processes(cluster.id).await?;
@@ -99,6 +102,19 @@ impl Process<'_> {
             _ => Ok(()),
         }
     }
+}
+
+fn check_kind(topology: &Topology, cluster: &ClusterRecord) -> Result<(), StartError> {
+    if cluster.format < NODES_FORMAT { Ok(()) } else { Err(nodes_refusal(topology)) }
+}
+
+/// The error for a topology file whose addresses lead to a cluster of nodes.
+pub(super) fn nodes_refusal(topology: &Topology) -> StartError {
+    StartError::Topology(format!(
+        "the cluster at the addresses in {} consists of `flexlog serve` nodes, and uses no topology file. To change \
+         it, start another node or run `flexlog node remove`",
+        topology.file.display()
+    ))
 }
 
 /// The folders of the file's replicas that have a store on this machine, each with its cluster.

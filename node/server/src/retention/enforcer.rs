@@ -330,7 +330,7 @@ pub(crate) struct PendingWrite {
 }
 
 /// The path of the clock anchor that belongs to the retention file at `path`.
-fn anchor_file(path: &Path) -> PathBuf {
+pub(crate) fn anchor_file(path: &Path) -> PathBuf {
     path.with_extension("clock")
 }
 

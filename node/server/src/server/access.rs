@@ -87,12 +87,14 @@ pub(super) struct Origin {
     from: Arc<str>,
     /// The value of [`Policy::since`] when the client was admitted.
     since: u64,
+    /// The client is connected to a node, and is too old to dial the node's servers itself.
+    pub(super) needs_relay: bool,
 }
 
 impl Origin {
     pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
         let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
-        Self { credential, from, since: policy.since }
+        Self { credential, from, since: policy.since, needs_relay: false }
     }
 }
 
@@ -137,6 +139,10 @@ impl ClientAuth {
 
     pub(super) fn origin(&self) -> Origin {
         self.origin.borrow().clone()
+    }
+
+    pub(super) fn needs_relay(&self) -> bool {
+        self.origin.borrow().needs_relay
     }
 
     /// The reason why the connection must be closed now, if there is one.
@@ -304,6 +310,11 @@ impl Server {
         }
         auth.caller.replace(Some((policy.version, Rc::clone(&caller))));
         caller
+    }
+
+    /// Whether a client may learn the members of shards, which a status shows to every principal with a role.
+    pub(super) fn may_locate_shards(&self, client: &Client) -> bool {
+        !self.access.is_on() || !self.caller(client).roles.is_empty()
     }
 
     /// Records one request that appends nothing in the audit log.

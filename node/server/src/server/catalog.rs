@@ -1,6 +1,7 @@
 //! The catalog: this server's copy of the tree, and its access to the colors in the metadata.
 
 use std::cell::{Cell, Ref, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
@@ -67,8 +68,8 @@ pub(super) struct Catalog {
     pub(super) applied: watch::Sender<Revision>,
     /// All processes of the cluster are known to support shard commands.
     pub(super) is_prepared: Cell<bool>,
-    /// A cache of each color's first shard.
-    first_shards: RefCell<FxHashMap<Color, ShardId>>,
+    /// A cache of each color's shards, for relays.
+    color_shards: RefCell<FxHashMap<Color, Rc<[ShardId]>>>,
     /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
     /// but one would retry.
     pub(super) changing: tokio::sync::Mutex<()>,
@@ -86,7 +87,7 @@ impl Catalog {
             deletion_bound: Cell::default(),
             applied: watch::Sender::default(),
             is_prepared: Cell::default(),
-            first_shards: RefCell::default(),
+            color_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
             probes: Probes::default(),
         }
@@ -127,7 +128,7 @@ impl Catalog {
     pub(super) fn forget(&self, color: Color) {
         self.tombstones.borrow_mut().remove(color);
         self.served.borrow_mut().remove(&color);
-        self.first_shards.borrow_mut().remove(&color);
+        self.color_shards.borrow_mut().remove(&color);
     }
 
     /// Evicts colors from the cache of those that are served here.
@@ -147,14 +148,23 @@ impl Catalog {
         self.admit(&found.ok_or(NotServed::NoSuchColor)?)
     }
 
-    /// The first shard of a color. If there is none, [`Catalog::check`] gives the reason.
-    pub(super) async fn shard_of(&self, color: Color) -> Option<ShardId> {
-        if let Some(shard) = self.first_shards.borrow().get(&color) {
-            return Some(*shard);
+    /// The shards of a color. If there are none, [`Catalog::check`] gives the reason.
+    pub(super) async fn shards_of(&self, color: Color) -> Result<Rc<[ShardId]>, OperationError> {
+        if let Some(shards) = self.color_shards.borrow().get(&color) {
+            return Ok(Rc::clone(shards));
         }
-        let shard = *operations::color(&*self.metadata, color).await.ok()??.shards.first()?;
-        self.first_shards.borrow_mut().insert(color, shard);
-        Some(shard)
+        let Some(record) = operations::color(&*self.metadata, color).await? else { return Ok(Rc::default()) };
+        let shards: Rc<[ShardId]> = record.shards.into();
+        self.color_shards.borrow_mut().insert(color, Rc::clone(&shards));
+        Ok(shards)
+    }
+
+    /// The shard of all colors that a position owns, if it leads one shard and has no children.
+    pub(super) fn only_shard_below(&self, owner: Position) -> Option<ShardId> {
+        let tree = self.tree();
+        let mut led = tree.led_by(owner);
+        let shard = led.next()?.shard;
+        (led.next().is_none() && tree.children(owner).next().is_none()).then_some(shard)
     }
 
     /// Checks that a color is served here, and caches that.
@@ -184,16 +194,19 @@ impl Catalog {
         Ok(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record)).collect())
     }
 
+    /// A shard's view, and the addresses of its members.
+    pub(super) fn shard_info(&self, shard: ShardId) -> Option<ShardInfo> {
+        let tree = self.tree();
+        let view = tree.shard(shard)?.view.clone();
+        let replicas = || tree.replicas_of(shard).map(|record| (record.replica, &record.addresses[..]));
+        let addresses = view.members.iter().map(|member| member_address(*member, replicas())).collect();
+        Some(ShardInfo { shard, view, addresses })
+    }
+
     /// Describes a color for clients.
     pub(super) fn info(&self, record: ColorRecord) -> ColorInfo {
         let tree = self.tree();
-        let shard = |shard: ShardId| {
-            let view = tree.shard(shard)?.view.clone();
-            let replicas = || tree.replicas_of(shard).map(|record| (record.replica, &record.addresses[..]));
-            let addresses = view.members.iter().map(|member| member_address(*member, replicas())).collect();
-            Some(ShardInfo { shard, view, addresses })
-        };
-        let shards = record.shards.into_iter().filter_map(shard).collect();
+        let shards = record.shards.into_iter().filter_map(|shard| self.shard_info(shard)).collect();
         let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
         ColorInfo { color: record.color, name: record.name.to_string(), shards, owner, retention: record.retention }
     }

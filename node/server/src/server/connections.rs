@@ -157,7 +157,8 @@ impl Server {
             }
             Err(_) => return,
         };
-        let origin = Origin::new(&policy, credential.take(), accepted.peer());
+        let mut origin = Origin::new(&policy, credential.take(), accepted.peer());
+        origin.needs_relay = self.is_gateway() && accepted.server().is_none();
         match (&self.node, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
             (Some(node), Some(name)) => node.directory.hand_over(&name, accepted, origin).await,
             _ => self.admit(accepted, origin).await,
@@ -205,7 +206,7 @@ impl Server {
         logging::debug!(peer, "a client has connected");
 
         let read = async {
-            let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));
+            let mut relays = Relays::of(&self, &client);
             let mut decoded = Vec::new();
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
                 decoded.extend(requests.drain(..).map(DecodedRequest::from));

@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::ShardId;
-use flexlog_protocol::api::{Failure, Hello, Status};
+use flexlog_protocol::api::{Failure, Hello};
 use flexlog_protocol::net::{Accepted, ClientConnection};
 use flexlog_tree_config::Revision;
 use flexlog_tree_config::operations::Tree;
 use futures::future::LocalBoxFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
@@ -43,45 +42,30 @@ pub(crate) struct Gateway {
     pub(crate) needs_proof: bool,
 }
 
-/// The hosted servers of a node, by name.
+/// The queues of a node's hosted servers, by name. A queue is closed once its server stops.
 #[derive(Default)]
-pub(crate) struct Directory(Mutex<BTreeMap<String, Entry>>);
-
-#[derive(Clone)]
-struct Entry {
-    /// The shard of the server's replica.
-    shard: Option<ShardId>,
-    /// Closed once the server stops.
-    queue: mpsc::Sender<Handoff>,
-}
+pub(crate) struct Directory(Mutex<BTreeMap<String, mpsc::Sender<Handoff>>>);
 
 impl Directory {
-    fn register(&self, name: &str, shard: Option<ShardId>) -> mpsc::Receiver<Handoff> {
+    fn register(&self, name: &str) -> mpsc::Receiver<Handoff> {
         let (queue, handoffs) = mpsc::channel(BACKLOG);
         let mut entries = lock(&self.0);
-        entries.retain(|_, entry| !entry.queue.is_closed());
-        entries.insert(name.to_owned(), Entry { shard, queue });
+        entries.retain(|_, queue| !queue.is_closed());
+        entries.insert(name.to_owned(), queue);
         handoffs
     }
 
     fn queue(&self, name: &str) -> Option<mpsc::Sender<Handoff>> {
-        lock(&self.0).get(name).map(|entry| entry.queue.clone()).filter(|queue| !queue.is_closed())
+        lock(&self.0).get(name).cloned().filter(|queue| !queue.is_closed())
     }
 
     /// The names of the servers that accept connections.
     pub(crate) fn running(&self) -> Vec<String> {
-        lock(&self.0).iter().filter(|(_, entry)| !entry.queue.is_closed()).map(|(name, _)| name.clone()).collect()
+        lock(&self.0).iter().filter(|(_, queue)| !queue.is_closed()).map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn is_running(&self, name: &str) -> bool {
         self.queue(name).is_some()
-    }
-
-    /// The name of a running server that has a replica of the shard.
-    pub(super) fn replica_of(&self, shard: ShardId) -> Option<String> {
-        let entries = lock(&self.0);
-        let found = entries.iter().find(|(_, entry)| entry.shard == Some(shard) && !entry.queue.is_closed());
-        found.map(|(name, _)| name.clone())
     }
 
     /// Returns `None` if the server is not running, or its thread is stuck.
@@ -100,21 +84,13 @@ impl Directory {
         self.send(name, Handoff::Client(far, Vec::new(), origin)).await?;
         Some(near)
     }
-
-    /// The status of a server; `None` if it is not running, or does not answer.
-    pub(super) async fn status(&self, name: &str) -> Option<Status> {
-        let (answer, answered) = oneshot::channel();
-        self.send(name, Handoff::Status(answer)).await?;
-        timeout(HANDSHAKE_TIMEOUT, answered).await.ok()?.ok()
-    }
 }
 
 impl Server {
     /// Makes a hosted server reachable through its gateway.
     pub(super) fn start_hosting(self: &Rc<Self>) {
         let Some(node) = self.node.as_ref().filter(|_| self.is_hosted()) else { return };
-        let shard = self.peers.as_ref().and_then(|peers| peers.replica).map(|(_, shard)| shard);
-        spawn_local(Rc::clone(self).accept_handoffs(node.directory.register(&self.name, shard)));
+        spawn_local(Rc::clone(self).accept_handoffs(node.directory.register(&self.name)));
     }
 
     pub(super) fn gateway(&self) -> Option<&Gateway> {

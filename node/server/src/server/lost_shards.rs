@@ -7,7 +7,8 @@ use flexlog_protocol::api::{Failure, Role};
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::{Color, ShardId};
 use flexlog_sequencer::Sequencer;
-use flexlog_tree_config::operations;
+use flexlog_tree_config::nodes::{self, Node};
+use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::record::{ReplicaRecord, StoreState};
 use futures::future::join_all;
 use tokio::task::spawn_local;
@@ -67,7 +68,7 @@ impl Server {
         self.step(|engine| engine.place(placements));
     }
 
-    /// Deletes a shard's colors and removes it, unless this process can reach one of its replicas.
+    /// Deletes a shard's colors, and removes it or gives it empty replicas on nodes, unless this process can reach one of its replicas.
     pub(super) async fn give_up(&self, shard: ShardId) -> Result<(), Failure> {
         let tree = operations::tree(&*self.metadata).await.map_err(failure)?;
         let answers = join_all(tree.replicas_of(shard).map(|record| self.reaches(record))).await;
@@ -75,11 +76,20 @@ impl Server {
             return Err(Failure::Metadata(flexlog_admin::lost::not_lost(shard, record.replica).to_string()));
         }
         self.prepare().await?;
-        if !operations::give_up_shard(&*self.metadata, shard).await.map_err(failure)? {
+        if self.node.is_some() {
+            let reachable = self.reachable_nodes(&tree).await;
+            nodes::reset_shard(&*self.metadata, shard, &reachable).await.map_err(failure)?;
+        } else if !operations::give_up_shard(&*self.metadata, shard).await.map_err(failure)? {
             return Err(Failure::NotReady(format!("a move to shard {shard} is still being aborted: try again")));
         }
         logging::warn!(%shard, "the shard was given up, and its colors were deleted");
         Ok(())
+    }
+
+    /// The names of the nodes that accept a connection.
+    async fn reachable_nodes(&self, tree: &Tree) -> Vec<String> {
+        let probe = async |node: Node| self.dial_as_client(&node.address).await.map(|_| node.name);
+        join_all(nodes::nodes(tree).into_iter().map(probe)).await.into_iter().flatten().collect()
     }
 
     pub(super) async fn reaches(&self, replica: &ReplicaRecord) -> bool {

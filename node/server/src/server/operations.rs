@@ -105,6 +105,10 @@ impl Server {
             Operation::Prepare => reply(self.prepare().await?),
             Operation::Move { name, target } => reply(self.begin_move(&name, &target).await?),
             Operation::Restore { name, target } => reply(self.begin_restore(&name, &target).await?),
+            // The placement would move the leaders back.
+            Operation::Balance(balance) if balance.leaders && self.node.is_some() => Err(Failure::Metadata(
+                "nodes spread their leaders by themselves: run `flexlog cluster balance colors`".to_owned(),
+            )),
             Operation::Balance(balance) => {
                 operations::set_balance(metadata, balance).await.map_err(failure)?;
                 self.rebalancer.wake();

@@ -173,7 +173,7 @@ impl Server {
         let client = Rc::clone(client);
         spawn_local(async move {
             let answer = server.ask_metadata_for(&client, id, request).await;
-            client.outbox.send([answer.unwrap_or_else(|why| Answer::Failed { id, why })]);
+            client.send_with_addresses(answer.unwrap_or_else(|why| Answer::Failed { id, why }));
             drop(permit);
         });
     }

@@ -1,9 +1,10 @@
-//! `flexlog cluster give-up`: removes a shard that has lost all replicas.
+//! `flexlog cluster give-up`: deletes the colors of a shard that has lost all replicas.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use flexlog_admin::lost;
+use flexlog_admin::node::has_nodes;
+use flexlog_admin::{drain, lost};
 use flexlog_protocol::{ClusterId, ShardId};
 use flexlog_server::embedded::LostShard;
 use serde_json::json;
@@ -52,11 +53,14 @@ pub(super) async fn run(args: GiveUpArgs) -> Result<(), Stop> {
         let cluster = args.common.operator().await?;
         let colors = lost::check(&cluster, shard).await?;
         args.confirm(cluster.client().cluster(), &colors).await?;
+        let has_nodes = has_nodes(&drain::tree(&cluster).await?);
         lost::give_up(&cluster, shard).await?;
-        (
-            colors,
-            "Remove the shard from the topology file, raise its `revision` if it has one, run `flexlog cluster apply`",
-        )
+        let next = if has_nodes {
+            "Wait until `flexlog status` shows its new replicas"
+        } else {
+            "Remove the shard from the topology file, raise its `revision` if it has one, run `flexlog cluster apply`"
+        };
+        (colors, next)
     };
     let line = format!(
         "gave up shard {shard} and deleted {}. {next}, and bring the colors back with `flexlog restore SRC --missing`",

@@ -101,6 +101,10 @@ impl Server {
                 client.auth.is_changing_policy.set(true);
                 reply(&self.change(client.auth.requester(&caller), is_on, change).await?)
             }
+            // It would ask each node once for each of its servers, and repeat every entry.
+            Command::Audit(_) if client.auth.needs_relay() => {
+                Err(failed("this program cannot merge the audit logs of nodes: update it"))
+            }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);
                 let entries = spawn_blocking(move || access.audit.read(&query)).await.map_err(failed)?;

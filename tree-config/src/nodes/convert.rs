@@ -1,0 +1,97 @@
+//! Converts the metadata of a single-process cluster into that of a cluster with one node.
+
+use super::draft::{Draft, edit};
+use super::{MAX_REPLICAS, Node, ROOT, Settings, candidates, nodes};
+use crate::metadata::Metadata;
+use crate::operations::{OperationError, Tree};
+use crate::record::{NODES_FORMAT, Voter};
+
+/// Whether these are the records of a single-process cluster, or of one whose conversion has begun.
+#[must_use]
+pub fn is_convertible(tree: &Tree) -> bool {
+    match nodes(tree).len() {
+        0 => tree.replicas.iter().all(|record| record.addresses.is_empty()),
+        1 => true,
+        _ => false,
+    }
+}
+
+/// Makes `node` the only node and voter of a stopped single-process cluster, and assigns it all replicas. Colors, views
+/// and epochs do not change.
+///
+/// The first commit raises the format, so that no single-process cluster starts from a partial conversion. After an
+/// interruption it must be repeated.
+///
+/// # Errors
+/// [`OperationError::Shape`] if the node is invalid, or the cluster has several processes; read and commit errors.
+pub async fn convert(store: &dyn Metadata, node: &Node) -> Result<(), OperationError> {
+    node.check()?;
+    let raise_format = |draft: &mut Draft| {
+        if !is_convertible(&draft.tree) {
+            return Err(OperationError::Shape("only the cluster of a `flexlog up` can be converted".to_owned()));
+        }
+        draft.cluster.format = NODES_FORMAT;
+        Ok(())
+    };
+    edit(store, raise_format).await?;
+    let assign = |draft: &mut Draft| {
+        assign_all(draft, node);
+        Ok(())
+    };
+    edit(store, assign).await.map(drop)
+}
+
+fn assign_all(draft: &mut Draft, node: &Node) {
+    // A cluster that was given more replicas than the default keeps them as nodes join.
+    let replicas = draft.tree.shards.iter().map(|record| draft.tree.replicas_of(record.shard).count()).max();
+    let replicas = u32::try_from(replicas.unwrap_or(0)).unwrap_or(MAX_REPLICAS);
+    let defaults = Settings::default();
+    let settings = Settings { replicas: replicas.clamp(defaults.replicas, MAX_REPLICAS), ..defaults };
+    draft.update_position(ROOT, |root| root.with_settings(settings));
+    draft.set_nodes(vec![node.clone()]);
+    draft.cluster.set_voters(&[Voter { name: node.name.clone(), address: node.address.clone() }]);
+    for record in &mut draft.tree.replicas {
+        *record = record.clone().with_node(Some(node.name.clone()));
+    }
+    // To the candidates, the last holder then looks like an earlier process of the first one.
+    for index in 0..draft.tree.positions.len() {
+        let first = candidates(&draft.tree, draft.tree.positions[index].position).into_iter().next();
+        if let Some((holder, address)) = draft.tree.positions[index].holder.as_mut().zip(first) {
+            holder.address = address;
+        }
+    }
+}
+
+#[cfg(all(test, feature = "embedded"))]
+mod tests {
+    use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::Embedded;
+    use crate::nodes::assignments;
+    use crate::operations::{self, Layout};
+
+    #[tokio::test]
+    async fn more_replicas_than_a_transaction_holds_are_converted_and_a_repeat_may_rename_the_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Embedded::open(folder.path()).unwrap();
+        operations::create_cluster(&store, ClusterId(Uuid::from_u128(1)), &Layout::single(5, 2)).await.unwrap();
+        for shard in 2..=40 {
+            let members: Vec<ReplicaId> = (5 * shard - 4..=5 * shard).map(ReplicaId).collect();
+            operations::add_shard(&store, ShardId(shard), &members, 2).await.unwrap();
+        }
+        let before = operations::tree(&store).await.unwrap();
+        for (name, address) in [("first", "a:1"), ("second", "b:2")] {
+            convert(&store, &Node::new(name, address)).await.unwrap();
+            let tree = operations::tree(&store).await.unwrap();
+            assert_eq!(assignments(&tree, name).len(), 200);
+            assert_eq!(tree.replicas[199].addresses, [format!("{address}/replica-200")]);
+            assert_eq!(tree.positions[0].address, format!("{address}/replica-1"));
+            assert_eq!(tree.shards, before.shards);
+            assert_eq!(crate::nodes::settings(&tree).replicas, 5);
+            let cluster = operations::cluster(&store).await.unwrap().unwrap();
+            assert_eq!((cluster.format, cluster.voters().len()), (NODES_FORMAT, 1));
+        }
+    }
+}
