@@ -2,9 +2,11 @@
 
 use super::draft::{Draft, edit};
 use super::{MAX_REPLICAS, Node, ROOT, Settings, candidates, nodes};
+use crate::key::Key;
 use crate::metadata::Metadata;
-use crate::operations::{OperationError, Tree};
-use crate::record::{NODES_FORMAT, Voter};
+use crate::operations::{OperationError, Tree, read, tree};
+use crate::record::{ClusterRecord, NODES_FORMAT, Voter};
+use crate::transaction::Transaction;
 
 /// Whether these are the records of a single-process cluster, or of one whose conversion has begun.
 #[must_use]
@@ -26,14 +28,13 @@ pub fn is_convertible(tree: &Tree) -> bool {
 /// [`OperationError::Shape`] if the node is invalid, or the cluster has several processes; read and commit errors.
 pub async fn convert(store: &dyn Metadata, node: &Node) -> Result<(), OperationError> {
     node.check()?;
-    let raise_format = |draft: &mut Draft| {
-        if !is_convertible(&draft.tree) {
-            return Err(OperationError::Shape("only the cluster of a `flexlog up` can be converted".to_owned()));
-        }
-        draft.cluster.format = NODES_FORMAT;
-        Ok(())
-    };
-    edit(store, raise_format).await?;
+    if !is_convertible(&tree(store).await?) {
+        return Err(OperationError::Shape("only the cluster of a `flexlog up` can be converted".to_owned()));
+    }
+    // This commit adds no field: the first release takes a last line that it cannot parse for a torn one, and drops it.
+    let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+    let cluster = ClusterRecord { format: NODES_FORMAT, ..cluster };
+    store.commit(Transaction::new().replace(Key::Cluster, version, cluster)).await?;
     let assign = |draft: &mut Draft| {
         assign_all(draft, node);
         Ok(())

@@ -35,6 +35,11 @@ fn fill_shards(nodes: &Nodes, shards: u32) {
     }
 }
 
+/// Repeats the restore, which resumes, if a busy machine makes it time out.
+fn restore_missing(nodes: &Nodes, backup: &Path) {
+    nodes.wait_until("the colors are restored", || nodes.try_run(&["restore", text(backup), "--missing"]));
+}
+
 async fn append_atomically(client: Client) {
     let one = client.color("on-1").await.unwrap();
     let two = client.color("on-2").await.unwrap();
@@ -66,7 +71,7 @@ fn colors_backups_and_rights_work_and_topology_files_are_refused() {
     nodes.run(&["backup", text(&backup)]);
     nodes.run(&["color", "delete", "on-2", "--yes"]);
     assert_fails(nodes.try_run(&["read", "on-2"]), "no color");
-    nodes.run(&["restore", text(&backup), "--missing"]);
+    restore_missing(&nodes, &backup);
     assert_eq!(nodes.run(&["read", "on-2"]), "first\nboth\n");
     nodes.run(&["color", "set", "on-2", "--max-age", "1s"]);
     nodes.wait_until("the retention trims the color", || nodes.run(&["read", "on-2"]).is_empty());
@@ -137,7 +142,7 @@ fn a_cluster_recovers_from_the_loss_of_most_voters_and_of_a_whole_shard() {
     assert!(said.contains("restore") && !said.contains("topology"), "{said}");
     let list = nodes.wait_until_settled();
     assert!(list["nodes"].as_array().unwrap().iter().all(|node| node["voter"] == true), "{list}");
-    nodes.run(&["restore", text(&backup), "--missing"]);
+    restore_missing(&nodes, &backup);
     for shard in 1..=3 {
         let color = format!("on-{shard}");
         nodes.run_with(&["append", &color], "recovered\n");

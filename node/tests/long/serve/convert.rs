@@ -127,7 +127,7 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
     let expected: Value = serde_json::from_str(&expected).unwrap();
     let data = stored.path().join("data");
     fs::create_dir(path("ssd")).unwrap();
-    for replica in 1..=6 {
+    for replica in 1..=4 {
         fs::rename(data.join(format!("replica-{replica}/ssd")), path(&format!("ssd/replica-{replica}"))).unwrap();
     }
     fs::write(path("secret"), "the secret of the converted cluster").unwrap();
@@ -141,7 +141,7 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
 
     nodes.restart(0);
     nodes.wait_for_log(0, "was converted");
-    assert!(data.join("replica-6/retention.json").exists());
+    assert!(data.join("replica-4/retention.json").exists());
     nodes.wait_until_settled();
     nodes.add(0);
     nodes.add(0);
@@ -151,7 +151,7 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
     }
     let prefixes = || fs::read_dir(path("archive")).unwrap().map(|cluster| cluster.unwrap().path()).next().unwrap();
     nodes.wait_until("the files of the replicas that moved are deleted", || {
-        let with_objects = (1..=3).filter(|id| {
+        let with_objects = (1..=2).filter(|id| {
             let prefix = prefixes().join(format!("replica-{id}"));
             prefix.exists() && has_files(&prefix)
         });

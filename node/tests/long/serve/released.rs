@@ -69,7 +69,7 @@ fn the_first_release_uses_every_shard_and_follows_replicas_that_move() {
     let refusal = run(&["read", "wide"], "").unwrap_err();
     assert!(refusal.contains("update the client"), "{refusal}");
     let status = run(&["status", "--interval", "0"], "").unwrap();
-    assert!(status.contains("update the program") && !status.contains("/replica-"), "{status}");
+    assert!(status.contains("shard 3  view") && !status.contains("/replica-"), "{status}");
 
     let mut streams = ["1", "2", "3"].map(|shard| {
         nodes.run(&["color", "create", shard, "--owner", &format!("shard-{shard}")]);
