@@ -27,7 +27,7 @@ use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outc
 
 /// The most nodes that a cluster in network namespaces can ever have, including removed ones.
 pub const MAX_PARTITIONABLE: usize = 8;
-/// The pause between two commands of a wait. Each one starts a process and asks every node.
+/// The pause between two commands of a wait on an idle machine. Each one starts a process and asks every node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one connection attempt. It is short, so that a client soon tries another node.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -128,6 +128,11 @@ impl Plan {
 /// The name of a node, as `node ls` shows it.
 pub fn name(node: usize) -> String {
     format!("node-{}", node + 1)
+}
+
+/// The time after which a wait counts as a hang. Recovery takes several timeouts, which grow with the slowness.
+fn patience(slowness: u32) -> Duration {
+    PATIENCE * slowness.div_ceil(3)
 }
 
 fn owned(words: &[&str]) -> Vec<String> {
@@ -503,13 +508,14 @@ impl Nodes {
     #[track_caller]
     pub fn wait_until<C: Check>(&self, what: &str, mut check: impl FnMut() -> C) -> C::Value {
         let start = Instant::now();
+        let limit = patience(self.slowness);
         loop {
             self.assert_running();
             match check().into_result() {
                 Ok(value) => return value,
-                Err(state) => assert!(start.elapsed() < PATIENCE, "waited {PATIENCE:?} for '{what}': {state}"),
+                Err(state) => assert!(start.elapsed() < limit, "waited {limit:?} for '{what}': {state}"),
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL * self.slowness.div_ceil(2));
         }
     }
 

@@ -14,10 +14,9 @@ use flexlog_protocol::SeqNum;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinSet, LocalSet};
 
-use super::{Nodes, connect};
+use super::{Nodes, connect, patience};
 use crate::load::{Clients, HASTY, Load};
 use crate::text;
-use crate::wait::PATIENCE;
 
 /// The colors of the first shards' leaves.
 const OF_LEAVES: [&str; 3] = ["of-leaf-1", "of-leaf-2", "of-leaf-3"];
@@ -132,12 +131,12 @@ impl Setup {
     async fn run(self, mut requests: UnboundedReceiver<Growth>) -> Totals {
         let of_release = self.release.as_ref().map(|_| OF_RELEASE);
         let load = Rc::new(Load::new(self.colors.iter().map(|color| color.name).chain(of_release)));
-        let patient = self.client(PATIENCE).await;
+        let patient = self.client(patience(self.slowness)).await;
         let mut tasks = self.spawn_tasks(&load, &patient).await;
         let serve = async {
             while let Some((by, done)) = requests.recv().await {
-                load.grow(by, PATIENCE).await;
-                load.until_read(PATIENCE).await;
+                load.grow(by, patience(self.slowness)).await;
+                load.until_read(patience(self.slowness)).await;
                 let _ = done.send(());
             }
             load.stop();
@@ -159,7 +158,7 @@ impl Setup {
         let pace = PACE * self.slowness;
         let mut clients = Clients {
             patient: patient.clone(),
-            subscriber: self.client(PATIENCE).await,
+            subscriber: self.client(patience(self.slowness)).await,
             reader: self.client(Duration::from_secs(5)).await,
             hasty: None,
             pipelining: None,
