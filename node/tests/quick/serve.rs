@@ -33,7 +33,7 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
         assert!(!node.output().contains("ready"), "{address} is ready without a cluster");
     }
 
-    flexlog(0, &["cluster", "init"], "").unwrap();
+    flexlog(0, &["cluster", "init", "--timeout", "5m"], "").unwrap();
     for (node, address) in nodes.iter_mut().zip(&addresses) {
         node.wait_until_ready();
         assert_eq!(node.address(), address);

@@ -103,7 +103,8 @@ impl Plan {
     /// Starts the nodes, runs `cluster init` with these options, and waits until the cluster has settled.
     pub fn start(self, init_options: &[&str]) -> Nodes {
         let nodes = self.launch();
-        nodes.run(&[&["cluster", "init"], init_options].concat());
+        let timeout = format!("{}s", patience(nodes.slowness).as_secs());
+        nodes.run(&[&["cluster", "init", "--timeout", &timeout], init_options].concat());
         nodes.wait_until_settled();
         nodes
     }

@@ -110,6 +110,11 @@ impl Drop for Heartbeats {
 }
 
 impl PositionHolder {
+    /// How long a member may delay its shard before it is dropped from the view.
+    pub(super) fn replica_timeout(&self) -> Duration {
+        Duration::from_micros(self.candidacy.replica_timeout)
+    }
+
     pub(super) fn new(candidacy: Candidacy) -> Self {
         // The last bytes of the uuid are all random.
         let seed = candidacy.candidate.uuid.as_u64_pair().1;

@@ -16,12 +16,14 @@ use crate::logging;
 
 /// Delay before a view change or a probe of the metadata is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Timeout for the probe of the metadata before a replica joins.
+/// The shortest timeout for the probe of the metadata before a replica joins.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Server {
     async fn metadata_answers(&self) -> bool {
-        matches!(timeout(JOIN_TIMEOUT, revision(&*self.metadata)).await, Ok(Ok(_)))
+        // With a fixed limit, no replica could ever join where the metadata is always slower than that.
+        let configured = self.holder.as_ref().map(|holder| holder.replica_timeout() / 2).unwrap_or_default();
+        matches!(timeout(JOIN_TIMEOUT.max(configured), revision(&*self.metadata)).await, Ok(Ok(_)))
     }
 
     /// Changes a shard's view in the metadata, retrying until the outcome is known.
