@@ -84,7 +84,7 @@ fn a_node_with_an_older_folder_is_refilled() {
     // The two refilled nodes suffice.
     nodes.kill(2);
     workload.grow(2);
-    let colors = nodes.wait_until("a list of colors", || nodes.try_run(&["color", "ls"]));
+    let colors = nodes.wait_until("a list of colors", || nodes.try_run(&["color", "list"]));
     assert!(colors.contains("after-copy-0") && colors.contains("after-copy-1"), "{colors}");
     nodes.restart(2);
     nodes.wait_until_settled();
