@@ -38,7 +38,7 @@ class ColorLoad:
     def _feed(self) -> None:
         assert self._writer.stdin
         with self._writer.stdin as lines:
-            while not self._is_finished.wait(0.1) and self._writer.poll() is None:
+            while not self._is_finished.wait(0.2) and self._writer.poll() is None:
                 print(f"record {self._sent}", file=lines, flush=True)
                 self._sent += 1
 
