@@ -100,8 +100,8 @@ pub enum Output {
     /// The shard's log is recovered and on all members; the leader serves from here on.
     Serving,
     /// Claim the position again, if this incarnation still holds it: a member seems to be lost and only a new leader
-    /// can drop it, or this epoch is not above all epochs in the log. Sent once. In the first case the leader continues
-    /// normally if the member returns first.
+    /// can drop it, this leader has no slot left for a new replica, or this epoch is not above all epochs in the log.
+    /// Sent once for each cause. In the first two cases the leader continues meanwhile.
     ClaimAgain,
     /// The leader cannot lead its shard and does nothing from here on.
     Stopped(StopReason),

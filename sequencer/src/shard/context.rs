@@ -4,6 +4,7 @@ use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
 use super::detector::Detector;
+use super::members::MemberSet;
 use super::views::{ViewOutcome, Views};
 use super::{MAX_MEMBERS, Output, StopReason};
 use crate::checks::Ignored;
@@ -47,6 +48,17 @@ impl Context {
     /// Sends to the replicas that get every entry.
     pub(super) fn broadcast(&mut self, message: &ToMember) {
         self.views.recipients().iter().for_each(|slot| self.send(slot, message.clone()));
+    }
+
+    /// Chooses a learner; see [`Views::start_learner`]. Slots are never reused, so once they run out it requests a new
+    /// incarnation, which starts with only those of the members.
+    pub(super) fn start_learner(&mut self, unfit: MemberSet) -> Option<usize> {
+        let was_out_of_slots = self.views.is_out_of_slots;
+        let slot = self.views.start_learner(self.now, unfit);
+        if self.views.is_out_of_slots && !was_out_of_slots {
+            self.out.push(Output::ClaimAgain);
+        }
+        slot
     }
 
     /// Proposes `next` to the metadata, if it is `Some`. Returns whether a view was proposed.

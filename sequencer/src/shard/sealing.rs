@@ -191,7 +191,7 @@ impl Sealing {
 
     fn start_learner(&mut self, cx: &mut Context) {
         if self.choose_donor(cx).is_some()
-            && let Some(slot) = cx.views.start_learner(cx.now, self.unfit)
+            && let Some(slot) = cx.start_learner(self.unfit)
         {
             self.seal(cx, slot);
         }

@@ -174,6 +174,22 @@ fn a_stalled_member_is_dropped_and_waiting_appends_continue() {
 }
 
 #[test]
+fn a_leader_without_a_slot_for_a_new_replica_asks_for_a_new_incarnation() {
+    let mut rig = Rig::serving(&[A, B, C], 2);
+    let mut offer = |id: ReplicaId| {
+        let mut outputs = rig.input(Input::Present(id));
+        outputs.extend(rig.wait(REPLICA_TIMEOUT_MICROS / 2));
+        rig.input(Input::Lost(id));
+        outputs
+    };
+    for id in (100..).map(ReplicaId).take(MAX_MEMBERS - 3) {
+        assert_eq!(offer(id), [to(id, ToMember::Seal)]);
+    }
+    assert_eq!(offer(ReplicaId(200)), [Output::ClaimAgain]);
+    assert_eq!(offer(ReplicaId(201)), [], "it asks once");
+}
+
+#[test]
 fn progress_keeps_a_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     for seq in 1..30 {

@@ -60,6 +60,8 @@ pub(super) struct Views {
     pub(super) min_view: usize,
     /// Replica ids by slot.
     ids: Vec<ReplicaId>,
+    /// A candidate could not become the learner, because earlier replicas have used up all slots.
+    pub(super) is_out_of_slots: bool,
     /// The slots of the members of `view`, and of `proposed`.
     members: MemberSet,
     proposed_members: MemberSet,
@@ -78,6 +80,7 @@ impl Views {
     pub(super) fn new(view: View) -> Self {
         Self {
             ids: view.members.clone(),
+            is_out_of_slots: false,
             members: (0..view.members.len().min(MAX_MEMBERS)).collect(),
             proposed_members: MemberSet::default(),
             min_view: view.members.len(),
@@ -248,7 +251,11 @@ impl Views {
         }
         let is_due = |id: &ReplicaId| self.backoffs.get(id).is_none_or(|backoff| backoff.until <= now);
         let id = unfit.iter().map(|slot| self.ids[slot]).chain(self.candidates.iter().copied()).find(is_due)?;
-        if self.slot(id).is_none() && self.ids.len() < MAX_MEMBERS {
+        if self.slot(id).is_none() {
+            if self.ids.len() >= MAX_MEMBERS {
+                self.is_out_of_slots = true;
+                return None;
+            }
             self.ids.push(id);
         }
         self.learner = Some(Learner { slot: self.slot(id)?, step: LearnerStep::Sealing, progress: now });

@@ -43,7 +43,7 @@ impl Leading {
             self.abort_learner(cx);
         }
         if self.serves()
-            && let Some(slot) = cx.views.start_learner(cx.now, MemberSet::default())
+            && let Some(slot) = cx.start_learner(MemberSet::default())
         {
             self.log.set_acked(slot, Lsn(0));
             cx.send(slot, ToMember::Seal);
