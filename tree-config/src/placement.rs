@@ -105,6 +105,7 @@ impl Planner {
         // New shards fill new nodes without any copying, so they come before moves.
         let is_growing = shards::grow(survey, &mut load, &mut actions);
         if !is_growing {
+            shards::discard_unused_zones(survey, &mut actions);
             replicas::balance(survey, &self.pacing, &mut load, &mut actions);
         }
         leaders::plan(survey, is_growing, &mut self.pacing, &mut actions);

@@ -57,6 +57,8 @@ pub enum Action {
     ActivatePosition(Position),
     /// Removes a shard that lost all of its replicas before its leaf became active, so it never had a record.
     DiscardShard(ShardId),
+    /// Removes a zone's joining position that got no shard after all. Without a child it would never serve.
+    DiscardZone(Position),
     /// Adds a replica with a new id.
     AddReplica {
         /// Its shard.
@@ -166,6 +168,7 @@ impl Action {
             Self::ActivateShard(shard) => activate_shard(draft, *shard),
             Self::ActivatePosition(position) => activate_position(draft, *position),
             Self::DiscardShard(shard) => remove_shard(draft, *shard),
+            Self::DiscardZone(position) => remove_zone(draft, *position),
             Self::AddReplica { shard, node, replaces, newest } => add_replica(draft, *shard, node, *replaces, *newest),
             Self::RemoveReplica { replica, view } => remove_replica(draft, *replica, *view),
             Self::SetMinView { shard, min_view, view } => set_min_view(draft, *shard, *min_view, *view),
@@ -279,6 +282,19 @@ fn remove_shard(draft: &mut Draft, shard: ShardId) -> Option<()> {
     Some(())
 }
 
+/// Whether this is a zone's position that is still joining, and has nothing below it.
+pub(super) fn is_unused_zone(tree: &Tree, record: &PositionRecord) -> bool {
+    record.stage() == Stage::Joining
+        && record.zone().is_some()
+        && tree.positions.iter().all(|other| other.parent != Some(record.position))
+}
+
+fn remove_zone(draft: &mut Draft, position: Position) -> Option<()> {
+    require(is_unused_zone(&draft.tree, draft.tree.position(position)?))?;
+    draft.update_position(position, |record| record.with_stage(Stage::Removed));
+    Some(())
+}
+
 fn add_replica(
     draft: &mut Draft,
     shard: ShardId,
@@ -348,6 +364,7 @@ impl fmt::Display for Action {
             Self::ActivateShard(shard) => write!(f, "activate shard {shard}"),
             Self::ActivatePosition(position) => write!(f, "activate position {position}"),
             Self::DiscardShard(shard) => write!(f, "discard shard {shard}, which lost its replicas before it was used"),
+            Self::DiscardZone(position) => write!(f, "discard position {position}, whose zone got no shard"),
             Self::AddReplica { shard, node, replaces: Some(old), .. } => {
                 write!(f, "move replica {old} of shard {shard} to {node}")
             }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Action;
-use super::action::is_ready_to_activate;
+use super::action::{is_ready_to_activate, is_unused_zone};
 use super::load::{Load, marginal_cost};
 use super::survey::{NodeIndex, ReplicaInfo, ShardInfo, Survey};
 use super::voters::hosts_for_zone;
@@ -77,6 +77,15 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
         actions.push(Action::AddShard { shards, parent, nodes: survey.names(&shard.nodes) });
     }
     !new_shards.is_empty()
+}
+
+/// Discards the zone positions that no new shard needs: the choice of its leader can change after its zone was added.
+pub(super) fn discard_unused_zones(survey: &Survey, actions: &mut Vec<Action>) {
+    // Otherwise the shard may only be postponed.
+    if survey.is_calm() {
+        let unused = survey.tree.positions.iter().filter(|record| is_unused_zone(survey.tree, record));
+        actions.extend(unused.map(|record| Action::DiscardZone(record.position)));
+    }
 }
 
 /// A shard that is being planned.

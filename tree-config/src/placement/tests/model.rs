@@ -277,7 +277,10 @@ impl World {
             return self.claim(position, holder.address);
         }
         let has_members = |shard: &ShardRecord| self.running_members(shard).len() >= shard.min_view as usize;
-        if self.tree().led_by(position).all(has_members) && record.served_epoch() < record.wanted_epoch() {
+        // A sequencer starts to serve when its last child reports, so one without children never does.
+        let has_children = self.tree().led_by(position).count() + self.tree().children(position).count() > 0;
+        let serves = has_children && self.tree().led_by(position).all(has_members);
+        if serves && record.served_epoch() < record.wanted_epoch() {
             self.served.insert(position);
             self.draft.update_position(position, |record| record.with_served_epoch(holder.epoch));
         }

@@ -306,6 +306,16 @@ fn a_new_shard_that_loses_all_replicas_is_discarded() {
 }
 
 #[test]
+fn a_zone_position_that_gets_no_shard_is_discarded() {
+    let mut world = stable("abc", Some(1));
+    let positions = world.tree().positions.len();
+    world.execute(&Action::AddZone { zone: "c".to_owned(), hosts: vec!["n2".to_owned()] });
+    assert_eq!(world.tree().positions.len(), positions + 1);
+    assert!(world.settle().iter().any(|action| matches!(action, Action::DiscardZone(_))));
+    assert_eq!(world.tree().positions.len(), positions);
+}
+
+#[test]
 fn metadata_without_voters_gets_them_again() {
     let mut world = stable("--", None);
     world.draft.cluster.set_voters(&[]);
