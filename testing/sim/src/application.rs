@@ -1,6 +1,6 @@
-//! Applications: users of the client's own core, with a connection to each replica that it wants. They append, each with a
-//! timeout of its own, and follow a color. Of some appends they ask when they are durable, and may die on hearing it. What the core
-//! tells them is held against what is settled.
+//! Applications: users of the client's own core, with a connection to each replica that it wants. They append, each
+//! with a timeout of its own, and follow a color. Of some appends they ask when they are durable, and may die on
+//! hearing it. What the core tells them is held against what is settled.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use crate::history::History;
 use crate::invariants::{Checked, i14_durable_gets_its_number as i14, liveness, outcomes};
 use crate::machine::member_of;
 use crate::net::{Packet, Stream};
+use crate::nodes::Ending;
 use crate::readers;
 use crate::shape::{shard_id, shard_of};
 use crate::world::{Owner, World};
@@ -30,6 +31,8 @@ const ROUNDS: usize = 120;
 const DEATHS: u64 = 8;
 /// Bytes that a subscription may be sent ahead.
 const WINDOW: u64 = 1500;
+/// The address of a node's gateway. Any running replica answers in its place.
+const GATEWAY: &str = "gateway";
 
 /// An append that an application wants, under whatever tokens the core sends it.
 #[derive(Debug)]
@@ -123,7 +126,8 @@ impl Application {
 impl World {
     /// A client that has looked up all colors.
     fn new_core(&mut self) -> Core<usize, (), ()> {
-        let seeds: Vec<String> = (0..self.machines.len()).map(|member| member.to_string()).collect();
+        let replicas = (0..self.machines.len()).map(|member| member.to_string());
+        let seeds: Vec<String> = if self.config.nodes { vec![GATEWAY.to_owned()] } else { replicas.collect() };
         let mut core = Core::new(self.chooser.uuid(), &seeds);
         self.shape.colors.iter().for_each(|(color, _)| core.learn(NodeId::HOME, &self.color_info(*color)));
         core
@@ -210,14 +214,17 @@ impl World {
         }
     }
 
-    /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that it wants.
+    /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that
+    /// it wants.
     fn application_waits(&mut self, at: usize) -> Checked {
+        let gateway = (0..self.machines.len()).find(|member| self.member(*member).is_some());
+        let resolve = |address: &str| if address == GATEWAY { gateway } else { address.parse().ok() };
         let (now, application) = (self.now, &mut self.applications[at]);
         if application.core.next_deadline().is_some_and(|due| due <= now) {
             application.core.tick(now);
         }
         let silent = application.core.take_silent();
-        let wanted = application.core.wanted_nodes().filter_map(|(node, address)| Some((node, address.parse().ok()?)));
+        let wanted = application.core.wanted_nodes().filter_map(|(node, address)| Some((node, resolve(address)?)));
         let wanted: BTreeMap<NodeId, usize> = wanted.collect();
         let is_over = |(node, connection): &(&NodeId, &Connection)| {
             !wanted.contains_key(node) || silent.contains(node) && connection.heard.after(SILENCE_MICROS) <= now
@@ -258,7 +265,12 @@ impl World {
         if let Some(token) = durable.first().filter(|_| self.config.faults && self.chooser.one_in(DEATHS)) {
             self.application_dies(at);
             if self.chooser.one_in(2) {
-                self.position_dies(self.shape.shards[shard_of(token.shard)].place);
+                let place = self.shape.shards[shard_of(token.shard)].place;
+                if self.config.nodes {
+                    self.stop_server(self.metadata.addresses[place], Ending::Kill)?;
+                } else {
+                    self.position_dies(place);
+                }
             }
         }
         self.application_goes_on(at)
@@ -314,7 +326,8 @@ impl World {
         conns.into_iter().for_each(|conn| self.disconnect(conn));
     }
 
-    /// With the faults over, each application gets an append into every color, and reads on to the end of the one that it follows.
+    /// With the faults over, each application gets an append into every color, and reads on to the end of the one that
+    /// it follows.
     pub(crate) fn finish_applications(&mut self) -> Checked {
         if self.applications.is_empty() {
             return Ok(());

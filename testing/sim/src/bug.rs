@@ -1,4 +1,5 @@
-//! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of this.
+//! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of
+//! this.
 
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -158,4 +159,14 @@ pub enum Bug {
     GivenUpShardStillLed,
     /// A leader that lacks members is not told that a recalled replica is connected.
     RecalledReplicaNotAnnounced,
+    /// A controller deletes the record of a replica instead of draining it.
+    RemovedWithoutDrain,
+    /// A starting node deletes its replicas' folders, because it does not know its assignments yet.
+    FoldersDeletedAtStart,
+    /// A node does not report its lost replicas.
+    LostReplicaNotReported,
+    /// A server ignores the controller's request to take over a position.
+    HandoverIgnored,
+    /// A node reports a new process id at every poll, so the planner waits for it to become stable.
+    ProcessIdChanges,
 }

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use crate::bug::Bug;
 use crate::invariants::{Checked, i21_forgotten_stays_gone as i21, liveness};
 use crate::machine::{CLUSTER, replica_id};
-use crate::net::{Node, Packet, Sites, Stream};
+use crate::net::{Endpoint, Packet, Sites, Stream};
 use crate::shape::{Shape, position_of, shard_id};
 use crate::world::{Owner, World};
 pub(crate) use memory::Memory;
@@ -84,7 +84,7 @@ impl Catalog {
     }
 
     fn is_aware(&self, member: usize) -> bool {
-        self.unaware & Node::Replica(member).site() == 0
+        self.unaware & Endpoint::Replica(member).site() == 0
     }
 }
 
@@ -104,7 +104,7 @@ impl World {
             tree.shards.iter_mut().for_each(|shard| shard.more.clear());
         }
         for at in self.leading().collect::<Vec<_>>() {
-            match self.sequencers[at].engine.duty(&tree, false) {
+            match self.engine(at).duty(&tree, false) {
                 Some(Duty::Renew(epoch)) => self.drive_standby(at, standby::Input::Renew(epoch))?,
                 Some(Duty::NoteServed(me)) => done(operations::note_served(store, me))?,
                 Some(Duty::NoteServedWithout(me, missing)) => {
@@ -127,7 +127,8 @@ impl World {
         Ok(())
     }
 
-    /// A server passes on what its replica knows, unless it has seen a tombstone. For any other color it asks the metadata.
+    /// A server passes on what its replica knows, unless it has seen a tombstone. For any other color it asks the
+    /// metadata.
     fn is_served(&self, at: usize, color: Color) -> Checked<bool> {
         let Some((catalog, member)) = self.catalog.as_ref().zip(self.member(at)) else { return Ok(true) };
         match catalog.color(color) {

@@ -1,5 +1,6 @@
-//! Unruly clients, which do what the protocol allows and the client's own core does not: they send to some members only, repeat
-//! at will, give up, and die in the middle of sending. A few break the rules and send different records under one token.
+//! Unruly clients, which do what the protocol allows and the client's own core does not: they send to some members
+//! only, repeat at will, give up, and die in the middle of sending. A few break the rules and send different records
+//! under one token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ impl Outside<'_> {
         let (color, shards) = &shape.colors[self.chooser.index(shape.colors.len())];
         let shard = if shards.len() > 1 { self.chooser.pick(shards) } else { shards[0] };
         let replicas = &shape.shards[shard].replicas;
-        (*color, replicas.start + self.chooser.index(replicas.len()))
+        (*color, self.chooser.pick(replicas))
     }
 
     /// Any color of a shard.
@@ -213,7 +214,8 @@ impl Client {
     pub(crate) fn act(&mut self, world: &mut Outside<'_>) -> Wish {
         let Some(conn) = self.conn else { return Wish::Connect };
         if matches!(self.session, Session::None) && world.shape.shards.len() > 1 && !self.is_pinned {
-            self.shard = world.chooser.index(world.shape.shards.len());
+            let shard = world.chooser.index(world.shape.shards.len());
+            self.shard = if world.shape.shards[shard].is_open { shard } else { 0 };
             self.members.clear();
         }
         if self.members.is_empty() || world.chooser.one_in(10) {
@@ -362,8 +364,8 @@ impl Client {
         world.append(conn, member, self.low(), appends);
     }
 
-    /// A token beyond the window must be refused. It is so far up that no member takes it, whatever it hears meanwhile: what is
-    /// numbered there would come before all that the client still appends.
+    /// A token beyond the window must be refused. It is so far up that no member takes it, whatever it hears meanwhile:
+    /// what is numbered there would come before all that the client still appends.
     fn probe_window(&mut self, conn: ConnId, session: SessionId, world: &mut Outside<'_>) {
         let seq = self.next_seq + 2 * TOKEN_WINDOW + world.chooser.below(3);
         let token = Token { shard: shard_id(self.shard), session, seq };

@@ -1,13 +1,13 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::peer::NodeMessage;
+use flexlog_protocol::peer::{NodeMessage, Peer};
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
 use crate::invariants::Checked;
 use crate::machine::member_of;
-use crate::net::{Node, Packet, Stream};
+use crate::net::{Endpoint, Packet, Stream};
 use crate::world::{Owner, World};
 
 impl World {
@@ -20,16 +20,16 @@ impl World {
     pub(crate) fn deliver(&mut self, stream: Stream) -> Checked {
         let Some(packet) = self.net.pop(stream) else { return Ok(()) };
         match (stream, packet) {
-            (Stream::Link { to: Node::Replica(at), .. }, Packet::Node(mut message)) => {
+            (Stream::Link { to: Endpoint::Replica(at), .. }, Packet::Node(mut message)) => {
+                if let (Some(candidate), Peer::Position(_)) = (self.machines[at].candidate, message.addressee()) {
+                    return self.deliver_to_position(candidate, message);
+                }
                 self.forge_copy(at, &mut message);
                 self.at_member(at, |engine| engine.remote(message))
             }
-            (Stream::Link { to: Node::Position(at), .. }, Packet::Node(message)) => match message {
-                NodeMessage::ToLeader { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
-                NodeMessage::Up { message, .. } => self.deliver_up(at, message),
-                NodeMessage::Down { message, .. } => self.deliver_down(at, message),
-                NodeMessage::ToMember { .. } | NodeMessage::Peer { .. } => Ok(()),
-            },
+            (Stream::Link { to: Endpoint::Position(at), .. }, Packet::Node(message)) => {
+                self.deliver_to_position(at, message)
+            }
             (Stream::ToSequencer { at, shard }, Packet::ToSequencer(message)) => {
                 self.deliver_to_sequencer(at, shard, message)
             }
@@ -53,6 +53,15 @@ impl World {
             }
             (Stream::Answer { conn, .. }, Packet::Answer(answer)) => self.deliver_answer(conn, answer),
             _ => Ok(()),
+        }
+    }
+
+    fn deliver_to_position(&mut self, at: usize, message: NodeMessage) -> Checked {
+        match message {
+            NodeMessage::ToLeader { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
+            NodeMessage::Up { message, .. } => self.deliver_up(at, message),
+            NodeMessage::Down { message, .. } => self.deliver_down(at, message),
+            NodeMessage::ToMember { .. } | NodeMessage::Peer { .. } => Ok(()),
         }
     }
 

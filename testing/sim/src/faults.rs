@@ -1,4 +1,4 @@
-//! What goes wrong in a run, and how: only what the cluster must survive.
+//! The faults of a run. The cluster must survive all of them.
 
 use flexlog_engine::standby;
 use flexlog_protocol::SeqNum;
@@ -7,12 +7,13 @@ use flexlog_storage_pm::device::Fences;
 
 use crate::bug::Bug;
 use crate::invariants::Checked;
-use crate::net::{Node, Stream};
+use crate::net::{Endpoint, Stream};
+use crate::nodes::NodeFault;
 use crate::schedule::Chooser;
 use crate::world::World;
 use crate::{Config, Happened};
 
-/// One thing that can go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
     PowerCut,
@@ -23,14 +24,14 @@ pub(crate) enum Fault {
     LeaderDies,
     /// Some positions' processes die together.
     PositionsDie,
-    /// A process of a replica stands still for a while, and goes on.
+    /// A process pauses for a while.
     StandStill,
-    /// Some processes do not hear from others for a while, or no more of each other.
+    /// Some processes are cut off from the others for a while.
     Partition,
     /// A connection between two processes goes silent, and its stream may be lost.
     LoseStream,
     MetadataAway,
-    /// Much time passes.
+    /// The clock jumps forward.
     Wait,
     /// A position is claimed again, by its holder or by another process.
     ClaimAgain,
@@ -40,39 +41,41 @@ pub(crate) enum Fault {
     LoseConnection,
     /// Bits of settled records change on one machine's media.
     BitsRot,
-    /// They do so on some of them while the power is gone everywhere.
+    /// The same on several machines, during a power cut.
     PowerCutAndRot,
-    /// The power is gone everywhere, and metadata is put back from an earlier copy: it gives epochs out again.
+    /// A power cut, after which the metadata is restored from an earlier copy and assigns epochs again.
     PowerCutAndEpochsAgain,
     /// A replica comes back without the end of its log.
     LogLosesEnd,
+    /// A fault of whole nodes or of their controller, or an operator's command.
+    Node(NodeFault),
 }
 
-/// How a run is: drawn once, so that runs differ in kind.
+/// The parameters of a run. They are drawn once, so that runs differ in kind.
 #[derive(Debug)]
 pub(crate) struct Kind {
     pub(crate) fences: Fences,
     pub(crate) numbers_per_epoch: u32,
     pub(crate) colors: u64,
     pub(crate) payload: u64,
-    /// A fault comes once in so many events.
+    /// The mean number of events between faults.
     pub(crate) fault_every: u64,
     pub(crate) faults: Vec<(Fault, u64)>,
-    /// The view stays as it is. Only then do some clients send different records under one token: a replica that joins may
-    /// have others staged than those that were numbered, and an entry does not say which those are.
+    /// Whether views never change. Only then do some clients send different records under one token: a joining replica
+    /// may have staged another variant than the numbered one, and an entry does not identify the variant.
     pub(crate) fixed: bool,
     /// Each position has a standby.
     pub(crate) standbys: bool,
     /// Replicas that are not in the first view.
     pub(crate) outside: usize,
     pub(crate) min_view: u32,
-    /// After so many microseconds a member that owes something is dropped.
+    /// How long a member may leave a request unanswered before it is dropped, in microseconds.
     pub(crate) replica_timeout: u64,
-    /// One in so many appends has a condition; none where it is 0.
+    /// One in this many appends has a condition; 0 for none.
     pub(crate) conditions: u64,
     /// Clients that append to several colors at once.
     pub(crate) initiators: u64,
-    /// Users of the client's own core.
+    /// Clients that use the production client's core.
     pub(crate) applications: u64,
     /// They ask when some of their appends are durable.
     pub(crate) wants_durable: bool,
@@ -80,9 +83,9 @@ pub(crate) struct Kind {
     pub(crate) transfers: bool,
     /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
     pub(crate) small_areas: bool,
-    /// Before the faults end.
+    /// The number of events before the faults end.
     pub(crate) events: u64,
-    /// How often stores are read through, beside the other things that happen: 0 for never before the end.
+    /// The weight of scrubs among the actions; 0 for none before the end of the run.
     pub(crate) scrubs: u64,
 }
 
@@ -107,7 +110,7 @@ impl Kind {
             (Fault::LongIdle, 2),
             (Fault::LoseConnection, 6),
         ];
-        // A run in which some faults never come goes further in between than one that has all of them.
+        // A run without some kinds of faults makes more progress between faults.
         let mut faults: Vec<_> = all.into_iter().filter(|_| !chooser.one_in(4)).collect();
         if !config.views {
             use Fault::{LoseStream, MetadataAway, Partition, StandStill};
@@ -119,7 +122,7 @@ impl Kind {
             Some(Bug::OlderImage) => faults.push((Fault::PowerCutAndOlderImage, 6)),
             _ => {}
         }
-        // Drawn apart: where nothing rots a seed is the run that it would be without.
+        // A separate source, so that these draws do not change the runs without bit rot.
         let mut apart = chooser.fork();
         let mut rot = vec![(Fault::BitsRot, 12), (Fault::PowerCutAndRot, 2)];
         rot.retain(|_| !apart.one_in(4));
@@ -138,10 +141,10 @@ impl Kind {
                 | Bug::RottenBytesShown,
             ) => faults.push((Fault::BitsRot, 20)),
             Some(Bug::NeededLogsLeftOut) => faults.push((Fault::LogLosesEnd, 40)),
-            // It has its run for itself.
+            // Other planted bugs get no additional faults.
             Some(_) => {}
         }
-        // Some planted faults show only where appends have conditions, are decided, or come from the client's own core.
+        // Some planted bugs show only with conditions, with atomic appends, or with the production client's core.
         let is_any = |bugs: &[Bug]| config.bug.is_some_and(|bug| bugs.contains(&bug));
         let of_lasts = is_any(&[Bug::CheckpointLosesLasts, Bug::LastsNotTakenBack, Bug::LearnerLosesLasts]);
         let of_conditions = of_lasts || is_any(&[Bug::VoidShownByTag, Bug::VoidToldAsCounting]);
@@ -161,12 +164,12 @@ impl Kind {
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
-        Self {
+        let kind = Self {
             fixed,
             standbys: config.views && chooser.one_in(3),
             outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },
             min_view,
-            // Longer than a leader waits before it has a member get what that lacks.
+            // Longer than a leader waits before it makes a member fetch a missing record.
             replica_timeout: chooser.pick(&[70_000, 150_000, 400_000]),
             fences,
             numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),
@@ -179,10 +182,38 @@ impl Kind {
             transfers,
             small_areas,
             events: config.events.saturating_mul(stretch),
-            // So many in a run, however long it is: a longer run is to go further in between.
+            // A longer run has the same number of faults, so that it makes more progress between them.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },
             faults,
+        };
+        if config.nodes { kind.for_nodes(chooser, config) } else { kind }
+    }
+
+    /// Adapts a kind to a run of nodes, whose servers fail together and whose copies take many events.
+    fn for_nodes(self, chooser: &mut Chooser, config: Config) -> Self {
+        use Fault::{BreakMedium, LoseConnection, LoseStream, Stall, Wait};
+        let shared = [(LoseStream, 3), (Stall, 3), (LoseConnection, 2), (Wait, 1), (BreakMedium, 2)];
+        let nodes = NodeFault::WEIGHTS.map(|(fault, weight)| (Fault::Node(fault), weight));
+        let mut faults: Vec<_> = shared.into_iter().chain(nodes).filter(|_| !chooser.one_in(4)).collect();
+        let revealing = match config.bug {
+            Some(Bug::RemovedWithoutDrain | Bug::LostReplicaNotReported) => Some(NodeFault::Wipe),
+            Some(Bug::FoldersDeletedAtStart) => Some(NodeFault::CrashAll),
+            Some(Bug::HandoverIgnored | Bug::ProcessIdChanges) => Some(NodeFault::Add),
+            _ => None,
+        };
+        faults.extend(revealing.map(|fault| (Fault::Node(fault), 20)));
+        Self {
+            faults,
+            fixed: false,
+            standbys: true,
+            numbers_per_epoch: SeqNum::MAX_COUNT,
+            transfers: false,
+            small_areas: false,
+            scrubs: 0,
+            events: config.events.saturating_mul(3),
+            fault_every: chooser.pick(&[150, 300, 600]) * (config.events / 3000).max(1),
+            ..self
         }
     }
 }
@@ -196,7 +227,7 @@ impl World {
     pub(crate) fn fault(&mut self, fault: Fault) -> Checked {
         let number = self.drawn_faults;
         self.drawn_faults += 1;
-        // Nothing takes those away that have what another one lost.
+        // While a replica lacks the end of its log, no fault may remove those that have it.
         if self.is_short() && !Self::spares_the_whole(fault) {
             return Ok(());
         }
@@ -216,7 +247,7 @@ impl World {
             Fault::PowerCutOne | Fault::KillOne => {
                 let at = self.chooser.index(self.machines.len());
                 self.end_one(at, fault == Fault::KillOne)?;
-                // Long enough to be dropped from the view, or not.
+                // This may or may not be long enough to be dropped from the view.
                 let events = if self.chooser.one_in(2) { 40 } else { 1500 };
                 self.machines[at].down_until = self.history.event + self.chooser.below(events);
             }
@@ -239,7 +270,7 @@ impl World {
             }
             Fault::PositionsDie => {
                 let place = self.any_place();
-                // With those above it, or any others.
+                // Its ancestors die with it, and sometimes another position.
                 let above: Vec<usize> = self.shape.above(place).collect();
                 let all = above.len() > 2 && self.chooser.one_in(3);
                 above.into_iter().take(if all { usize::MAX } else { 2 }).for_each(|place| self.position_dies(place));
@@ -254,8 +285,8 @@ impl World {
                 match self.holder(place).filter(|_| self.chooser.one_in(2)) {
                     Some(at) => self.drive_standby(at, standby::Input::Again)?,
                     None => {
-                        // The holder, and some that follow it, go on for a while as if nothing had happened.
-                        let unaware = Node::Position(self.metadata.addresses[place]).site() | self.chooser.draw();
+                        // The holder and some of its followers do not learn of the claim for a while.
+                        let unaware = Endpoint::Position(self.metadata.addresses[place]).site() | self.chooser.draw();
                         self.net.lagging = (unaware, self.history.event + self.chooser.below(1000));
                         self.supplant(place)?;
                     }
@@ -288,14 +319,16 @@ impl World {
             }
             Fault::PowerCutAndEpochsAgain => {
                 self.power_cut();
-                // Nor does anybody hear of what was asked before.
+                // Earlier requests to the metadata are lost too.
                 self.net.drop_streams(|_| true);
-                // Not those that clients were told of: what they know stays so only with the metadata of that time.
+                // Epochs that clients have seen are not reused: only the metadata of that time keeps their knowledge
+                // true.
                 let back = self.metadata.epoch - self.chooser.below(u64::from(self.metadata.epoch.min(8))) as u32;
                 self.metadata.epoch = back.max(self.history.told_epoch().0);
                 self.metadata.holders.fill(None);
                 self.history.forget_grants();
             }
+            Fault::Node(fault) => self.node_fault(fault)?,
             Fault::LogLosesEnd => self.log_loses_end()?,
             Fault::LongIdle => self.now = self.now.after(flexlog_protocol::limits::SESSION_IDLE_MICROS + 1_000_000),
             Fault::LoseConnection => {
@@ -308,26 +341,26 @@ impl World {
         Ok(())
     }
 
-    /// Any position.
+    /// A random position.
     pub(crate) fn any_place(&mut self) -> usize {
         let places = self.shape.places.len() as u64;
         if places > 1 { self.chooser.below(places) as usize } else { 0 }
     }
 
-    /// The power is gone everywhere: no process is left, and of what was not fenced any part.
+    /// Cuts the power everywhere. All processes end, and any subset of the unfenced writes survives.
     pub(crate) fn power_cut(&mut self) {
         self.end_cluster();
         (0..self.machines.len()).for_each(|at| self.cut_power(at));
     }
 
     fn cut_power(&mut self, at: usize) {
-        // What lies in the place of a medium is not what it was written to.
+        // The writes went to the current media, not to an image that replaces them.
         self.machines[at].swap_out_image();
         self.machines[at].power_cut(self.chooser.draw());
         self.history.ledgers[at].process_ended();
     }
 
-    /// The power is gone at one machine, and of what was not fenced some lines stay, as `kept` says.
+    /// Cuts the power of one machine. The unfenced cache lines whose bits are set in `kept` survive.
     pub(crate) fn power_cut_but_for(&mut self, at: usize, kept: u64) {
         self.counts.crashes += 1;
         self.machines[at].power_cut_but_for(kept);
@@ -335,7 +368,7 @@ impl World {
         self.lose_process(at);
     }
 
-    /// `kill -9`: no process is left, the media are as written.
+    /// Kills all processes, as `kill -9` does. The media keep all writes.
     fn kill(&mut self) -> Checked {
         self.end_cluster();
         (0..self.machines.len()).try_for_each(|at| self.kill_process(at))
@@ -349,7 +382,7 @@ impl World {
         Ok(())
     }
 
-    /// One machine is gone for a while, and comes back.
+    /// Kills one replica's process or cuts its power. It restarts later.
     pub(crate) fn end_one(&mut self, at: usize, kill: bool) -> Checked {
         self.counts.crashes += 1;
         if kill {
@@ -361,7 +394,7 @@ impl World {
         Ok(())
     }
 
-    /// A replica's process is gone, or its power, until somebody has it come back.
+    /// The same, but it stays down until the caller brings it back.
     pub(crate) fn loses(&mut self, at: usize) -> Checked {
         let kill = self.chooser.one_in(2);
         self.end_one(at, kill)?;
@@ -373,7 +406,7 @@ impl World {
         self.counts.crashes += 1;
         self.links.clear();
         (0..self.sequencers.len()).for_each(|at| self.stop(at));
-        // What metadata was asked for may still be done.
+        // Requests to the metadata may still be executed.
         self.net.drop_streams(|stream| !matches!(stream, Stream::ToMetadata { .. }));
         let conns: Vec<ConnId> = self.conns.keys().copied().collect();
         conns.into_iter().for_each(|conn| self.forget_connection(conn));

@@ -1,4 +1,4 @@
-//! The end of a run: no more faults, everything that is under way comes to rest, and then everything is looked at.
+//! The end of a run: faults stop, all work in flight completes, and then all state is checked.
 
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, SeqNum, Token};
@@ -13,20 +13,19 @@ use crate::invariants::{
     i21_forgotten_stays_gone as i21, liveness,
 };
 use crate::machine::{Machine, replica_id};
-use crate::positions::Sequencer;
 use crate::readers::Reader;
 use crate::world::{Action, Owner, World};
 
-/// Events in which a cluster without faults comes to rest.
+/// The most events in which a cluster without faults must come to rest.
 const PATIENCE: u64 = 200_000;
-/// How often clients send again what is not resolved.
+/// How often clients retry unresolved appends.
 const ROUNDS: usize = 60;
-/// How often it is looked whether all replicas are in the view, and how much time passes in between: together longer
-/// than a leader ever leaves a replica alone.
+/// How often to check that all replicas are in their views, and the interval. Together they exceed a leader's longest
+/// backoff.
 pub(crate) const JOIN_ROUNDS: usize = 80;
 pub(crate) const JOIN_MICROS: u64 = 1_000_000;
-/// As often as long a member may have to ask again for what is damaged before it answers: an earlier question may have come
-/// when the other did not know enough.
+/// How many such intervals a member may need to fetch a damaged record: its first request may have reached a peer that
+/// did not know the record yet.
 const MEND_ROUNDS: usize = 3;
 /// Longer than a leader waits for the last members to report a token.
 const ROUND_MICROS: u64 = 60_000;
@@ -42,6 +41,7 @@ impl World {
             self.power_cut();
         }
         self.machines.iter_mut().for_each(|machine| machine.disarm());
+        self.converge()?;
         self.finish_transfers()?;
         self.resolve()?;
         self.join()?;
@@ -49,7 +49,7 @@ impl World {
         self.resolve()?;
         self.keep_promises()?;
         self.look(rots)?;
-        if faults && self.config.views && self.chooser.one_in(3) {
+        if faults && self.config.views && !self.config.nodes && self.chooser.one_in(3) {
             self.lose_in_turns()?;
             self.resolve()?;
             self.join()?;
@@ -57,6 +57,7 @@ impl World {
         }
         if self.chooser.one_in(2) {
             self.power_cut();
+            self.converge()?;
             self.resolve()?;
             self.join()?;
             self.look(rots)?;
@@ -77,7 +78,7 @@ impl World {
         self.sequencers.iter_mut().for_each(|process| (process.down_until, process.still_until) = (0, 0));
     }
 
-    /// Looks at everything, and has mended what rotted, by readers or by the scrub, whichever comes first.
+    /// Audits everything, and has bit rot repaired by reads or by the scrub, whichever comes first.
     fn look(&mut self, rots: bool) -> Checked {
         (0..if rots { 4 } else { 0 }).for_each(|_| self.bits_rot());
         if rots && self.chooser.one_in(2) {
@@ -89,7 +90,7 @@ impl World {
         }
     }
 
-    /// Lets everything that is under way happen, until there is nothing.
+    /// Runs until nothing is in flight.
     pub(crate) fn rest(&mut self) -> Checked {
         let mut options = Vec::new();
         let latest = self.history.event + PATIENCE;
@@ -117,7 +118,7 @@ impl World {
         }
     }
 
-    /// Whether the cluster has something to do by itself; `options` is that.
+    /// Whether the cluster can take an action by itself. `options` is set to those actions.
     fn is_busy(&self, options: &mut Vec<(Action, u64)>) -> bool {
         options.clear();
         self.inner_options(options);
@@ -125,14 +126,14 @@ impl World {
         !options.is_empty()
     }
 
-    /// Has clients and readers stay until each has its answers.
+    /// Makes clients and readers retry until each has its answers.
     fn resolve(&mut self) -> Checked {
         self.rest()?;
         self.reclaim_space()?;
         self.join()?;
         for _ in 0..ROUNDS {
             self.reclaim_space()?;
-            let pending = self.sequencers.iter().flat_map(Sequencer::statuses).any(|status| status.pending > 0);
+            let pending = self.all_statuses().any(|status| status.pending > 0);
             if !pending && self.unresolved().is_none() {
                 return Ok(());
             }
@@ -167,7 +168,7 @@ impl World {
         i18::all_have_space(&self.machines)
     }
 
-    /// Lets time pass until what was called durable has its number. No client helps with that.
+    /// Waits until each append that was reported as durable has its number, without help from a client.
     fn keep_promises(&mut self) -> Checked {
         for round in 0..JOIN_ROUNDS {
             if i14::unkept(&self.history).is_none() {
@@ -179,7 +180,7 @@ impl World {
         i14::unkept(&self.history).map_or(Ok(()), Err)
     }
 
-    /// Each atomic append comes to an end, and what others have left is ended in their place.
+    /// Finishes each atomic append, including those that their clients have abandoned.
     fn end_decisions(&mut self) {
         for at in 0..self.initiators.len() {
             (self.initiators[at].ends, self.initiators[at].is_steady) = (true, true);
@@ -204,7 +205,7 @@ impl World {
         }
     }
 
-    /// Lets time pass. A leader that waits for it notices before anything else happens, as with a clock that does not jump.
+    /// Advances the clock. Leaders whose deadlines pass are ticked first, as with a clock that does not jump.
     pub(crate) fn pass(&mut self, micros: u64) -> Checked {
         self.now = self.now.after(micros);
         for at in 0..self.sequencers.len() {
@@ -215,20 +216,20 @@ impl World {
         Ok(())
     }
 
-    /// Lets time pass, and everything come to rest.
+    /// Advances the clock, and runs until nothing is in flight.
     pub(crate) fn wait(&mut self, micros: u64) -> Checked {
         self.pass(micros)?;
         self.rest()
     }
 
-    /// In every tenth round of waiting: a store may have no room for what it is to write.
+    /// Trims everything in every tenth round of waiting, because a store may be full.
     pub(crate) fn make_room(&mut self, round: usize) {
         if round % 10 == 9 && !self.kind.small_areas {
             self.trim_everything();
         }
     }
 
-    /// Lets time pass until all replicas are in the view.
+    /// Waits until all replicas are in their views.
     pub(crate) fn join(&mut self) -> Checked {
         let mut last = String::new();
         for round in 0..JOIN_ROUNDS {
@@ -242,20 +243,20 @@ impl World {
         Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}")))
     }
 
-    /// What keeps a shard from having all its replicas but these in its view, if anything does.
+    /// Describes a shard whose view is not exactly its replicas without `away`, if there is one.
     pub(crate) fn unjoined(&self, away: &[usize]) -> Option<String> {
-        self.shape.shards.iter().enumerate().find_map(|(shard, of)| {
+        self.shape.shards.iter().enumerate().filter(|(_, of)| of.is_open).find_map(|(shard, of)| {
             let Some(leader) = self.leader(shard) else {
                 return Some(format!("shard {shard} has no leader"));
             };
             let (status, view) = (leader.status(), leader.view());
-            let there = of.replicas.clone().filter(|at| !away.contains(at)).map(replica_id);
+            let there = of.replicas.iter().copied().filter(|at| !away.contains(at)).map(replica_id);
             let all = status.phase == LeaderPhase::Serving && there.eq(view.members.iter().copied());
             (!all).then(|| format!("shard {shard}: {status:?}, view {view:?}"))
         })
     }
 
-    /// The first of those that still wait, in words.
+    /// Describes the first client that still waits.
     fn unresolved(&self) -> Option<String> {
         if let Some(client) = self.clients.iter().find(|client| client.waits()) {
             let usage = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage());
@@ -291,14 +292,15 @@ impl World {
         (0..self.shape.shards.len()).for_each(|shard| self.ask_of_all(at, self.history.shards[shard].view[0], true));
     }
 
-    /// Reads everything at every member, and compares.
+    /// Reads everything at every member, and compares the answers.
     fn audit(&mut self) -> Checked {
         i10_recovery::committed_is_there(&self.history)?;
-        let auditors: Vec<usize> = (0..self.machines.len()).map(|_| self.auditor()).collect();
+        let members: Vec<usize> = self.shape.shards.iter().flat_map(|shard| shard.replicas.clone()).collect();
+        let auditors: Vec<usize> = members.iter().map(|_| self.auditor()).collect();
         auditors.iter().for_each(|at| self.readers[*at].strict = true);
-        // The tails come first: they tell a member in which epoch a color goes on.
+        // The tails come first, because they tell a member the current epoch of a color.
         for look in [false, true] {
-            for (member, at) in auditors.iter().enumerate() {
+            for (&member, at) in members.iter().zip(&auditors) {
                 if look {
                     self.reader(*at, |reader, outside| reader.audit(member, outside));
                 } else {
@@ -320,8 +322,9 @@ impl World {
             let stables: Vec<_> = all.iter().map(|at| self.stable(*at, color)).collect();
             i06::level("stable", color, &stables)?;
             for shard in shards {
-                let auditors = &auditors[self.shape.shards[shard].replicas.clone()];
-                self.compare(auditors, color, stables[0])?;
+                let of_shard = members.iter().zip(&auditors).filter(|(member, _)| self.history.home(**member) == shard);
+                let auditors: Vec<usize> = of_shard.map(|(_, auditor)| *auditor).collect();
+                self.compare(&auditors, color, stables[0])?;
             }
         }
         self.disconnect_all(|owner| matches!(owner, Owner::Reader(at) if auditors.contains(&at)));
@@ -329,7 +332,7 @@ impl World {
         self.check_bounds()
     }
 
-    /// What members of one shard say of a color is alike, and all of it is told.
+    /// Checks that the members of one shard give the same, complete answers for a color.
     fn compare(&mut self, auditors: &[usize], color: Color, stable: SeqNum) -> Checked {
         let mut heard = |by_tag: bool| {
             let take = |at: &usize| self.readers[*at].heard.remove(&(color, by_tag)).unwrap_or_default();

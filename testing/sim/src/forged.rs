@@ -1,5 +1,5 @@
-//! What planted faults make of a member's state on its way to a medium or to a learner. Its format is the member's own; all
-//! that is known of it here is that it is a protobuf message, and which of its fields has the last numbers of tags.
+//! What planted faults make of a member's state on its way to a medium or to a learner. Its format is the member's own;
+//! all that is known of it here is that it is a protobuf message, and which of its fields has the last numbers of tags.
 
 use bytes::Bytes;
 use flexlog_protocol::{Color, SeqNum, Tag};

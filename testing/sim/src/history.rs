@@ -1,8 +1,8 @@
 //! What happened in a run, as someone sees it who sees everything: what was sent, what is committed, what was shown.
 //!
-//! The truth of a shard log is what is durable on every member of the view that metadata has: an entry is committed from
-//! the moment on that this holds, whether or not anyone knows yet. The next leader begins with that view and takes the
-//! longest log in it. The invariants compare what the cores say with that.
+//! The truth of a shard log is what is durable on every member of the view that metadata has: an entry is committed
+//! from the moment on that this holds, whether or not anyone knows yet. The next leader begins with that view and takes
+//! the longest log in it. The invariants compare what the cores say with that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -188,6 +188,17 @@ impl History {
         }
     }
 
+    /// Adds the next replica, which belongs to `shard`.
+    pub(crate) fn add_replica(&mut self, shard: usize) {
+        self.ledgers.push(Ledger::default());
+        self.homes.push(shard);
+    }
+
+    /// The ledgers of all replicas that a shard ever had.
+    pub(crate) fn ledgers_of(&self, shard: usize) -> impl Iterator<Item = &Ledger> {
+        self.ledgers.iter().zip(&self.homes).filter(move |(_, home)| **home == shard).map(|(ledger, _)| ledger)
+    }
+
     /// The shard of a replica.
     pub(crate) fn home(&self, member: usize) -> usize {
         self.homes[member]
@@ -198,8 +209,8 @@ impl History {
         &self.shards[self.homes[member]]
     }
 
-    /// The ledgers of a view's members, but for those that lost the end of their log and have not got everything again: what
-    /// the others have stands.
+    /// The ledgers of a view's members, but for those that lost the end of their log and have not got everything again:
+    /// what the others have stands.
     pub(crate) fn members(&self, shard: usize) -> impl Iterator<Item = (usize, &Ledger)> {
         let members = self.shards[shard].view.iter().map(|member| (*member, &self.ledgers[*member]));
         members.filter(|(_, ledger)| ledger.short.is_none())

@@ -1,6 +1,6 @@
-//! Model clients that append to several colors at once, as the design says: the parts, each on condition of one decision;
-//! then the decision, once all of them are acknowledged; then every color notes it; then it is forgotten. Between any two
-//! steps one may stop for long, or for good, and leave the rest to the reader that meets it.
+//! Model clients that append to several colors at once, as the design says: the parts, each on condition of one
+//! decision; then the decision, once all of them are acknowledged; then every color notes it; then it is forgotten.
+//! Between any two steps one may stop for long, or for good, and leave the rest to the reader that meets it.
 
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::{Color, Condition, Note, Token};
@@ -156,7 +156,8 @@ impl Initiator {
 
     /// Begins an append to some colors that are on one shard each; two parts may be of one color.
     fn begin(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Option<usize>, Wish) {
-        let narrow = world.shape.colors.iter().filter(|(color, _)| !color.is_wide());
+        // It has no clients for shards that were added later.
+        let narrow = world.shape.colors.iter().filter(|(color, on)| !color.is_wide() && on[0] < self.hands.len());
         let narrow: Vec<(Color, usize)> = narrow.map(|(color, on)| (*color, on[0])).collect();
         if narrow.is_empty() {
             return (None, Wish::Nothing);

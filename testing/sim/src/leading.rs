@@ -1,4 +1,4 @@
-//! What leaders are told and what they say, with a look at everything on its way.
+//! Delivers and checks the inputs and outputs of shard leaders.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::invariants::{
 };
 use crate::ledger::{assigned, runs};
 use crate::machine::{member_of, replica_id};
-use crate::net::{Node, Packet, Stream};
+use crate::net::{Packet, Stream};
 use crate::shape::shard_id;
 use crate::world::World;
 
@@ -36,9 +36,9 @@ impl World {
             return Ok(());
         }
         self.unchain(shard, &mut of.message);
-        let replicas = self.shape.shards[shard].replicas.clone();
-        if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeader::Persisted(_)) {
-            self.at_position(sequencer, |engine| engine.remote(sent(replica_id(replicas.start + 2), of.clone())))?;
+        let is_second = self.shape.shards[shard].replicas.get(1) == Some(&at);
+        if is_second && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeader::Persisted(_)) {
+            self.at_position(sequencer, |engine| engine.remote(sent(replica_id(at + 1), of.clone())))?;
         }
         for from in self.forged(sequencer, shard, from, &of.message) {
             self.at_position(sequencer, |engine| engine.remote(sent(from, of.clone())))?;
@@ -58,16 +58,15 @@ impl World {
         self.at_position(sequencer, |engine| engine.remote(sent(from, of)))
     }
 
-    /// Planted faults: as whose messages a leader hears what a member says, besides.
+    /// For planted bugs: the other members in whose names a message is also delivered.
     fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeader) -> Vec<ReplicaId> {
-        let process = &self.sequencers[at];
-        let Some(status) = process.leader(shard).map(ShardLeader::status) else { return Vec::new() };
+        let Some(status) = self.leader_at(at, shard).map(ShardLeader::status) else { return Vec::new() };
         let members = match message {
-            ToLeader::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => process.in_force(shard),
-            ToLeader::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => process.in_force(shard),
-            ToLeader::Acked(_) if self.is_bug(Bug::CommittedByOne) => process.in_force(shard),
+            ToLeader::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => self.in_force(at, shard),
+            ToLeader::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => self.in_force(at, shard),
+            ToLeader::Acked(_) if self.is_bug(Bug::CommittedByOne) => self.in_force(at, shard),
             ToLeader::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == LeaderPhase::Recovering => {
-                process.in_force(shard)
+                self.in_force(at, shard)
             }
             ToLeader::Acked(_) if self.is_bug(Bug::JoinsEarly) => {
                 return status.learner.into_iter().filter(|learner| *learner != from).collect();
@@ -77,7 +76,7 @@ impl World {
         members.into_iter().map(replica_id).filter(|member| *member != from).collect()
     }
 
-    /// A leader says something to a member.
+    /// Checks a leader's message to a member, and sends it.
     pub(crate) fn leader_says(
         &mut self,
         at: usize,
@@ -86,26 +85,33 @@ impl World {
         mut message: LeaderEnvelope<ToMember>,
     ) -> Checked {
         self.close_at_once(&mut message.message);
-        let member = member_of(to);
-        match &message.message {
+        self.check_leader_message(at, shard, &message.message)?;
+        let is_for_last = member_of(to) + 1 == self.machines.len();
+        let has_entries = matches!(message.message, ToMember::Entries { .. });
+        if self.is_bug(Bug::LosesStream) && is_for_last && has_entries && self.chooser.one_in(20) {
+            return Ok(());
+        }
+        self.send(self.endpoint_of(at), NodeMessage::ToMember { shard: shard_id(shard), to, message })
+    }
+
+    /// Checks a leader's message to a member against the history.
+    pub(crate) fn check_leader_message(&mut self, at: usize, shard: usize, message: &ToMember) -> Checked {
+        match message {
             ToMember::Entries { entries, commit } => {
                 self.leader_writes(at, shard, entries)?;
                 i02::commits(&self.history, shard, *commit)?;
-                if self.is_bug(Bug::LosesStream) && member + 1 == self.machines.len() && self.chooser.one_in(20) {
-                    return Ok(());
-                }
             }
             ToMember::Stable { upto: colors, .. } => {
                 colors.iter().for_each(|(color, upto)| i06::told_stable(&mut self.history, *color, *upto));
             }
             _ => {}
         }
-        self.send(Node::Position(at), NodeMessage::ToMember { shard: shard_id(shard), to, message })
+        Ok(())
     }
 
-    /// A leader says something to its sequencer.
+    /// Checks a leader's message to its sequencer, and sends it.
     pub(crate) fn leader_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
-        let members = self.sequencers[at].in_force(shard);
+        let members = self.in_force(at, shard);
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)
             && let Some(led) = self.sequencers[at].led_mut(shard)
@@ -120,9 +126,9 @@ impl World {
         Ok(())
     }
 
-    /// A leader wants another view.
+    /// A leader requests a view change.
     pub(crate) fn wants_view(&mut self, at: usize, by: Incarnation, shard: usize, from: View, to: View) {
-        // Metadata is known to be away before it is asked. Scripts say themselves what it does.
+        // The server may already know that the metadata is unreachable. Scripts control that themselves.
         let only_adds = from.members.iter().all(|member| to.members.contains(member));
         if self.held.is_empty() && only_adds && self.chooser.one_in(16) {
             return self.push(Stream::FromMetadata { at, shard: Some(shard) }, Packet::View(by, ViewOutcome::Away));
@@ -133,7 +139,7 @@ impl World {
         self.push(Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from, to));
     }
 
-    /// Metadata is asked to change the view. The process that asks does so again until it has an answer.
+    /// Executes a view change in the metadata. The requesting process repeats it until it has an answer.
     pub(crate) fn change_view(&mut self, at: usize, shard: usize, by: Incarnation, from: View, to: View) -> Checked {
         let (stream, packet) =
             (Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from.clone(), to.clone()));
@@ -149,6 +155,9 @@ impl World {
             self.counts.views += 1;
             self.counts.added += u64::from(to.members.len() > from.members.len());
             self.history.set_view(shard, to.members.iter().map(|id| member_of(*id)).collect())?;
+            if self.config.nodes {
+                self.change_view_in_records(by, shard, &from, &to)?;
+            }
         }
         if asks && self.chooser.one_in(4) {
             self.push(stream, packet);
@@ -159,9 +168,9 @@ impl World {
     }
 
     pub(crate) fn view_decided(&mut self, at: usize, shard: usize, by: Incarnation, outcome: ViewOutcome) -> Checked {
-        let process = &mut self.sequencers[at];
-        let before = process.leader(shard).filter(|_| process.incarnation == by).map(|leader| leader.view().clone());
-        if let (Some(before), Some(led)) = (before, process.led_mut(shard))
+        let leader = self.leader_at(at, shard).filter(|_| self.sequencers[at].incarnation == by);
+        let before = leader.map(|leader| leader.view().clone());
+        if let (Some(before), Some(led)) = (before, self.sequencers[at].led_mut(shard))
             && let Some(to) = led.doubt.take()
             && outcome == ViewOutcome::Applied
         {
@@ -170,20 +179,19 @@ impl World {
         self.at_position(at, |engine| engine.view_decided(by, shard_id(shard), outcome))
     }
 
-    /// Whether some member refuses what this leader says: then it gets nothing committed, whatever it does.
+    /// Whether a replica has sealed to a newer leader, so that this one can commit nothing.
     fn is_deposed(&self, at: usize, shard: usize) -> bool {
         let epoch = self.sequencers[at].incarnation.epoch;
-        let ledgers = &self.history.ledgers[self.shape.shards[shard].replicas.clone()];
-        ledgers.iter().any(|ledger| ledger.fence.is_some_and(|fence| fence.epoch > epoch))
+        self.history.ledgers_of(shard).any(|ledger| ledger.fence.is_some_and(|fence| fence.epoch > epoch))
     }
 
-    /// A leader sends entries: looks at those that it wrote itself and sends for the first time.
+    /// Checks the entries that a leader has written itself and sends for the first time.
     fn leader_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Checked {
         let deposed = self.is_deposed(at, shard);
         let epoch = self.sequencers[at].incarnation.epoch;
-        let members = self.sequencers[at].in_force(shard);
+        let members = self.in_force(at, shard);
         let Some(led) = self.sequencers[at].led_mut(shard) else { return Ok(()) };
-        // Who came later gets the records of what was asked for before by itself.
+        // Members that joined later fetch the records of earlier requests themselves.
         let since = led.since(&members);
         for entry in entries {
             if entry.epoch != epoch || entry.lsn <= led.seen {

@@ -189,7 +189,8 @@ impl Ledger {
         self.staged.get(&token).or(self.over.get(&token))
     }
 
-    /// Whether a token was durable before it was dropped and staged anew. A deposed leader may go by what it heard then.
+    /// Whether a token was durable before it was dropped and staged anew. A deposed leader may go by what it heard
+    /// then.
     pub(crate) fn was_staged_durably(&self, token: Token) -> bool {
         self.replaced.get(&token).is_some_and(|before| before.durable)
     }
@@ -282,8 +283,8 @@ impl Ledger {
         self.rot.loses_trims(&self.trims);
     }
 
-    /// Whether a log that lost its end has all that is committed, and no leader counts it for more than it has, or has it copy what
-    /// it lacked: it has an entry of a leader that it has told since what it has, or had lost none.
+    /// Whether a log that lost its end has all that is committed, and no leader counts it for more than it has, or has
+    /// it copy what it lacked: it has an entry of a leader that it has told since what it has, or had lost none.
     pub(crate) fn is_whole_again(&self, committed: u64) -> bool {
         let (before, epoch) = self.had;
         let counts = before == 0 || self.epoch_at(self.durable) > epoch;

@@ -1,15 +1,15 @@
-//! The whole cluster under a seeded scheduler, on devices that lose what was not fenced.
+//! A deterministic simulation of the whole cluster, on devices that lose unfenced writes.
 //!
-//! [`run`] runs one seed: the engine, the cores and the links that production runs, over simulated media, with every message, fence, tick and crash
-//! an event of its own in an order drawn from the seed; then without faults, until everything is at rest. On the way and
-//! at the end the invariants are checked, each in a file of its own. The same seed is the same run, to the last event:
-//! [`Report::trace`] says so.
+//! [`run`] runs one seed with the production engine, cores and links over simulated media. Every message, fence, tick
+//! and crash is a separate event, in an order drawn from the seed. Then faults stop, and the cluster comes to rest. The
+//! invariants, one a file, are checked during the run and at its end. A seed always gives the same run, which
+//! [`Report::trace`] shows.
 //!
-//! It relies on the cores having no clock, chance, or threads of their own. Faults are only those that the cluster must
-//! survive, so every violation is a defect; [`Bug`] plants some on purpose, to see that they are found.
+//! It relies on the cores having no clock, randomness or threads. It injects only faults that the cluster must survive,
+//! so every violation is a defect. [`Bug`] plants defects to show that the invariants find them.
 //!
-//! Views change: members that are away or slow are dropped by their leader, replicas that are within reach are taken in.
-//! Standbys take over. Messages between processes are encoded, and go through the links of a node.
+//! Leaders drop unreachable or slow members and add reachable replicas, and standbys take over. With [`Config::nodes`]
+//! the cluster consists of `flexlog serve` nodes, and the planner shapes its tree.
 
 mod application;
 mod bug;
@@ -30,6 +30,7 @@ mod members;
 mod metadata;
 mod model;
 mod net;
+mod nodes;
 mod noting;
 mod planted;
 mod positions;
@@ -56,31 +57,32 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use world::World;
 
-/// What is the same for all runs of a series.
+/// The settings that all runs of a series share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// Members of the first view of a lone shard; in a tree that is drawn. Some runs have replicas besides, which are taken
-    /// in.
+    /// The size of the first view, if there is only one shard. Some runs have more replicas, which join later.
     pub members: usize,
     /// Events before the faults end; three times as many in a run with moves and cuts, or with small areas.
     pub events: u64,
     /// Whether there are faults.
     pub faults: bool,
-    /// Whether views change; else the shard keeps its first one, whatever happens.
+    /// Whether views change. Otherwise each shard keeps its first view.
     pub views: bool,
-    /// Whether the tree is drawn: several positions and shards, wide colors. Else one position leads one shard.
+    /// Whether to draw a tree with several positions, shards and wide colors. Otherwise one position leads one shard.
     pub tree: bool,
-    /// Whether colors are moved and cuts taken in every run; else in a share of them.
+    /// Whether every run moves colors and takes cuts. Otherwise only some do.
     pub transfers: bool,
-    /// Whether every run has the smallest areas and a bulk load; else a share of them.
+    /// Whether every run has the smallest areas and a bulk load. Otherwise only some do.
     pub small_areas: bool,
-    /// Keeps the last events in words, and hashes all of them: slower.
+    /// Whether the run is of `flexlog serve` nodes, whose tree the planner shapes. It has three times as many events.
+    pub nodes: bool,
+    /// Whether to keep the text of the last events, and to hash that of all. It is slower.
     pub record: bool,
-    /// A planted fault.
+    /// A planted bug.
     pub bug: Option<Bug>,
-    /// Faults that do not happen: the first that is drawn is bit 0.
+    /// The faults to skip. Bit 0 is the first that is drawn.
     pub left_out: u128,
-    /// Plays this script, on its own cluster, in the place of `events` events with drawn faults.
+    /// A script to play on its own cluster, instead of `events` events with random faults.
     pub scenario: Option<&'static Scenario>,
 }
 
@@ -94,6 +96,7 @@ impl Default for Config {
             tree: true,
             transfers: false,
             small_areas: false,
+            nodes: false,
             record: false,
             bug: None,
             left_out: 0,
@@ -102,37 +105,37 @@ impl Default for Config {
     }
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
-    /// A hash over everything that was drawn and done.
+    /// A hash of all random draws and outputs.
     pub trace: u64,
-    /// Events.
+    /// The number of events.
     pub events: u64,
     /// Appends that were acknowledged.
     pub acknowledged: u64,
-    /// What else happened.
+    /// Other statistics.
     pub counts: Counts,
     /// The faults that happened.
     pub faults: Vec<Happened>,
-    /// What was broken; the run ended there.
+    /// The violation that ended the run.
     pub violation: Option<Violation>,
-    /// The last events in words, where they are recorded.
+    /// The text of the last events, with [`Config::record`].
     pub last_events: Vec<String>,
 }
 
 /// A fault that happened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Happened {
-    /// Which of those that were drawn it was, from 0 on.
+    /// Its index among the drawn faults.
     pub number: u32,
-    /// At which event.
+    /// The event at which it happened.
     pub event: u64,
-    /// In words.
+    /// Its description.
     pub what: String,
 }
 
-/// What happened in a run, and how often.
+/// The statistics of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Counts {
     /// Faults of any kind.
@@ -141,35 +144,35 @@ pub struct Counts {
     pub crashes: u64,
     /// Partitions.
     pub partitions: u64,
-    /// Streams that were lost, with one end or by themselves, and whose sender was told so.
+    /// Link streams whose loss was reported to their sender.
     pub lost_streams: u64,
-    /// Older images that were put in the place of a store, and refused.
+    /// Outdated images of stores that were refused.
     pub refused_images: u64,
     /// How often records moved to an SSD file.
     pub moves: u64,
-    /// Views that came into force in metadata.
+    /// View changes in the metadata.
     pub views: u64,
-    /// Replicas that were taken into the view.
+    /// Replicas that joined a view.
     pub added: u64,
-    /// Shards that lost two replicas in turns after everything else, and went on.
+    /// Shards that lost two replicas in turn at the end of the run, and continued.
     pub lost_in_turns: u64,
-    /// How often a position was to be claimed again: its epoch was used up, or a leader could not do without a member.
+    /// Requests to claim a position again, because its epoch was used up or a leader could not drop a member.
     pub anew: u64,
     /// How often a position was led from its second address.
     pub takeovers: u64,
     /// Writes of copied records.
     pub copies: u64,
-    /// Logs that were cut back to what is the shard's.
+    /// Truncations of diverged logs.
     pub truncations: u64,
-    /// Records of which bits rotted on some medium.
+    /// Records that bit rot damaged on some medium.
     pub rotten: u64,
-    /// Records that were written again for that.
+    /// Records that were repaired.
     pub mended: u64,
-    /// Appends that members refused for a while.
+    /// Retryable refusals of appends.
     pub refusals: u64,
-    /// Appends of which the client's own core told the outcome.
+    /// Appends whose outcome the client's core reported.
     pub outcomes: u64,
-    /// Appends that it called durable before that.
+    /// Appends that it reported as durable before that.
     pub durable: u64,
     /// Colors that were moved.
     pub switched: u64,
@@ -179,6 +182,24 @@ pub struct Counts {
     pub cancelled: u64,
     /// Cuts that were taken.
     pub cuts: u64,
+    /// Planned actions that were carried out.
+    pub placement_actions: u64,
+    /// Those of them that came from a deposed or stale controller, or were repeated.
+    pub stale_actions: u64,
+    /// Replicas whose records placement deleted.
+    pub retired_replicas: u64,
+    /// Replicas whose folders were wiped, replaced by older copies, or lost with their nodes.
+    pub lost_folders: u64,
+    /// Nodes that were lost for good.
+    pub lost_nodes: u64,
+    /// Faults that struck all nodes of a zone.
+    pub zone_faults: u64,
+    /// Nodes that were added to a running cluster.
+    pub added_nodes: u64,
+    /// Nodes that left after `node remove`.
+    pub removed_nodes: u64,
+    /// Nodes that stopped after a complete drain.
+    pub drained_nodes: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -205,6 +226,15 @@ impl std::ops::AddAssign for Counts {
         self.switched_early += other.switched_early;
         self.cancelled += other.cancelled;
         self.cuts += other.cuts;
+        self.placement_actions += other.placement_actions;
+        self.stale_actions += other.stale_actions;
+        self.retired_replicas += other.retired_replicas;
+        self.lost_folders += other.lost_folders;
+        self.lost_nodes += other.lost_nodes;
+        self.zone_faults += other.zone_faults;
+        self.added_nodes += other.added_nodes;
+        self.removed_nodes += other.removed_nodes;
+        self.drained_nodes += other.drained_nodes;
     }
 }
 

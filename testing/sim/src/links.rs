@@ -1,8 +1,8 @@
-//! Links between processes: every message is encoded, and goes through the link machines that a node runs
-//! ([`flexlog_protocol::link`]). This file is their shell and their network: connections that are made, go silent and are
-//! made again, and partitions.
+//! Links between processes. Every message is encoded, and goes through the production link machines
+//! ([`flexlog_protocol::link`]). This file is their shell and their network: connections that open, go silent and
+//! reopen, and partitions.
 //!
-//! What a link has delivered waits in a [`Stream::Link`] until its receiver takes it.
+//! A delivered message waits in a [`Stream::Link`] until its receiver takes it.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,17 @@ use crate::bug::Bug;
 use crate::invariants::Violation;
 use crate::invariants::links::{Sent, broken};
 use crate::machine::member_of;
-use crate::net::{Cut, Node, Packet, Sites, Stream};
+use crate::net::{Cut, Endpoint, Packet, Sites, Stream};
 use crate::shape::{place_of, position_of};
 use crate::store::Engine;
 use crate::world::{Action, World};
 
-/// The links of a process that runs.
+/// The links of a running process.
 pub(crate) struct Links {
     pub(crate) process: Uuid,
     incoming: Incoming,
     outgoing: BTreeMap<Peer, Link>,
-    /// Where it takes the holders of the positions to be that it speaks to, by place.
+    /// The addresses that it knows for the holders of positions, by place.
     located: BTreeMap<usize, usize>,
 }
 
@@ -40,44 +40,56 @@ struct Link {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Connection {
     None,
-    Open(Node, Via),
-    /// What is written is lost, and the sender has not noticed.
+    Open(Endpoint, Via),
+    /// Writes are lost, and the sender has not noticed.
     Silent,
 }
 
 impl Links {
-    /// Has a connection to a peer made and kept.
-    pub(crate) fn reach(&mut self, peer: Peer, stream: Uuid) {
-        let link = || Link { outgoing: Outgoing::new(stream), connection: Connection::None, sent: Sent::default() };
-        self.outgoing.entry(peer).or_insert_with(link);
-    }
-
-    fn address_of(&self, peer: Peer) -> Node {
-        match peer {
-            Peer::Replica(replica) => Node::Replica(member_of(replica)),
-            Peer::Position(position) => Node::Position(self.located[&place_of(position)]),
-        }
+    /// Drops the links to the peers that `is_kept` rejects.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(Peer) -> bool) {
+        self.outgoing.retain(|peer, _| is_kept(*peer));
     }
 }
 
 impl World {
-    /// A process starts, with the addresses that the metadata has of these places.
-    pub(crate) fn start_links(&mut self, node: Node, places: impl IntoIterator<Item = usize>) -> Uuid {
+    /// Makes a process connect to a peer, and stay connected.
+    pub(crate) fn reach(&mut self, from: Endpoint, peer: Peer) {
+        let stream = self.chooser.uuid();
+        let Some(links) = self.links.get_mut(&from) else { return };
+        let link = || Link { outgoing: Outgoing::new(stream), connection: Connection::None, sent: Sent::default() };
+        links.outgoing.entry(peer).or_insert_with(link);
+        if let Peer::Position(position) = peer {
+            let place = place_of(position);
+            links.located.entry(place).or_insert(self.metadata.addresses[place]);
+        }
+    }
+
+    /// Where the process with these links believes a peer to be.
+    fn address_of(&self, links: &Links, peer: Peer) -> Endpoint {
+        match peer {
+            Peer::Replica(replica) => Endpoint::Replica(member_of(replica)),
+            Peer::Position(position) => self.endpoint_of(links.located[&place_of(position)]),
+        }
+    }
+
+    /// Starts a process's links, with the current addresses of the holders of these places.
+    pub(crate) fn start_links(&mut self, endpoint: Endpoint, places: impl IntoIterator<Item = usize>) -> Uuid {
         let process = self.chooser.uuid();
         let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
         let links = Links { process, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
-        self.links.insert(node, links);
+        self.links.insert(endpoint, links);
         process
     }
 
-    /// A process is gone: what was sent to it is lost, of what it sent some may still arrive.
-    pub(crate) fn end_links(&mut self, node: Node) {
-        self.links.remove(&node);
-        self.silence(|_, to| to == node);
-        self.net.drop_streams(|stream| stream.receiver() == Some(node));
+    /// Ends a process's links. Messages to it are lost, and a prefix of those from it may still arrive.
+    pub(crate) fn end_links(&mut self, endpoint: Endpoint) {
+        self.links.remove(&endpoint);
+        self.silence(|_, to| to == endpoint);
+        self.net.drop_streams(|stream| stream.receiver() == Some(endpoint));
         let is_its = |stream: &Stream| match *stream {
-            Stream::Link { from, .. } => from == node,
-            Stream::Answer { member, .. } => Node::Replica(member) == node,
+            Stream::Link { from, .. } => from == endpoint,
+            Stream::Answer { member, .. } => Endpoint::Replica(member) == endpoint,
             _ => false,
         };
         for stream in self.net.streams().filter(is_its).collect::<Vec<_>>() {
@@ -85,62 +97,64 @@ impl World {
         }
     }
 
-    /// Of what is in a stream only the first part arrives.
+    /// Drops a random suffix of a stream.
     pub(crate) fn cut_anywhere(&mut self, stream: Stream) {
         let keep = self.chooser.below(self.net.packets(stream).count() as u64 + 1);
         self.net.cut(stream, keep as usize);
     }
 
-    /// Whether a process runs, and does not stand still.
-    pub(crate) fn runs(&self, node: Node) -> bool {
-        let still_until = match node {
-            Node::Replica(at) => self.machines[at].still_until,
-            Node::Position(at) => self.sequencers[at].still_until,
+    /// Whether a process runs and is not paused.
+    pub(crate) fn runs(&self, endpoint: Endpoint) -> bool {
+        let endpoint = if let Endpoint::Position(at) = endpoint { self.endpoint_of(at) } else { endpoint };
+        let still_until = match endpoint {
+            Endpoint::Replica(at) => self.machines[at].still_until,
+            Endpoint::Position(at) => self.sequencers[at].still_until,
         };
-        still_until <= self.history.event && self.links.contains_key(&node)
+        still_until <= self.history.event && self.links.contains_key(&endpoint)
     }
 
-    /// Whether one process can ask another something and have its answer.
-    pub(crate) fn answers(&self, from: Node, to: Node) -> bool {
+    /// Whether a request from one process to another is answered.
+    pub(crate) fn answers(&self, from: Endpoint, to: Endpoint) -> bool {
         let event = self.history.event;
         self.runs(to) && !self.net.is_cut(from, to, event) && !self.net.is_cut(to, from, event)
     }
 
-    /// What the links have to do.
+    /// Adds the actions that links can take now.
     pub(crate) fn link_options(&self, options: &mut Vec<(Action, u64)>) {
-        for (node, links) in self.links.iter().filter(|(node, _)| self.runs(**node)) {
+        for (endpoint, links) in self.links.iter().filter(|(endpoint, _)| self.runs(**endpoint)) {
             for (peer, link) in &links.outgoing {
                 match link.connection {
-                    Connection::Silent => options.push((Action::HangUp(*node, *peer), 4)),
-                    Connection::None if self.answers(*node, links.address_of(*peer)) => {
-                        options.push((Action::Dial(*node, *peer), 8));
+                    Connection::Silent => options.push((Action::HangUp(*endpoint, *peer), 4)),
+                    Connection::None if self.answers(*endpoint, self.address_of(links, *peer)) => {
+                        options.push((Action::Dial(*endpoint, *peer), 8));
                     }
                     _ => {}
                 }
             }
             let has_moved = |(place, at): &(&usize, &usize)| self.metadata.addresses[**place] != **at;
-            if self.net.follows_metadata(*node, self.history.event) && !self.is_bug(Bug::HolderNotFollowed) {
-                options.extend(links.located.iter().filter(has_moved).map(|(at, _)| (Action::Locate(*node, *at), 4)));
+            if self.net.follows_metadata(*endpoint, self.history.event) && !self.is_bug(Bug::HolderNotFollowed) {
+                options
+                    .extend(links.located.iter().filter(has_moved).map(|(at, _)| (Action::Locate(*endpoint, *at), 4)));
             }
         }
     }
 
-    fn link(&mut self, from: Node, peer: Peer) -> Option<&mut Link> {
+    fn link(&mut self, from: Endpoint, peer: Peer) -> Option<&mut Link> {
         self.links.get_mut(&from)?.outgoing.get_mut(&peer)
     }
 
-    fn tell(&mut self, node: Node, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
-        match node {
-            Node::Replica(at) => self.at_member(at, tell),
-            Node::Position(at) => self.at_position(at, tell),
+    fn tell(&mut self, endpoint: Endpoint, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+        match endpoint {
+            Endpoint::Replica(at) => self.at_member(at, tell),
+            Endpoint::Position(at) => self.at_position(at, tell),
         }
     }
 
     /// An engine sends a message.
-    pub(crate) fn send(&mut self, from: Node, message: NodeMessage) -> Result<(), Violation> {
+    pub(crate) fn send(&mut self, from: Endpoint, message: NodeMessage) -> Result<(), Violation> {
         self.record(|| format!("         {from:?}: {message:?}"));
-        let (peer, stream) = (message.addressee(), self.chooser.uuid());
-        self.links.entry(from).and_modify(|links| links.reach(peer, stream));
+        let peer = message.addressee();
+        self.reach(from, peer);
         let Some(link) = self.link(from, peer) else { return Ok(()) };
         let write = |out: &mut BytesMut| _ = encode_node_messages(std::slice::from_ref(&message), out);
         link.outgoing.send(write).map_err(broken)?;
@@ -148,8 +162,8 @@ impl World {
         self.write(from, peer, false)
     }
 
-    /// Writes what a link has for its connection. `is_first`: on a new one.
-    fn write(&mut self, from: Node, peer: Peer, is_first: bool) -> Result<(), Violation> {
+    /// Writes a link's pending frames to its connection. `is_first`: the connection is new.
+    fn write(&mut self, from: Endpoint, peer: Peer, is_first: bool) -> Result<(), Violation> {
         let is_hasty = self.is_bug(Bug::AckedWhenWritten);
         let Some(link) = self.link(from, peer) else { return Ok(()) };
         let mut frames = Vec::new();
@@ -174,7 +188,13 @@ impl World {
         link.sent.all_arrived()
     }
 
-    fn receive(&mut self, to: Node, via: Via, parcel: Parcel, is_first: bool) -> Result<Vec<NodeMessage>, Violation> {
+    fn receive(
+        &mut self,
+        to: Endpoint,
+        via: Via,
+        parcel: Parcel,
+        is_first: bool,
+    ) -> Result<Vec<NodeMessage>, Violation> {
         let times = match self.config.bug {
             Some(Bug::ResentParcelPassedOver) if is_first && parcel.seq > 0 => 0,
             Some(Bug::ResentParcelTakenTwice) if is_first && parcel.seq > 0 => 2,
@@ -188,9 +208,9 @@ impl World {
         Ok(messages)
     }
 
-    /// A link makes a connection, and opens its stream there. The welcome may be lost.
-    pub(crate) fn dial(&mut self, from: Node, peer: Peer) -> Result<(), Violation> {
-        let (process, to) = (self.links[&from].process, self.links[&from].address_of(peer));
+    /// Connects a link, and opens its stream. The welcome may be lost.
+    pub(crate) fn dial(&mut self, from: Endpoint, peer: Peer) -> Result<(), Violation> {
+        let (process, to) = (self.links[&from].process, self.address_of(&self.links[&from], peer));
         let (fresh, is_heard) = (self.chooser.uuid(), !self.config.faults || !self.chooser.one_in(8));
         let open = self.link(from, peer).map(|link| link.outgoing.open(process, &peer.to_string()));
         let (Some(LinkFrame::Open { stream, to: name, first, .. }), Some(there)) = (open, self.links.get_mut(&to))
@@ -207,35 +227,36 @@ impl World {
         if welcomed == Welcomed::Resumed {
             link.connection = Connection::Open(to, via);
             self.write(from, peer, true)?;
+            self.replica_connected(from, peer)?;
             return self.tell(from, |engine| engine.reached(peer));
         }
         link.outgoing.restart(fresh);
         self.counts.lost_streams += 1;
         let is_told = match (from, peer) {
-            (Node::Position(_), Peer::Replica(_)) => !self.is_bug(Bug::LossNotTold),
-            (Node::Position(_), Peer::Position(_)) => !self.is_bug(Bug::PositionLossNotTold),
-            (Node::Replica(_), _) => true,
+            (Endpoint::Position(_), Peer::Replica(_)) => !self.is_bug(Bug::LossNotTold),
+            (Endpoint::Position(_), Peer::Position(_)) => !self.is_bug(Bug::PositionLossNotTold),
+            (Endpoint::Replica(_), _) => true,
         };
         if is_told { self.tell(from, |engine| engine.replaced(peer)) } else { Ok(()) }
     }
 
-    /// A link gives its connection up.
-    pub(crate) fn hang_up(&mut self, from: Node, peer: Peer) -> Result<(), Violation> {
+    /// Closes a link's connection.
+    pub(crate) fn hang_up(&mut self, from: Endpoint, peer: Peer) -> Result<(), Violation> {
         let Some(link) = self.link(from, peer) else { return Ok(()) };
         link.connection = Connection::None;
         link.outgoing.disconnected();
         self.tell(from, |engine| engine.unreached(peer))
     }
 
-    /// A process hears from the metadata that the holder of a position has another address.
-    pub(crate) fn locate(&mut self, node: Node, place: usize) -> Result<(), Violation> {
+    /// Reports the new address of a position's holder to a process.
+    pub(crate) fn locate(&mut self, endpoint: Endpoint, place: usize) -> Result<(), Violation> {
         let address = self.metadata.addresses[place];
-        self.links.entry(node).and_modify(|links| _ = links.located.insert(place, address));
-        self.hang_up(node, Peer::Position(position_of(place)))
+        self.links.entry(endpoint).and_modify(|links| _ = links.located.insert(place, address));
+        self.hang_up(endpoint, Peer::Position(position_of(place)))
     }
 
     /// The connections between these processes go silent.
-    pub(crate) fn silence(&mut self, mut between: impl FnMut(Node, Node) -> bool) {
+    pub(crate) fn silence(&mut self, mut between: impl FnMut(Endpoint, Endpoint) -> bool) {
         for (from, links) in &mut self.links {
             for link in links.outgoing.values_mut() {
                 if matches!(link.connection, Connection::Open(to, _) if between(*from, to)) {
@@ -245,7 +266,7 @@ impl World {
         }
     }
 
-    /// One connection goes silent; and its receiver may forget the stream, as it does one that it cannot read.
+    /// Silences one connection. Its receiver may also forget the stream, as it does after a decoding error.
     pub(crate) fn break_link(&mut self) {
         let all = self.links.iter().flat_map(|(from, links)| links.outgoing.keys().map(|peer| ((*from, *peer), 1)));
         let Some((from, peer)) = self.chooser.weighted(&all.collect::<Vec<_>>()) else { return };
@@ -261,23 +282,26 @@ impl World {
 
     /// The processes of a position and of all below it.
     pub(crate) fn sites_below(&self, place: usize) -> Sites {
-        let place_of = |node: Node| match node {
-            Node::Replica(at) => self.shape.shards[self.history.home(at)].place,
-            Node::Position(at) => self.sequencers[at].place,
+        let place_of = |endpoint: Endpoint| match endpoint {
+            Endpoint::Replica(at) => self.shape.shards[self.history.home(at)].place,
+            Endpoint::Position(at) => self.sequencers[at].place,
         };
-        self.nodes().filter(|node| self.shape.above(place_of(*node)).any(|at| at == place)).map(Node::site).sum()
+        self.endpoints()
+            .filter(|endpoint| self.shape.above(place_of(*endpoint)).any(|at| at == place))
+            .map(Endpoint::site)
+            .sum()
     }
 
-    fn nodes(&self) -> impl Iterator<Item = Node> + use<> {
-        (0..self.machines.len()).map(Node::Replica).chain((0..self.sequencers.len()).map(Node::Position))
+    fn endpoints(&self) -> impl Iterator<Item = Endpoint> + use<> {
+        (0..self.machines.len()).map(Endpoint::Replica).chain((0..self.sequencers.len()).map(Endpoint::Position))
     }
 
-    /// Some processes are cut off from the others, in one direction or both. Their connections may outlast that.
+    /// Cuts some processes off from the others, in one direction or both. Their connections may survive that.
     pub(crate) fn partition(&mut self) {
-        let replicas: Sites = (0..self.machines.len()).map(|at| Node::Replica(at).site()).sum();
-        let replica = Node::Replica(self.chooser.below(self.machines.len() as u64) as usize).site();
+        let replicas: Sites = (0..self.machines.len()).map(|at| Endpoint::Replica(at).site()).sum();
+        let replica = Endpoint::Replica(self.chooser.below(self.machines.len() as u64) as usize).site();
         let place = self.any_place();
-        let holder = Node::Position(self.metadata.addresses[place]).site();
+        let holder = Endpoint::Position(self.metadata.addresses[place]).site();
         let side = match self.chooser.below(if self.shape.is_tree() { 8 } else { 6 }) {
             0..=2 => replica,
             3 => holder,
@@ -292,6 +316,8 @@ impl World {
         self.net.cuts.extend(self.chooser.pick(&[&cuts[..1], &cuts[1..], &cuts, &cuts]));
         self.counts.partitions += 1;
         let is_broken: Sites = if self.chooser.one_in(2) { self.chooser.draw() } else { 0 };
-        self.silence(|from, to| cuts.iter().any(|cut| cut.separates(from, to)) && from.site() & is_broken != 0);
+        self.silence(|from, to| {
+            cuts.iter().any(|cut| cut.separates(from.site(), to.site())) && from.site() & is_broken != 0
+        });
     }
 }

@@ -1,14 +1,15 @@
-//! A machine with one replica's medium on it: opening its store step by step, and the member that runs over it.
+//! A machine with one replica's media: the steps of opening its store, and the member that runs on it.
 //!
-//! The order of the steps is that of the embedded cluster, with the metadata between them; a crash may come after each, and
-//! inside each where the medium is told to fail.
+//! The steps are those of a server, with the metadata operations between them. A crash may follow each step, or
+//! interrupt one if the medium has an injected fault.
 
 use std::sync::Arc;
 
-use flexlog_engine::{SlowRead, StoreAt};
+use flexlog_engine::{Message, PositionConfig, SlowRead, StoreAt};
 use flexlog_protocol::media::{Background, Recovered};
+use flexlog_protocol::peer::NodeMessage;
 use flexlog_protocol::{ClusterId, Incarnation, ReplicaId, ShardId, StoreId};
-use flexlog_replica::{Damage, Replica};
+use flexlog_replica::{Damage, Input, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner};
@@ -21,7 +22,7 @@ use crate::rot::Found;
 use crate::store::{Engine, Observed, Store};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
-/// Events of a medium after which nothing is broken any more.
+/// A count of medium operations that no run reaches.
 const NEVER: u64 = 1 << 60;
 /// Segments that a medium has beyond the limit of its area.
 const SPARE_SEGMENTS: u64 = 8;
@@ -30,23 +31,25 @@ pub(crate) fn replica_id(member: usize) -> ReplicaId {
     ReplicaId(member as u32 + 1)
 }
 
-/// Which replica this is.
+/// The index of a replica.
 pub(crate) fn member_of(id: ReplicaId) -> usize {
     id.0 as usize - 1
 }
 
-/// The process of a replica that runs.
+/// A running replica's process.
 pub(crate) struct Member {
     pub(crate) engine: Engine,
-    /// Something happened since the engine was idle last.
+    /// How many messages at the front of the engine's queue the invariants have seen, if it also has a position.
+    pub(crate) inspected: usize,
+    /// Whether anything happened since the engine was last idle.
     pub(crate) is_stirred: bool,
-    /// What other threads have not done yet.
+    /// Pending work for other threads.
     pub(crate) job: Option<(StoreAt, Background)>,
     pub(crate) reads: Vec<SlowRead>,
-    /// The newest incarnation that it was asked to seal to, and whether it has.
+    /// The newest incarnation that asked it to seal, and the one that it has sealed to.
     pub(crate) sealing: Option<Incarnation>,
     pub(crate) follows: Option<Incarnation>,
-    /// It was told to learn, and has a copy up to here: it serves nobody before a view that it is in has committed behind
+    /// The end of its copy, if it was told to learn. It serves nobody until a view that contains it has committed after
     /// that.
     pub(crate) outside: Option<u64>,
     pub(crate) damage: Found,
@@ -75,17 +78,35 @@ impl Member {
         self.engine.members()[0].failure().is_some()
     }
 
-    /// How many writes the fence covers that is under way.
+    /// Copies the messages between the member and the engine's own leader that were queued since the last call.
+    pub(crate) fn take_local_messages(&mut self) -> Vec<NodeMessage> {
+        let inspected = std::mem::replace(&mut self.inspected, self.engine.queued().len());
+        let Some((own_leader, _)) = self.engine.holding() else { return Vec::new() };
+        let id = self.engine.members()[0].id();
+        let shard = self.replica().shard();
+        let copy = |message: &Message| match message {
+            Message::Member(_, Input::Leader(message)) if message.leader == own_leader => {
+                Some(NodeMessage::ToMember { shard, to: id, message: message.clone() })
+            }
+            Message::Leader(_, flexlog_sequencer::Input::Member { from, message }) if *from == id => {
+                Some(NodeMessage::ToLeader { shard, from: id, message: message.clone() })
+            }
+            _ => None,
+        };
+        self.engine.queued().iter().skip(inspected).filter_map(copy).collect()
+    }
+
+    /// The number of writes that the fence in flight covers.
     pub(crate) fn fence(&self) -> Option<u64> {
         self.observed().fence.map(|_| self.observed().covered)
     }
 }
 
-/// A replica's process, by how far the opening of its store is.
+/// The stage that a replica's process has reached in opening its store.
 pub(crate) enum Process {
     Closed,
     Found(Closed<SimDevice>),
-    /// The metadata knows of the end of the last opening.
+    /// The metadata has recorded the completion of the previous opening.
     Told(Closed<SimDevice>),
     Intended(Intended<SimDevice>),
     Begun(Intended<SimDevice>),
@@ -105,27 +126,41 @@ pub(crate) enum OpenFailure {
 /// The area's medium and the folder of SSD files.
 pub(crate) type Media = (SimMedia, Option<SimFolder>);
 
-/// See the module.
+/// The storage settings that all machines of a run share.
+#[derive(Clone, Copy)]
+pub(crate) struct Storage {
+    pub(crate) fences: Fences,
+    pub(crate) options: Options,
+    pub(crate) has_ssd: bool,
+    /// The capacity of the SSD in bytes, if it is limited.
+    pub(crate) ssd_limit: Option<u64>,
+    /// The most bytes of appends that a member holds staged.
+    pub(crate) staged_limit: u64,
+}
+
+/// One replica's media, and the process that runs over them.
 pub(crate) struct Machine {
     pub(crate) member: usize,
+    /// The candidate for the shard's leaf that shares the replica's engine, in a run of nodes.
+    pub(crate) candidate: Option<usize>,
     shard: ShardId,
     pub(crate) media: SimMedia,
-    /// Where older records move to, if anywhere.
+    /// The SSD that older records move to, if there is one.
     pub(crate) ssd: Option<SimFolder>,
     pub(crate) process: Process,
-    /// The medium will fail, and the power with it.
+    /// Whether the medium has an injected fault pending, which usually also cuts the power.
     pub(crate) armed: bool,
     /// It is not started before this event.
     pub(crate) down_until: u64,
-    /// It stands still until this event.
+    /// It is paused until this event.
     pub(crate) still_until: u64,
     /// How often the store was opened.
     pub(crate) opened: u64,
-    /// A copy from an earlier opening: how often the store was opened then.
+    /// A copy of the media from an earlier opening, and the open count at that time.
     pub(crate) image: Option<(u64, Media)>,
-    /// The right media, while an older image is in their place.
+    /// The current media, while an older image replaces them.
     pub(crate) aside: Option<Media>,
-    /// What the log lost, by its bytes of the area, for a store that refuses what is left.
+    /// The bytes that the log lost, by offset. They are restored if the store refuses to open without them.
     pub(crate) lost: Vec<(u64, Vec<u8>)>,
     fences: Fences,
     pub(crate) options: Options,
@@ -134,11 +169,17 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(member: usize, shard: ShardId, fences: Fences, options: Options, ssd: Option<SimFolder>) -> Self {
+    pub(crate) fn new(member: usize, shard: ShardId, storage: Storage) -> Self {
+        let Storage { fences, options, has_ssd, ssd_limit, staged_limit } = storage;
+        let ssd = has_ssd.then(SimFolder::new);
+        if let (Some(ssd), Some(limit)) = (&ssd, ssd_limit) {
+            ssd.set_limit(limit);
+        }
         let media = SimMedia::new(options.limit_bytes + SPARE_SEGMENTS * options.segment_bytes);
         media.set_fences(fences);
         Self {
             member,
+            candidate: None,
             shard,
             media,
             ssd,
@@ -152,7 +193,7 @@ impl Machine {
             lost: Vec::new(),
             fences,
             options,
-            staged_limit: u64::MAX,
+            staged_limit,
         }
     }
 
@@ -164,26 +205,26 @@ impl Machine {
         if let Process::Up(member) = &mut self.process { Some(member) } else { None }
     }
 
-    /// The power is gone: any part of what was not fenced is lost.
+    /// Cuts the power. Any subset of the unfenced writes is lost.
     pub(crate) fn power_cut(&mut self, seed: u64) {
         self.process = Process::Closed;
         self.ssd = self.ssd.as_ref().map(|ssd| ssd.crash(seed));
         self.replace(self.media.crash(seed));
     }
 
-    /// The power is gone: of the lines that were not fenced those stay whose bit is set.
+    /// Cuts the power. The unfenced cache lines whose bits are set in `kept` survive.
     pub(crate) fn power_cut_but_for(&mut self, kept: u64) {
         self.process = Process::Closed;
         self.ssd = self.ssd.as_ref().map(SimFolder::copy);
         self.replace(self.media.crash_with(kept));
     }
 
-    /// The process is killed, the machine goes on: what the store gave to its medium is there. Returns how many writes a
-    /// fence covers that was under way.
+    /// Kills the process, so everything written to the medium survives. Returns the number of writes that a fence in
+    /// flight covers.
     pub(crate) fn kill(&mut self) -> Option<u64> {
         let covered = self.up().filter(|member| !member.has_failed()).and_then(Member::fence);
         self.process = Process::Closed;
-        // A fence that was under way goes on without the one who asked for it; what it does not cover is where it was.
+        // A fence in flight completes without its process. Later writes stay unfenced.
         self.media.finish_fence();
         if self.armed {
             self.ssd = self.ssd.as_ref().map(SimFolder::copy);
@@ -208,7 +249,7 @@ impl Machine {
         self.armed = false;
     }
 
-    /// Puts an image from an earlier opening in the place of the medium, if there is one. The process must not run.
+    /// Replaces the media with an image from an earlier opening, if there is one. The process must not run.
     pub(crate) fn swap_in_image(&mut self) {
         if let (Some((opened, image)), None) = (&self.image, &self.aside)
             && *opened < self.opened
@@ -220,7 +261,18 @@ impl Machine {
         }
     }
 
-    /// Puts the right medium back. Returns whether it was away.
+    /// Discards the media for good. An image from an earlier opening takes their place if `is_older` and there is one;
+    /// otherwise they are blank.
+    pub(crate) fn lose_media(&mut self, is_older: bool, storage: Storage) {
+        if is_older {
+            self.swap_in_image();
+        }
+        if self.aside.take().is_none() {
+            *self = Self { candidate: self.candidate, ..Self::new(self.member, self.shard, storage) };
+        }
+    }
+
+    /// Restores the current media. Returns whether an image had replaced them.
     pub(crate) fn swap_out_image(&mut self) -> bool {
         let Some((media, ssd)) = self.aside.take() else { return false };
         self.process = Process::Closed;
@@ -229,7 +281,7 @@ impl Machine {
         true
     }
 
-    /// Takes the next step of opening the store. `believing`: without a look at its identity. The last step returns it.
+    /// Takes the next step of opening the store; the last step returns it. `believing` skips the identity check.
     pub(crate) fn open_step(
         &mut self,
         metadata: &mut Metadata,
@@ -286,8 +338,14 @@ impl Machine {
         Ok(None)
     }
 
-    /// Starts the engine over the opened store.
-    pub(crate) fn start(&mut self, store: Store, recovered: Recovered, bug: Option<Bug>) -> Result<(), String> {
+    /// Starts the engine over the opened store, as a candidate for `position` if there is one.
+    pub(crate) fn start(
+        &mut self,
+        store: Store,
+        recovered: Recovered,
+        position: Option<PositionConfig>,
+        bug: Option<Bug>,
+    ) -> Result<(), String> {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
         let mut store = Observed::new(store, bug);
         let replica =
@@ -296,7 +354,8 @@ impl Machine {
         let damage = store.store.damaged().into_iter().map(Damage::from).collect();
         let member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
         self.process = Process::Up(Box::new(Member {
-            engine: Engine::new(vec![member.with_damage(damage)], None),
+            engine: Engine::new(vec![member.with_damage(damage)], position),
+            inspected: 0,
             is_stirred: true,
             job: None,
             reads: Vec::new(),

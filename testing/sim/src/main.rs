@@ -14,22 +14,22 @@ const SCENARIOS_EVERY: u64 = 1000;
 #[derive(Parser)]
 #[command(name = "flexlog-sim")]
 struct Arguments {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first.
+    /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Events of each run before the faults end.
+    /// The number of events in each run before the faults end.
     #[arg(long, default_value_t = Config::default().events)]
     events: u64,
-    /// Without faults.
+    /// Inject no faults.
     #[arg(long)]
     calm: bool,
-    /// Without views that change: no member is dropped or taken in, no process is cut off or stands still.
+    /// Keep the first views: no member is dropped or added, and no process is cut off or paused.
     #[arg(long)]
     fixed: bool,
-    /// Only one position, with one shard: no trees.
+    /// Run one position with one shard, instead of trees.
     #[arg(long)]
     one: bool,
     /// Move colors and take cuts in every run, not only in a share of them.
@@ -38,16 +38,19 @@ struct Arguments {
     /// Use the smallest areas and a bulk load in every run, not only in a share of them.
     #[arg(long, conflicts_with_all = ["scenario", "transfers"])]
     small_areas: bool,
-    /// Members of the shard.
+    /// Run clusters of `flexlog serve` nodes, with the planner and with faults of whole nodes and zones.
+    #[arg(long, conflicts_with_all = ["scenario", "fixed", "one", "transfers", "small_areas", "members"])]
+    nodes: bool,
+    /// The number of members, if there is only one shard.
     #[arg(long, default_value_t = Config::default().members)]
     members: usize,
-    /// Plant this fault, by its name as in `Bug`, to see what finds it.
+    /// Plant this bug, by its name in `Bug`, to see which invariant finds it.
     #[arg(long, hide_possible_values = true)]
     bug: Option<Bug>,
-    /// Leave these faults out: numbers as a shrunk run says them.
+    /// Skip these faults, by the numbers that a shrunk run prints.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(..128))]
     without: Vec<u32>,
-    /// Play this scenario, with everything that its script leaves open drawn from the seeds.
+    /// Play this scenario. The seeds decide everything that its script leaves open.
     #[arg(long, value_parser = scenario_named, conflicts_with_all = ["calm", "fixed", "one", "transfers", "members", "events", "without"])]
     scenario: Option<&'static Scenario>,
     /// List the scenarios.
@@ -56,7 +59,7 @@ struct Arguments {
     /// Do not look for a smaller run when one fails.
     #[arg(long)]
     as_it_is: bool,
-    /// Go on after a seed that fails.
+    /// Continue after a seed fails.
     #[arg(long)]
     keep_going: bool,
     /// Print the last events of a run that fails.
@@ -83,17 +86,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says the faults of a run, or the steps of its script, and how to have it again.
+/// Prints the faults of a run or the steps of its script, and the command that reproduces it.
 fn again(report: &Report, flags: &str, out: &mut impl Write) -> io::Result<()> {
     for fault in &report.faults {
         writeln!(out, "    event {:6} {}", fault.event, fault.what)?;
     }
-    // A failed assertion shows again only in a build that has assertions.
+    // A failed assertion is reproduced only by a build with assertions.
     let profile = if cfg!(debug_assertions) { "" } else { " --release" };
     writeln!(out, "  again: cargo run{profile} -p flexlog-sim -- {flags}")
 }
 
-/// Looks for a smaller run that fails in the same way, and says how to have it again.
+/// Shrinks a failing run, and prints the command that reproduces the result.
 fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Write) -> io::Result<Config> {
     let Some((small, report)) = shrink(seed, config) else { return Ok(config) };
     let violation = report.violation.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -104,6 +107,7 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
     }
     flags.push_str(if small.transfers { " --transfers" } else { "" });
     flags.push_str(if small.small_areas { " --small-areas" } else { "" });
+    flags.push_str(if small.nodes { " --nodes" } else { "" });
     if small.members != Config::default().members {
         flags.push_str(&format!(" --members {}", small.members));
     }
@@ -128,6 +132,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         tree: !arguments.one,
         transfers: arguments.transfers,
         small_areas: arguments.small_areas,
+        nodes: arguments.nodes,
         bug: arguments.bug,
         scenario: arguments.scenario,
         left_out: arguments.without.iter().fold(0, |left_out, number| left_out | 1 << number),
@@ -197,5 +202,19 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         f64::from(u32::try_from(done).unwrap_or(u32::MAX)) / seconds,
         events as f64 / seconds,
     )?;
+    if arguments.nodes {
+        summarize_nodes(&counts, out)?;
+    }
     Ok(failed)
+}
+
+fn summarize_nodes(counts: &Counts, out: &mut impl Write) -> io::Result<()> {
+    let Counts { placement_actions, stale_actions, retired_replicas, lost_folders, zone_faults, .. } = counts;
+    let Counts { added_nodes, removed_nodes, drained_nodes, lost_nodes, .. } = counts;
+    writeln!(
+        out,
+        "{placement_actions} placement actions ({stale_actions} stale), {retired_replicas} replicas retired, \
+         {lost_folders} folders lost, {zone_faults} faults of zones; nodes: {added_nodes} added, {removed_nodes} \
+         removed, {drained_nodes} drained, {lost_nodes} lost for good"
+    )
 }

@@ -1,4 +1,4 @@
-//! The process of a replica: its engine is run a message at a time, and all that goes in and comes out is looked at.
+//! A replica's process: runs its engine one message at a time, and checks all inputs and outputs.
 
 use std::mem;
 
@@ -17,20 +17,22 @@ use crate::invariants::{
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
-use crate::net::{Node, Packet, Stream};
+use crate::net::{Endpoint, Packet, Stream};
 use crate::shape::{shard_id, shard_of};
 use crate::store::{Call, Engine};
 use crate::world::{Action, Owner, World};
 
-/// What an engine has for others.
+/// The outputs of an engine.
 #[derive(Debug, Default, PartialEq)]
 struct Said {
     messages: Vec<NodeMessage>,
+    /// Copies of the messages between its member and its own leader, which stay in its queue.
+    local: Vec<NodeMessage>,
     answers: Vec<(ConnId, Answer)>,
 }
 
 impl World {
-    /// What a replica's process may do next.
+    /// Adds the actions that a replica's process can take now.
     pub(crate) fn member_options(&self, at: usize, options: &mut Vec<(Action, u64)>) {
         let Some(member) = self.member(at) else { return };
         let engine = &member.engine;
@@ -46,36 +48,54 @@ impl World {
         options.extend(may.into_iter().filter(|(.., may)| *may).map(|(action, weight, _)| (action, weight)));
     }
 
-    /// Tells a replica's engine something. As in a node, more may arrive before it runs.
+    /// Gives a replica's engine an input. As in a server, more may arrive before it runs.
     pub(crate) fn at_member(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         tell(&mut member.engine);
         member.is_stirred = true;
         let said = self.collect(at)?;
         self.pass_on(at, said)?;
-        if self.chooser.one_in(8) { Ok(()) } else { self.run_member(at) }
+        // The checks of a position's messages assume an empty queue.
+        if self.chooser.one_in(8) && self.machines[at].candidate.is_none() { Ok(()) } else { self.run_member(at) }
     }
 
-    /// The engine handles all messages that it has queued.
+    /// Handles all messages in the engine's queue.
     pub(crate) fn run_member(&mut self, at: usize) -> Checked {
+        let candidate = self.machines[at].candidate;
         while !self.power_fails
             && let Some(member) = self.machines[at].up_mut()
-            && let Some(Message::Member(_, input)) = member.engine.next_message()
         {
-            member.is_stirred = true;
-            if matches!(&input, Input::Damaged { damage, .. } if !self.is_news(at, damage)) {
-                continue;
+            let message = member.engine.next_message();
+            member.is_stirred |= message.is_some();
+            member.inspected = member.inspected.saturating_sub(1);
+            match (message, candidate) {
+                (Some(Message::Member(_, input)), _) => {
+                    self.handle_input(at, input)?;
+                    continue;
+                }
+                (_, None) => break,
+                (Some(message), Some(candidate)) => self.step_position(candidate, message)?,
+                (None, Some(candidate)) if self.answer_lookups(candidate) => {}
+                (None, Some(candidate)) => return self.handle_events(candidate),
             }
-            match self.told_wrongly(at, input) {
-                Some(Input::Leader(message)) => self.hears_leader(at, message)?,
-                Some(input) => self.hears(at, input)?,
-                None => {}
-            }
+            let said = self.collect(at)?;
+            self.pass_on(at, said)?;
         }
         Ok(())
     }
 
-    /// The engine has nothing queued: it starts a fence, and looks after its store.
+    fn handle_input(&mut self, at: usize, input: Input) -> Checked {
+        if matches!(&input, Input::Damaged { damage, .. } if !self.is_news(at, damage)) {
+            return Ok(());
+        }
+        match self.told_wrongly(at, input) {
+            Some(Input::Leader(message)) => self.hears_leader(at, message),
+            Some(input) => self.hears(at, input),
+            None => Ok(()),
+        }
+    }
+
+    /// With an empty queue, the engine starts a fence and maintains its store.
     pub(crate) fn idle(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         member.is_stirred = false;
@@ -93,14 +113,14 @@ impl World {
         self.at_member(at, Engine::fenced)
     }
 
-    /// A disk answers one of the reads that it was asked for.
+    /// Completes one of the pending reads of SSD files.
     pub(crate) fn read(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let done = member.reads.swap_remove(self.chooser.index(member.reads.len())).run();
         self.at_member(at, |engine| engine.read_done(done))
     }
 
-    /// Another thread does what it has for a store.
+    /// Runs a store's pending background work.
     pub(crate) fn work(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let Some((store, work)) = member.job.take() else { return Ok(()) };
@@ -124,7 +144,7 @@ impl World {
             if self.is_bug(Bug::SilentRefusal) {
                 said.answers.retain(|(_, answer)| !matches!(answer, Answer::AppendRefused { .. }));
             }
-            // One that is outside knows nothing of sessions.
+            // A replica outside the view does not know the sessions.
             if let Some(member) = self.member(at).filter(|member| !member.has_failed() && member.outside.is_none()) {
                 i12_bounds::told(&self.history, at, &request, &said.answers, &member.engine)?;
             }
@@ -142,7 +162,7 @@ impl World {
         let leader = of.leader;
         let heeded = if matches!(of.message, ToMember::Seal) {
             let news = member.sealing.is_none_or(|newest| newest.epoch < leader.epoch);
-            // One that has stopped promises nothing any more.
+            // A stopped replica seals to nobody.
             if news && member.replica().summary().stopped.is_none() {
                 member.sealing = Some(leader);
                 member.follows = None;
@@ -173,39 +193,50 @@ impl World {
         self.hears(at, Input::Leader(of))
     }
 
-    /// What a leader says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
+    /// A message from a leader that the member does not follow changes nothing (I9). The member may only reply that
+    /// there is a newer leader.
     fn passes_over(&mut self, at: usize, leader: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
-        let state = |world: &Self| {
+        let state = |world: &Self, notices: usize| {
             let member = world.member(at)?;
-            Some((member.replica().summary(), member.observed().written, member.engine.queued().len()))
+            Some((member.replica().summary(), member.observed().written, member.engine.queued().len() - notices))
         };
-        let before = state(self);
+        let is_notice = |message: &LeaderEnvelope<ToLeader>| {
+            message.leader == leader
+                && matches!(&message.message, ToLeader::Sealed(report) if report.last.0 >= leader.epoch)
+        };
+        let before = state(self, 0);
         let mut said = self.step_member(at, Input::Leader(of))?;
-        if let [NodeMessage::ToLeader { message, .. }] = said.messages.as_slice()
-            && message.leader == leader
-            && matches!(&message.message, ToLeader::Sealed(report) if report.last.0 >= leader.epoch)
-        {
-            self.send_to_leader(at, message.clone())?;
-            said.messages.clear();
+        let mut queued_notices = 0;
+        match (said.messages.as_slice(), said.local.as_slice()) {
+            ([NodeMessage::ToLeader { message, .. }], []) if is_notice(message) => {
+                self.send_to_leader(at, message.clone())?;
+                said.messages.clear();
+            }
+            ([], [NodeMessage::ToLeader { message, .. }]) if is_notice(message) => {
+                queued_notices = 1;
+                said.local.clear();
+            }
+            _ => {}
         }
-        i09::unchanged(&format!("member {at}"), &(before, Said::default()), &(state(self), said))
+        i09::unchanged(&format!("member {at}"), &(before, Said::default()), &(state(self, queued_notices), said))
     }
 
-    /// Takes all that the engine has for others, and tells the ledger what happened to the store.
+    /// Takes the engine's outputs, and records the store's calls in the ledger.
     fn collect(&mut self, at: usize) -> Checked<Said> {
         self.note_calls(at)?;
         let Some(member) = self.machines[at].up_mut() else { return Ok(Said::default()) };
+        let local = member.take_local_messages();
         let engine = &mut member.engine;
         let messages: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
         let answers = engine.take_answers().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
-        let said = Said { messages, answers: answers.collect() };
+        let said = Said { messages, local, answers: answers.collect() };
         member.reads.extend(engine.take_reads());
         if let Some(job) = engine.take_work().pop() {
             member.job = Some(job);
         }
         self.chooser.note((said.messages.len() + said.answers.len()) as u64);
         let inner = &engine.members()[0];
-        // Of each record a member of each view has one that is whole.
+        // Faults leave an intact copy of each record in every view.
         if inner.lost() > 0 {
             return Err(i05::unreadable(&format!("member {at} finds no replica that has a damaged record whole")));
         }
@@ -239,7 +270,7 @@ impl World {
                 Call::Durable(upto) => self.history.durable_upto(at, upto)?,
                 Call::RepairRefused => {
                     self.history.ledgers[at].rot.was_full = true;
-                    // It is told of everything again.
+                    // All damage is reported to it again.
                     self.machines[at].up_mut().into_iter().for_each(|member| member.damage.told.clear());
                 }
                 Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
@@ -263,17 +294,28 @@ impl World {
         if let Some(member) = self.machines[at].up_mut() {
             member.store_failure.get_or_insert_with(|| why.to_owned());
         }
-        // Sometimes only the medium is broken.
+        // Sometimes the medium fails without a power cut.
         self.power_fails |= !self.chooser.one_in(4);
         Ok(())
     }
 
-    /// Looks at what a member says, and puts it on its way.
+    /// Checks an engine's outputs, and sends them.
     fn pass_on(&mut self, at: usize, said: Said) -> Checked {
         for message in said.messages {
-            match message {
-                NodeMessage::ToLeader { message, .. } => self.member_says(at, message)?,
-                message => self.send(Node::Replica(at), message)?,
+            match (message, self.machines[at].candidate) {
+                (NodeMessage::ToLeader { message, .. }, _) => self.member_says(at, message)?,
+                (message, Some(candidate)) => self.position_says(candidate, message)?,
+                (message, None) => self.send(Endpoint::Replica(at), message)?,
+            }
+        }
+        for message in said.local {
+            self.record(|| format!("         within {:?}: {message:?}", Endpoint::Replica(at)));
+            match (message, self.machines[at].candidate) {
+                (NodeMessage::ToLeader { message, .. }, _) => self.check_member_message(at, &message)?,
+                (NodeMessage::ToMember { shard, message, .. }, Some(candidate)) => {
+                    self.check_leader_message(candidate, shard_of(shard), &message.message)?;
+                }
+                _ => {}
             }
         }
         for (conn, mut answer) in said.answers {
@@ -291,7 +333,7 @@ impl World {
         Ok(())
     }
 
-    /// One that is outside serves nobody, and no member denies a session that is open.
+    /// Checks that a replica outside the view serves nobody, and that no member denies an open session.
     fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
         let Some(member) = self.machines[at].up() else { return Ok(()) };
         if self.kind.small_areas {
@@ -332,8 +374,9 @@ impl World {
         Ok(())
     }
 
-    fn member_says(&mut self, at: usize, mut of: LeaderEnvelope<ToLeader>) -> Checked {
-        // It may say to a leader that it follows a newer one.
+    /// Checks a member's message to a leader against its medium.
+    fn check_member_message(&mut self, at: usize, of: &LeaderEnvelope<ToLeader>) -> Checked {
+        // It may tell a leader that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
             sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
@@ -343,7 +386,7 @@ impl World {
             ToLeader::Sealed(report) => {
                 i09::seals(&self.history, at, of.leader, report)?;
                 if let Some(member) = self.machines[at].up_mut() {
-                    // What was copied before another leader sealed it is its log now, if it copies no more.
+                    // If it has stopped learning, what it copied under the earlier leader is now its own log.
                     if !member.replica().is_learning() {
                         member.outside = member.outside.map(|copied| copied.min(report.last.1.0));
                     }
@@ -366,6 +409,11 @@ impl World {
             | ToLeader::Confirmed { .. }
             | ToLeader::Learning => {}
         }
+        Ok(())
+    }
+
+    fn member_says(&mut self, at: usize, mut of: LeaderEnvelope<ToLeader>) -> Checked {
+        self.check_member_message(at, &of)?;
         if let ToLeader::Sealed(report) = &mut of.message
             && self.is_bug(Bug::DurableDiesWithItsClient)
         {
@@ -376,13 +424,13 @@ impl World {
 
     pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeader>) -> Checked {
         let (shard, from) = (shard_id(self.history.home(at)), replica_id(at));
-        self.send(Node::Replica(at), NodeMessage::ToLeader { shard, from, message })
+        self.send(Endpoint::Replica(at), NodeMessage::ToLeader { shard, from, message })
     }
 
-    /// A replica's process has started. What clients sent to nobody is lost, and they know; so is what is left of
-    /// connections that are gone.
+    /// A replica's process has started. Requests that were sent while it was down are lost, and their clients know
+    /// that. So are the remaining requests of broken connections.
     pub(crate) fn comes_up(&mut self, member: usize) {
-        self.start_links(Node::Replica(member), [self.shape.shards[self.history.home(member)].place]);
+        self.start_links(Endpoint::Replica(member), [self.shape.shards[self.history.home(member)].place]);
         let conns = &self.conns;
         let is_client = |conn: &ConnId| matches!(conns.get(conn), Some(Owner::Client(_)) | None);
         self.net.drop_streams(
@@ -391,14 +439,17 @@ impl World {
         self.clients.iter_mut().for_each(|client| client.lost(member));
     }
 
-    /// A replica's process is gone.
+    /// A replica's process has ended.
     pub(crate) fn lose_process(&mut self, at: usize) {
-        // Else its machine is silent, until it is back.
+        // Otherwise its connections are silent until it returns.
         if self.chooser.one_in(2) {
             self.reset_connections(at);
         }
         self.clients.iter_mut().for_each(|client| client.lost(at));
-        self.end_links(Node::Replica(at));
+        self.end_links(Endpoint::Replica(at));
+        if let Some(candidate) = self.machines[at].candidate {
+            self.stop(candidate);
+        }
         self.disconnect_all(|owner| matches!(owner, Owner::Reader(_)));
     }
 }

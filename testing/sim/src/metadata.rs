@@ -1,7 +1,9 @@
-//! What the metadata store keeps: who holds each position, each shard's view, and how often each store was opened.
+//! A model of the metadata: the holder of each position, each shard's view, and the open count of each store.
 //!
-//! It survives everything. Each change is one step, as the transactions of `flexlog_tree_config::operations` are; what is
-//! asked of it and what it answers may be late, or be lost and asked again.
+//! In a run of [nodes](crate::nodes) the product's own records decide, and this is a copy of them.
+//!
+//! It survives every fault. Each change is atomic, like the transactions of `flexlog_tree_config::operations`. Requests
+//! and answers may be delayed, or lost and repeated.
 
 use flexlog_protocol::{Epoch, Incarnation, ReplicaId, View};
 use flexlog_sequencer::ViewOutcome;
@@ -12,14 +14,14 @@ use uuid::Uuid;
 use crate::machine::{OpenFailure, replica_id};
 use crate::shape::{place_of, position_of};
 
-/// What the metadata is to do about a step of an opening.
+/// Decides how the metadata records a step of an opening.
 pub(crate) type Judge = fn(ReplicaId, &StoreState, Opening) -> Result<Step, IdentityRefusal>;
 
-/// See the module.
+/// The state of the model.
 #[derive(Debug)]
 pub(crate) struct Metadata {
     pub(crate) epoch: u32,
-    /// By place: who claimed it last, and where that is or the first process is to be.
+    /// By place: the last claim, and the address of its process or else of the primary.
     pub(crate) holders: Vec<Option<Incarnation>>,
     pub(crate) addresses: Vec<usize>,
     /// By shard.
@@ -46,7 +48,7 @@ impl Metadata {
         Some(epoch)
     }
 
-    /// Changes the view of a shard if `by` holds its position and the view is `from`. `always`: whatever holds.
+    /// Changes the view of a shard if `by` holds its position and the view is `from`. `always` skips both conditions.
     pub(crate) fn change_view(
         &mut self,
         by: Incarnation,

@@ -1,6 +1,6 @@
-//! What conditions, decisions and trims of tags come to, by a model that is as plain as can be: it is told the committed
-//! entries in their order, looks at each condition when its append is numbered, and keeps everything in maps. What members
-//! say is compared with it (I7, I8).
+//! What conditions, decisions and trims of tags come to, by a model that is as plain as can be: it is told the
+//! committed entries in their order, looks at each condition when its append is numbered, and keeps everything in maps.
+//! What members say is compared with it (I7, I8).
 
 use std::collections::BTreeMap;
 
@@ -108,8 +108,8 @@ impl Model {
         self.outcomes.get(&token).copied().unwrap_or(Outcome::Counts)
     }
 
-    /// It is noted whether the records count that wait for a decision. `is_open`: the session that names it is. Returns what
-    /// stands.
+    /// It is noted whether the records count that wait for a decision. `is_open`: the session that names it is. Returns
+    /// what stands.
     pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
         if is_open {
             self.decisions.entry(decision).or_insert(commit);
@@ -138,8 +138,8 @@ impl Model {
         *point = upto.max(*point);
     }
 
-    /// Whether a record may be shown under a tag, or, without one, under any of its own: one that is gone under all of them
-    /// is gone.
+    /// Whether a record may be shown under a tag, or, without one, under any of its own: one that is gone under all of
+    /// them is gone.
     pub(crate) fn shows(&self, color: Color, number: SeqNum, record: &Record, tag: Option<&Tag>) -> bool {
         let is_there = |tag: &Tag| self.trims.get(&(color, tag.clone())).is_none_or(|upto| *upto < number);
         let somewhere = record.tags().is_empty() || record.tags().iter().any(is_there);

@@ -1,8 +1,7 @@
-//! The network, and the queues inside a process: streams that each keep their order, and no order between streams.
+//! The network, and the queues inside a process: ordered streams, with no order between them.
 //!
-//! A message is in the stream that it was put into until it is taken out; a stream can be stalled for a while, and all
-//! that goes to or from someone who is gone can be dropped. A partition delays every stream between two sets of
-//! processes, in one direction or both.
+//! A stream can be stalled for a while, and the streams of a process that has ended can be dropped. A partition delays
+//! every stream between two sets of processes, in one direction or both.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,15 +15,15 @@ use uuid::Uuid;
 
 /// The address of a process, by its index among the machines or the sequencers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Node {
+pub(crate) enum Endpoint {
     Replica(usize),
     Position(usize),
 }
 
-/// Some addresses, by their bits.
+/// A set of failure units, one bit each: endpoints, or in a run of nodes whole nodes.
 pub(crate) type Sites = u64;
 
-impl Node {
+impl Endpoint {
     pub(crate) fn site(self) -> Sites {
         match self {
             Self::Replica(at) => 1 << at,
@@ -33,10 +32,11 @@ impl Node {
     }
 }
 
-/// From whom to whom. `at` is the process of a position, and `shard` one of its leaders; without one, its standby machine.
+/// A sender and a receiver. `at` is the process of a position, and `shard` one of its leaders; `None` is its standby
+/// machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Stream {
-    Link { from: Node, to: Node },
+    Link { from: Endpoint, to: Endpoint },
     ToSequencer { at: usize, shard: usize },
     FromSequencer { at: usize, shard: usize },
     ToMetadata { at: usize, shard: Option<usize> },
@@ -46,14 +46,14 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// The process of the cluster that takes from it.
-    pub(crate) fn receiver(self) -> Option<Node> {
+    /// The receiving process, if it is one of the cluster.
+    pub(crate) fn receiver(self) -> Option<Endpoint> {
         match self {
             Self::Link { to, .. } => Some(to),
             Self::ToSequencer { at, .. } | Self::FromSequencer { at, .. } | Self::FromMetadata { at, .. } => {
-                Some(Node::Position(at))
+                Some(Endpoint::Position(at))
             }
-            Self::Request { member, .. } => Some(Node::Replica(member)),
+            Self::Request { member, .. } => Some(Endpoint::Replica(member)),
             Self::ToMetadata { .. } | Self::Answer { .. } => None,
         }
     }
@@ -67,13 +67,13 @@ pub(crate) enum Packet {
     FromSequencer(FromParent),
     Request(Request),
     Disconnected,
-    /// The client has taken what it was sent.
+    /// The client has consumed its answers.
     Taken,
     Answer(Answer),
-    /// A view is to be changed from the first to the second; and what became of that.
+    /// A request to change a view from the first to the second; the next variant is its outcome.
     ChangeView(Incarnation, View, View),
     View(Incarnation, ViewOutcome),
-    /// What the standby machine of a process wants of the metadata; and the answer.
+    /// A standby machine's request to the metadata; the next variant is its answer.
     FromStandby(Uuid, standby::Output),
     ToStandby(standby::Input),
 }
@@ -87,23 +87,27 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    pub(crate) fn separates(&self, from: Node, to: Node) -> bool {
-        self.from & from.site() != 0 && self.to & to.site() != 0
+    pub(crate) fn separates(&self, from: Sites, to: Sites) -> bool {
+        self.from & from != 0 && self.to & to != 0
     }
 }
 
 /// All streams.
 #[derive(Debug, Default)]
 pub(crate) struct Net {
-    /// None of them empty.
+    /// Only streams that have packets.
     streams: BTreeMap<Stream, VecDeque<Packet>>,
-    /// Until which event.
+    /// The event at which each stall ends.
     stalled: BTreeMap<Stream, u64>,
     pub(crate) cuts: Vec<Cut>,
-    /// Metadata takes nothing before this event.
+    /// The metadata is unreachable until this event.
     pub(crate) away_until: u64,
-    /// These processes hear of no change in the metadata before this event.
+    /// These processes learn of no change in the metadata until this event.
     pub(crate) lagging: (Sites, u64),
+    /// In a run of nodes, the site of the node that each endpoint is on.
+    pub(crate) sites: BTreeMap<Endpoint, Sites>,
+    /// These sites reach each other, but neither the other sites nor the metadata.
+    pub(crate) isolated: Sites,
     /// The most messages that any stream ever held.
     pub(crate) longest: usize,
 }
@@ -128,27 +132,46 @@ impl Net {
     pub(crate) fn ready(&self, event: u64) -> impl Iterator<Item = Stream> + use<'_> {
         let stalled = move |stream: &Stream| self.stalled.get(stream).is_some_and(|until| *until > event);
         let away = move |stream: &Stream| matches!(stream, Stream::ToMetadata { .. }) && self.away_until > event;
-        let cut = move |stream: &Stream| matches!(*stream, Stream::Link { from, to } if self.is_cut(from, to, event));
+        let cut = move |stream: &Stream| match *stream {
+            Stream::Link { from, to } => self.is_cut(from, to, event),
+            Stream::ToMetadata { at, .. } | Stream::FromMetadata { at, .. } => self.is_isolated(Endpoint::Position(at)),
+            _ => false,
+        };
         self.streams().filter(move |stream| !stalled(stream) && !away(stream) && !cut(stream))
     }
 
-    /// Whether nothing keeps processes from hearing each other.
+    /// Whether no stream is stalled, and there is no partition.
     pub(crate) fn is_calm(&self, event: u64) -> bool {
         self.stalled.values().all(|until| *until <= event) && self.cuts.iter().all(|cut| cut.until <= event)
     }
 
-    /// Whether a process hears what changes in the metadata.
-    pub(crate) fn follows_metadata(&self, node: Node, event: u64) -> bool {
+    /// Whether a process learns of changes in the metadata now.
+    pub(crate) fn follows_metadata(&self, endpoint: Endpoint, event: u64) -> bool {
         let (sites, until) = self.lagging;
-        self.away_until <= event && (sites & node.site() == 0 || until <= event)
+        self.away_until <= event && (until <= event || sites & self.site(endpoint) == 0) && !self.is_isolated(endpoint)
+    }
+
+    pub(crate) fn site(&self, endpoint: Endpoint) -> Sites {
+        self.sites.get(&endpoint).copied().unwrap_or_else(|| endpoint.site())
+    }
+
+    fn is_isolated(&self, endpoint: Endpoint) -> bool {
+        self.isolated != 0 && self.isolated & self.site(endpoint) != 0
     }
 
     /// Whether a partition is in the way from one process to another.
-    pub(crate) fn is_cut(&self, from: Node, to: Node, event: u64) -> bool {
-        self.cuts.iter().any(|cut| cut.until > event && cut.separates(from, to))
+    pub(crate) fn is_cut(&self, from: Endpoint, to: Endpoint, event: u64) -> bool {
+        let is_partitioned = self.isolated != 0 || self.cuts.iter().any(|cut| cut.until > event);
+        is_partitioned && self.separates(self.site(from), self.site(to), event)
     }
 
-    /// What is in a stream, the next to be delivered first.
+    /// Whether a partition is in the way from one site to another.
+    pub(crate) fn separates(&self, from: Sites, to: Sites, event: u64) -> bool {
+        (self.isolated & from == 0) != (self.isolated & to == 0)
+            || self.cuts.iter().any(|cut| cut.until > event && cut.separates(from, to))
+    }
+
+    /// The packets of a stream, oldest first.
     pub(crate) fn packets(&self, stream: Stream) -> impl Iterator<Item = &Packet> {
         self.streams.get(&stream).into_iter().flatten()
     }
@@ -158,12 +181,12 @@ impl Net {
         self.packets(stream).filter_map(|packet| if let Packet::Node(message) = packet { Some(message) } else { None })
     }
 
-    /// The streams that have something in them.
+    /// The streams that have packets.
     pub(crate) fn streams(&self) -> impl Iterator<Item = Stream> + use<'_> {
         self.streams.keys().copied()
     }
 
-    /// Nothing comes out of `stream` before the event `until`.
+    /// Stalls a stream until the event `until`.
     pub(crate) fn stall(&mut self, stream: Stream, until: u64) {
         self.stalled.insert(stream, until);
     }
@@ -184,7 +207,7 @@ impl Net {
         }
     }
 
-    /// Everything on the way is gone, of the streams that `gone` says.
+    /// Drops all packets of the matching streams.
     pub(crate) fn drop_streams(&mut self, gone: impl Fn(Stream) -> bool) {
         self.streams.retain(|stream, _| !gone(*stream));
         self.stalled.retain(|stream, _| !gone(*stream));

@@ -57,8 +57,8 @@ impl Notes {
         }
     }
 
-    /// Has it decided that the records do not count that wait in `color` of `shard`, unless it is decided that they do; then
-    /// has the color note that.
+    /// Has it decided that the records do not count that wait in `color` of `shard`, unless it is decided that they do;
+    /// then has the color note that.
     pub(crate) fn end(&mut self, decision: Token, color: Color, shard: usize) {
         self.colors.entry(decision).or_default().push((color, shard));
         self.want(Note::Decide { decision, commit: false }, shard_of(decision.shard));

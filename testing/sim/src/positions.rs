@@ -1,22 +1,23 @@
-//! The processes that may hold a position: each runs the engine and the standby machine of a node, which reads and claims in
-//! the metadata, and has the engine lead and stop leading.
+//! The candidates for positions. Each runs the production engine and standby machine, which reads and claims in the
+//! metadata, and starts and stops the engine's leadership.
 //!
-//! A position has two addresses. A process that was replaced goes on until it hears of that, and its neighbours send to it
-//! until they do.
+//! A position has two addresses; in a run of [nodes](crate::nodes) it has one for each server that was ever its
+//! candidate. A process that was replaced continues until it learns of that, and its neighbours send to it until they
+//! do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::peer::{FromParent, Peer};
-use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, SeqNum, Token, View};
+use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, Token, View};
 use flexlog_sequencer::{ShardLeader, Status};
 use uuid::Uuid;
 
 use crate::bug::Bug;
 use crate::invariants::Violation;
 use crate::machine::{member_of, replica_id};
-use crate::net::{Node, Packet, Stream};
+use crate::net::{Endpoint, Packet, Stream};
 use crate::shape::{position_of, shard_id};
 use crate::store::Engine;
 use crate::world::{Action, World};
@@ -24,52 +25,60 @@ use crate::world::{Action, World};
 /// How long a holder may be silent, in microseconds.
 const DETECT_MICROS: u64 = 30_000;
 
-/// What is noted about the leader of a shard.
+/// What the invariants track of a shard's leader.
 #[derive(Default)]
 pub(crate) struct Led {
     pub(crate) shard: usize,
-    /// Numbers asked for and not given out, by color.
+    /// Numbers that it has requested and not assigned, by color.
     pub(crate) outstanding: BTreeMap<Color, u64>,
-    /// The tokens that it gave numbers to, and how far its entries were looked at.
+    /// The tokens that it has numbered, and the last of its entries that was checked.
     pub(crate) numbered: BTreeSet<Token>,
     pub(crate) seen: Lsn,
-    /// The change of view that it asked for, until it knows what became of it.
+    /// The view that it has requested, until it learns the outcome.
     pub(crate) doubt: Option<View>,
-    /// The replicas that were taken in since it leads.
+    /// The replicas that joined under this leader.
     pub(crate) joined: BTreeSet<usize>,
 }
 
 impl Led {
-    /// Those of `members` that were there before it led.
+    /// Those of `members` that were in the view before this leader.
     pub(crate) fn since(&self, members: &[usize]) -> Vec<usize> {
         members.iter().copied().filter(|member| !self.joined.contains(member)).collect()
     }
 }
 
-/// An address of a position, and the process there. Those of a place are at twice its index, and one more.
+/// An address of a position, and the process there. Without nodes, those of a place have the indexes `2 * place` and
+/// `2 * place + 1`.
 pub(crate) struct Sequencer {
     pub(crate) place: usize,
-    /// As which it led last.
+    /// The replica whose engine and links it shares, in a run of nodes.
+    pub(crate) member: Option<usize>,
+    /// The incarnation in which it last led.
     pub(crate) incarnation: Incarnation,
-    pub(crate) engine: Engine,
+    /// Unused if it shares a replica's; see [`World::engine`].
+    engine: Engine,
+    /// The replicas that it keeps out of their view.
+    pub(crate) drained: BTreeSet<ReplicaId>,
     /// `None` while no process runs.
     standby: Option<Standby>,
-    /// The holder that the metadata told it of last.
+    /// The last holder that the metadata reported to it.
     told: Option<Incarnation>,
     numbers_per_epoch: u32,
     pub(crate) shards: Vec<Led>,
-    /// It is not started, or stands still, until this event.
+    /// It stays down, or paused, until these events.
     pub(crate) down_until: u64,
     pub(crate) still_until: u64,
-    /// A planted fault: what was granted by parents before.
+    /// For a planted bug: the grants of earlier parents.
     pub(crate) old_grants: Vec<FromParent>,
 }
 
 impl Sequencer {
     /// An address without a process.
-    pub(crate) fn new(place: usize) -> Self {
+    pub(crate) fn new(place: usize, member: Option<usize>) -> Self {
         Self {
             place,
+            member,
+            drained: BTreeSet::new(),
             incarnation: Incarnation { position: position_of(place), epoch: Epoch(0), uuid: Uuid::nil() },
             engine: Engine::new(Vec::new(), None),
             standby: None,
@@ -82,26 +91,13 @@ impl Sequencer {
         }
     }
 
-    /// Whether it holds the position, or believes so.
-    pub(crate) fn leads(&self) -> bool {
-        self.engine.sequencer().is_some()
+    pub(crate) fn is_running(&self) -> bool {
+        self.standby.is_some()
     }
 
-    pub(crate) fn leader(&self, shard: usize) -> Option<&ShardLeader> {
-        self.engine.leader(shard_id(shard))
-    }
-
-    /// How its leaders are.
-    pub(crate) fn statuses(&self) -> impl Iterator<Item = Status> {
-        self.shards.iter().filter_map(|led| self.leader(led.shard)).map(ShardLeader::status)
-    }
-
-    /// The replicas in the views in force of a shard.
-    pub(crate) fn in_force(&self, shard: usize) -> Vec<usize> {
-        let views = self.leader(shard).map(ShardLeader::view).into_iter();
-        let views = views.chain(self.led(shard).and_then(|led| led.doubt.as_ref()));
-        let members: BTreeSet<usize> = views.flat_map(|view| &view.members).map(|id| member_of(*id)).collect();
-        members.into_iter().collect()
+    /// Whether its last claim succeeded, and it knows of no later one.
+    pub(crate) fn holds(&self) -> bool {
+        self.standby.as_ref().and_then(Standby::holds).is_some()
     }
 
     pub(crate) fn led(&self, shard: usize) -> Option<&Led> {
@@ -114,35 +110,86 @@ impl Sequencer {
 }
 
 impl World {
+    /// The engine of a position's process, which may be that of a replica.
+    pub(crate) fn engine(&self, at: usize) -> &Engine {
+        let process = &self.sequencers[at];
+        process.member.and_then(|member| self.member(member)).map_or(&process.engine, |member| &member.engine)
+    }
+
+    pub(crate) fn engine_mut(&mut self, at: usize) -> &mut Engine {
+        let process = &mut self.sequencers[at];
+        match process.member.and_then(|member| self.machines[member].up_mut()) {
+            Some(member) => &mut member.engine,
+            None => &mut process.engine,
+        }
+    }
+
+    /// The endpoint whose links a position's process uses.
+    pub(crate) fn endpoint_of(&self, at: usize) -> Endpoint {
+        self.sequencers[at].member.map_or(Endpoint::Position(at), Endpoint::Replica)
+    }
+
+    /// Whether a process leads its position, or believes so.
+    pub(crate) fn leads(&self, at: usize) -> bool {
+        self.engine(at).sequencer().is_some()
+    }
+
+    pub(crate) fn leader_at(&self, at: usize, shard: usize) -> Option<&ShardLeader> {
+        self.engine(at).leader(shard_id(shard))
+    }
+
+    /// The statuses of a process's shard leaders.
+    pub(crate) fn statuses(&self, at: usize) -> impl Iterator<Item = Status> {
+        self.sequencers[at].shards.iter().filter_map(move |led| self.leader_at(at, led.shard)).map(ShardLeader::status)
+    }
+
+    /// The statuses of all shard leaders, deposed or not.
+    pub(crate) fn all_statuses(&self) -> impl Iterator<Item = Status> {
+        (0..self.sequencers.len()).flat_map(|at| self.statuses(at))
+    }
+
+    /// The members of a leader's view, and of the view that it has requested.
+    pub(crate) fn in_force(&self, at: usize, shard: usize) -> Vec<usize> {
+        let views = self.leader_at(at, shard).map(ShardLeader::view).into_iter();
+        let views = views.chain(self.sequencers[at].led(shard).and_then(|led| led.doubt.as_ref()));
+        let members: BTreeSet<usize> = views.flat_map(|view| &view.members).map(|id| member_of(*id)).collect();
+        members.into_iter().collect()
+    }
+
     /// The process that leads a position in the newest epoch.
     pub(crate) fn holder(&self, place: usize) -> Option<usize> {
-        let leading = (2 * place..2 * place + 2).filter(|at| self.sequencers[*at].leads());
+        let leading = (0..self.sequencers.len()).filter(|at| self.sequencers[*at].place == place && self.leads(*at));
         leading.max_by_key(|at| self.sequencers[*at].incarnation.epoch)
     }
 
     /// The processes that lead and run.
     pub(crate) fn leading(&self) -> impl Iterator<Item = usize> {
-        (0..self.sequencers.len()).filter(|at| self.sequencers[*at].leads() && self.runs(Node::Position(*at)))
+        (0..self.sequencers.len()).filter(|at| self.leads(*at) && self.runs(Endpoint::Position(*at)))
     }
 
-    /// Whether some leader of a process waits for the time that it is.
+    /// Whether the deadline of a process's engine has passed.
     pub(crate) fn is_due(&self, at: usize) -> bool {
-        self.sequencers[at].engine.next_deadline().is_some_and(|due| due <= self.now)
+        self.engine(at).next_deadline().is_some_and(|due| due <= self.now)
     }
 
     /// The leader of a shard at the holder of its position.
     pub(crate) fn leader(&self, shard: usize) -> Option<&ShardLeader> {
-        self.sequencers[self.holder(self.shape.shards[shard].place)?].leader(shard)
+        self.leader_at(self.holder(self.shape.shards[shard].place)?, shard)
     }
 
-    /// What the processes of positions have to do besides leading.
+    /// Adds the starts of candidates, and the inputs of their standby machines.
     pub(crate) fn standby_options(&self, options: &mut Vec<(Action, u64)>) {
         let has_metadata = self.net.away_until <= self.history.event;
         for (at, process) in self.sequencers.iter().enumerate() {
-            let is_wanted = (at % 2 == 0 || self.kind.standbys) && process.down_until <= self.history.event;
+            let is_wanted = if self.config.nodes {
+                // A replica's server starts when its store is open.
+                process.member.is_none() && self.may_start(at)
+            } else {
+                (at % 2 == 0 || self.kind.standbys) && process.down_until <= self.history.event
+            };
             let deadline = process.standby.as_ref().and_then(Standby::next_deadline);
-            let runs = self.runs(Node::Position(at));
-            let follows = runs && self.net.follows_metadata(Node::Position(at), self.history.event);
+            let runs = process.is_running() && self.runs(Endpoint::Position(at));
+            let follows = runs && self.net.follows_metadata(Endpoint::Position(at), self.history.event);
             let may = [
                 (Action::Start(at), 4, has_metadata && is_wanted && process.standby.is_none()),
                 (Action::Told(at), 1, follows && process.told != self.metadata.holders[process.place]),
@@ -152,52 +199,75 @@ impl World {
         }
     }
 
-    /// A process starts at an address, in place of the one there. `is_alone`: it claims the position from any holder.
+    /// Starts a process at an address, replacing any that runs there. `is_alone`: it claims the position from any
+    /// holder.
     pub(crate) fn start(&mut self, at: usize, is_alone: bool) -> Result<(), Violation> {
         self.stop(at);
         let place = self.sequencers[at].place;
-        let uuid = self.start_links(Node::Position(at), self.shape.next_to(place).collect::<Vec<_>>());
-        let of = &self.shape.places[place];
-        let numbers_per_epoch = self.kind.numbers_per_epoch.max(self.waiting_records() + 20);
-        let config = PositionConfig {
+        self.start_links(Endpoint::Position(at), self.shape.next_to(place).collect::<Vec<_>>());
+        self.sequencers[at].engine = Engine::new(Vec::new(), Some(self.position_config(place)));
+        self.start_standby(at, is_alone)
+    }
+
+    pub(crate) fn position_config(&self, place: usize) -> PositionConfig {
+        PositionConfig {
             position: position_of(place),
-            parent: of.parent.map(position_of),
-            children: of.children.iter().copied().map(position_of).collect(),
+            parent: self.shape.places[place].parent.map(position_of),
+            children: self.children(place),
             shards: self.claimed(place).shards,
             replica_timeout: self.kind.replica_timeout,
-            numbers_per_epoch,
-        };
-        let (address, is_first) = (at.to_string(), at.is_multiple_of(2));
+            numbers_per_epoch: self.numbers_per_epoch(),
+        }
+    }
+
+    fn numbers_per_epoch(&self) -> u32 {
+        self.kind.numbers_per_epoch.max(self.waiting_records() + 20)
+    }
+
+    /// The children that the metadata has for a position.
+    fn children(&self, place: usize) -> Vec<Position> {
+        if self.config.nodes {
+            return self.nodes.tree.children(position_of(place)).map(|child| child.position).collect();
+        }
+        self.shape.places[place].children.iter().copied().map(position_of).collect()
+    }
+
+    /// Starts the standby machine of a process whose engine and links run.
+    pub(crate) fn start_standby(&mut self, at: usize, is_alone: bool) -> Result<(), Violation> {
+        let uuid = self.links[&self.endpoint_of(at)].process;
+        let numbers_per_epoch = self.numbers_per_epoch();
+        let address = at.to_string();
+        let is_first = if self.config.nodes { self.is_first_candidate(at) } else { at.is_multiple_of(2) };
         let candidate = CandidateConfig { uuid, address, is_first, is_alone, detect_micros: DETECT_MICROS };
         let process = &mut self.sequencers[at];
-        (process.incarnation.uuid, process.numbers_per_epoch) = (uuid, numbers_per_epoch);
-        process.engine = Engine::new(Vec::new(), Some(config));
+        process.incarnation.uuid = uuid;
+        process.numbers_per_epoch = numbers_per_epoch;
         process.standby = Some(Standby::new(candidate, self.chooser.draw()));
         self.tell_holder(at)
     }
 
-    /// The process at an address is gone.
+    /// Ends the process at an address.
     pub(crate) fn stop(&mut self, at: usize) {
-        self.sequencers[at] = Sequencer::new(self.sequencers[at].place);
-        self.end_links(Node::Position(at));
+        self.sequencers[at] = Sequencer::new(self.sequencers[at].place, self.sequencers[at].member);
+        self.end_links(Endpoint::Position(at));
     }
 
-    /// The process that claimed a position last is gone.
+    /// Ends the process that last claimed a position.
     pub(crate) fn position_dies(&mut self, place: usize) {
         let at = self.metadata.addresses[place];
         self.stop(at);
-        // Long enough for a standby to take over, or not.
+        // This may or may not be long enough for a standby to take over.
         if self.kind.standbys && self.config.faults && self.chooser.one_in(2) {
             self.sequencers[at].down_until = self.history.event + self.chooser.below(800);
         }
     }
 
-    /// A process at the other address claims a position; the one that holds it lives on.
+    /// Makes a process at the other address claim a position, while its holder keeps running.
     pub(crate) fn supplant(&mut self, place: usize) -> Result<(), Violation> {
         self.start(self.metadata.addresses[place] ^ 1, true)
     }
 
-    /// A process hears from the metadata who holds its position.
+    /// Reports the current holder of its position to a process.
     pub(crate) fn tell_holder(&mut self, at: usize) -> Result<(), Violation> {
         let place = self.sequencers[at].place;
         self.sequencers[at].told = self.metadata.holders[place];
@@ -210,9 +280,8 @@ impl World {
         for output in standby.handle(self.now, input) {
             match output {
                 Output::Beat { epoch, address } => {
-                    let holds = |to: &usize| self.sequencers[*to].standby.as_ref().and_then(Standby::holds).is_some();
-                    let to = address.parse().ok().filter(holds);
-                    if to.is_some_and(|to| self.answers(Node::Position(at), Node::Position(to))) {
+                    let to = address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds());
+                    if to.is_some_and(|to| self.answers(Endpoint::Position(at), Endpoint::Position(to))) {
                         self.drive_standby(at, Input::Answered(epoch))?;
                     }
                 }
@@ -221,19 +290,25 @@ impl World {
                     let process = self.sequencers[at].incarnation.uuid;
                     self.push(Stream::ToMetadata { at, shard: None }, Packet::FromStandby(process, output));
                 }
-                Output::Depose => self.replace_cores(at, Engine::depose)?,
+                Output::Depose => {
+                    self.sequencers[at].drained.clear();
+                    self.replace_cores(at, Engine::depose)?;
+                }
                 Output::StandBy => {}
             }
         }
         Ok(())
     }
 
-    /// The metadata does what a standby machine wants, whose process may be gone. Its answer may be lost.
+    /// Executes a standby machine's request to the metadata, even if its process has ended. The answer may be lost.
     pub(crate) fn standby_asks(&mut self, at: usize, uuid: Uuid, asked: Output) -> Result<(), Violation> {
         let place = self.sequencers[at].place;
         let lives = self.sequencers[at].incarnation.uuid == uuid;
         let answer = match asked {
             Output::Lead(epoch) => return if lives { self.lead(at, epoch) } else { Ok(()) },
+            Output::Claim(from) if self.config.nodes => {
+                self.claim_in_records(at, from, uuid)?.map_or(Input::Lost, Input::Claimed)
+            }
             Output::Claim(from) => {
                 let epoch = self.metadata.claim(at, from, uuid);
                 if let Some(catalog) = self.catalog.as_ref().filter(|_| epoch.is_some()) {
@@ -254,13 +329,16 @@ impl World {
         Ok(())
     }
 
-    /// What the metadata has for the holder of a position.
+    /// The state that the holder of a position reads after its claim.
     fn claimed(&self, place: usize) -> Claimed {
+        if self.config.nodes {
+            return Claimed::by(&self.nodes.tree, position_of(place));
+        }
         let shard = |shard: &usize| ShardConfig {
             shard: shard_id(*shard),
             view: self.metadata.views[*shard].clone(),
             min_view: if self.is_bug(Bug::NeededLogsLeftOut) { 1 } else { self.shape.shards[*shard].min_view },
-            replicas: self.shape.shards[*shard].replicas.clone().map(replica_id).collect(),
+            replicas: self.shape.shards[*shard].replicas.iter().copied().map(replica_id).collect(),
         };
         let holders = self.shape.next_to(place).filter_map(|other| self.metadata.holders[other]);
         Claimed {
@@ -275,26 +353,37 @@ impl World {
         if process.standby.as_ref().and_then(Standby::holds) != Some(epoch) {
             return Ok(());
         }
-        // A limit this low must have room for all that is staged already, as the real one does: else no epoch is long enough.
+        // Like the real limit, a low one must cover everything that is already staged, or no epoch would be long
+        // enough.
         if process.numbers_per_epoch < self.waiting_records() + 10 {
             return self.start(at, true);
         }
         let (now, place, claimed) = (self.now, process.place, self.claimed(process.place));
-        let is_kept = process.leads() && self.is_bug(Bug::LeadsAgainInTheSameEpoch);
+        let is_kept = self.leads(at) && self.is_bug(Bug::LeadsAgainInTheSameEpoch);
         let incarnation = if is_kept { process.incarnation } else { Incarnation { epoch, ..process.incarnation } };
-        for replica in claimed.shards.iter().flat_map(|led| &led.replicas) {
-            let stream = self.chooser.uuid();
-            self.links.entry(Node::Position(at)).and_modify(|links| links.reach(Peer::Replica(*replica), stream));
-        }
-        self.counts.takeovers += u64::from(at % 2 == 1);
+        claimed.shards.iter().for_each(|led| self.reach_replicas(at, &led.replicas));
+        self.counts.takeovers += u64::from(at % 2 == 1 && !self.config.nodes);
         let process = &mut self.sequencers[at];
         process.incarnation = incarnation;
         process.shards =
             self.shape.places[place].shards.iter().map(|at| Led { shard: *at, ..Led::default() }).collect();
-        self.replace_cores(at, |engine| engine.lead(now, incarnation, claimed))
+        let children = self.children(place);
+        self.replace_cores(at, |engine| {
+            engine.set_children(children);
+            engine.lead(now, incarnation, claimed);
+        })?;
+        if self.config.nodes { self.server_leads(at) } else { Ok(()) }
     }
 
-    /// What the cores before were about to tell each other is not for the next ones.
+    /// Connects a position's process to these replicas, except to its own.
+    pub(crate) fn reach_replicas(&mut self, at: usize, replicas: &[ReplicaId]) {
+        let own = self.sequencers[at].member.map(replica_id);
+        for replica in replicas.iter().filter(|replica| Some(**replica) != own) {
+            self.reach(self.endpoint_of(at), Peer::Replica(*replica));
+        }
+    }
+
+    /// Replaces a position's cores, and drops the messages between the old ones.
     fn replace_cores(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
         self.net.drop_streams(
             |stream| matches!(stream, Stream::ToSequencer { at: of, .. } | Stream::FromSequencer { at: of, .. } if of == at),
@@ -302,7 +391,7 @@ impl World {
         self.at_position(at, tell)
     }
 
-    /// Records that are staged and have no number, where epochs are short.
+    /// The number of staged records without a number, in runs with short epochs.
     fn waiting_records(&self) -> u32 {
         if self.kind.numbers_per_epoch == SeqNum::MAX_COUNT {
             return 0;

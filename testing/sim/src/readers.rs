@@ -1,5 +1,5 @@
-//! Model readers: they ask about numbers, tails and neighbours, subscribe and trim, each time at a member of chance, and
-//! hold every answer against what was acknowledged, read and committed before.
+//! Model readers: they ask about numbers, tails and neighbours, subscribe and trim, each time at a member of chance,
+//! and hold every answer against what was acknowledged, read and committed before.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -2,9 +2,9 @@
 //! another member, when somebody reads them or when the scrub finds them.
 //!
 //! It promises that no more rots than the cluster must survive: of each record, however small a view may become, one of
-//! its members keeps a good copy. For that each replica's [`Rot`] says of which records it may have none, and forgets that
-//! only when a good one is known to be durable. Only tags and payload rot, and only of what has its number and is known, by
-//! a later entry on the same medium, to have been durable: damage to more than that a store may refuse.
+//! its members keeps a good copy. For that each replica's [`Rot`] says of which records it may have none, and forgets
+//! that only when a good one is known to be durable. Only tags and payload rot, and only of what has its number and is
+//! known, by a later entry on the same medium, to have been durable: damage to more than that a store may refuse.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -139,7 +139,8 @@ impl Rot {
     }
 }
 
-/// What a member was told to be damaged. It is told of a record once until it has written that again, so that it must not forget.
+/// What a member was told to be damaged. It is told of a record once until it has written that again, so that it must
+/// not forget.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// At which events it was told, and wrote a record again.
@@ -173,7 +174,7 @@ impl World {
         if !self.history.of(at).view.contains(&at) {
             return Vec::new();
         }
-        let replicas = self.shape.shards[shard].replicas.clone();
+        let replicas = self.shape.shards[shard].replicas.iter().copied();
         // Each view has at least so many members; and so each has one that has it whole.
         let most = self.shape.shards[shard].min_view.saturating_sub(1) as usize;
         let ledger = &self.history.ledgers[at];

@@ -1,5 +1,5 @@
-//! The process of a position: its engine is run a message at a time, and all that goes in and comes out is looked at. What
-//! its leaders and its sequencer say to each other takes its time here, in a stream each way.
+//! A position's process: runs its engine one message at a time, and checks all inputs and outputs. Messages between its
+//! shard leaders and its sequencer are delayed in a stream each way.
 
 use std::mem;
 
@@ -10,58 +10,73 @@ use flexlog_sequencer::{Input, Sequencer, ShardLeader, tree};
 
 use crate::bug::Bug;
 use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09, liveness};
-use crate::net::{Node, Packet, Stream};
+use crate::net::{Packet, Stream};
 use crate::shape::{place_of, shard_id, shard_of};
 use crate::store::Engine;
 use crate::world::World;
 
 impl World {
-    /// Tells a position's engine something, and has it handle what follows from that.
+    /// Gives a position's engine an input, and handles all resulting messages.
     pub(crate) fn at_position(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
-        tell(&mut self.sequencers[at].engine);
+        if let Some(member) = self.sequencers[at].member {
+            return self.at_member(member, tell);
+        }
+        tell(self.engine_mut(at));
         loop {
-            let engine = &mut self.sequencers[at].engine;
+            let engine = self.engine_mut(at);
             let said: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
             self.chooser.note(said.len() as u64);
             said.into_iter().try_for_each(|message| self.position_says(at, message))?;
-            match self.sequencers[at].engine.next_message() {
-                Some(Message::Sequencer(tree::Input::Shard { from, message })) => {
-                    self.leader_asks(at, shard_of(from), message)?;
-                }
-                Some(Message::Leader(shard, Input::Parent(message))) => {
-                    self.sequencer_answers(at, shard_of(shard), message)?;
-                }
-                Some(Message::Leader(_, Input::Present(_))) if self.is_bug(Bug::ReachNotTold) => {}
-                Some(Message::Leader(shard, Input::Present(_)))
-                    if self.is_bug(Bug::RecalledReplicaNotAnnounced)
-                        && self.sequencers[at].engine.leader(shard).is_some_and(ShardLeader::lacks_members) => {}
-                Some(message) => self.sequencers[at].engine.step(self.now, message),
+            match self.engine_mut(at).next_message() {
+                Some(message) => self.step_position(at, message)?,
                 None if self.answer_lookups(at) => {}
-                None => break,
+                None => return self.handle_events(at),
             }
         }
-        for event in self.sequencers[at].engine.take_events() {
+    }
+
+    /// Handles a queued message for a shard leader or the sequencer.
+    pub(crate) fn step_position(&mut self, at: usize, message: Message) -> Checked {
+        let now = self.now;
+        match message {
+            Message::Sequencer(tree::Input::Shard { from, message }) => {
+                self.leader_asks(at, shard_of(from), message)?
+            }
+            Message::Leader(shard, Input::Parent(message)) => self.sequencer_answers(at, shard_of(shard), message)?,
+            Message::Leader(_, Input::Present(_)) if self.is_bug(Bug::ReachNotTold) => {}
+            Message::Leader(shard, Input::Present(_))
+                if self.is_bug(Bug::RecalledReplicaNotAnnounced)
+                    && self.engine(at).leader(shard).is_some_and(ShardLeader::lacks_members) => {}
+            message => self.engine_mut(at).step(now, message),
+        }
+        Ok(())
+    }
+
+    /// Handles the events of a position's engine, once its queue is empty.
+    pub(crate) fn handle_events(&mut self, at: usize) -> Checked {
+        for event in self.engine_mut(at).take_events() {
             match event {
                 Event::ChangeView { by, shard, from, to } => self.wants_view(at, by, shard_of(shard), from, to),
                 Event::ClaimAgain if !self.is_bug(Bug::ClaimAgainDropped) => {
                     self.counts.anew += 1;
                     self.drive_standby(at, standby::Input::Again)?;
                 }
-                // The metadata names the new holder, and is followed.
+                Event::Serving if self.config.nodes => self.request_reconciliation(at),
+                // The metadata reports the new holder.
                 Event::Serving | Event::Deposed | Event::ClaimAgain => {}
             }
         }
-        let process = &self.sequencers[at];
-        // Also one that is replaced: a process that is still starting would end with it.
-        match process.engine.stopped() {
-            Some(why) => Err(liveness::stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why)),
-            None => Ok(()),
+        let epoch = self.sequencers[at].incarnation.epoch;
+        // This includes a replaced leader, because a server that is still starting would exit.
+        match self.engine(at).stopped() {
+            Some(why) => Err(liveness::stopped(&format!("a leader of epoch {epoch}"), why)),
+            None => self.recall_drained(at),
         }
     }
 
-    /// Tells a position the shards of the colors that it has asked for. Returns whether there were any.
-    fn answer_lookups(&mut self, at: usize) -> bool {
-        let colors = self.sequencers[at].engine.take_lookups();
+    /// Answers a position's lookups of colors. Returns whether there were any.
+    pub(crate) fn answer_lookups(&mut self, at: usize) -> bool {
+        let colors = self.engine_mut(at).take_lookups();
         if colors.is_empty() || self.is_bug(Bug::LookupsDropped) {
             return false;
         }
@@ -74,36 +89,40 @@ impl World {
             (color, known.flat_map(|(_, shards)| shards).copied().map(shard_id).take(most).collect())
         };
         let placements = colors.into_iter().map(place).collect();
-        self.sequencers[at].engine.place(placements);
+        self.engine_mut(at).place(placements);
         true
     }
 
-    /// Has leaders and sequencer send what has collected.
+    /// Makes the leaders and the sequencer send their batches.
     pub(crate) fn flush(&mut self, at: usize) -> Checked {
+        if let Some(member) = self.sequencers[at].member {
+            return self.idle(member);
+        }
         let now = self.now;
         self.at_position(at, |engine| engine.idle(now))
     }
 
-    /// What is for another incarnation changes nothing (I9).
+    /// Checks that a message for another incarnation changes nothing (I9).
     pub(crate) fn not_meant(&mut self, at: usize, message: NodeMessage) -> Checked {
-        let state = |process: &mut crate::positions::Sequencer| {
+        let state = |world: &mut Self| {
             let sequencer =
-                process.engine.sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
-            let leaders = process.statuses().map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
+                world.engine(at).sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
+            let leaders = world.statuses(at).map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
             let leaders: Vec<_> = leaders.collect();
-            let engine = &mut process.engine;
+            let engine = world.engine_mut(at);
             (sequencer, leaders, engine.queued().len(), engine.remote_messages().count(), engine.take_events())
         };
-        let process = &mut self.sequencers[at];
-        let before = state(process);
-        process.engine.remote(message);
-        process.engine.next_message().into_iter().for_each(|message| process.engine.step(self.now, message));
-        i09::unchanged("a position", &before, &state(process))
+        let before = state(self);
+        let now = self.now;
+        let engine = self.engine_mut(at);
+        engine.remote(message);
+        engine.next_message().into_iter().for_each(|message| engine.step(now, message));
+        i09::unchanged("a position", &before, &state(self))
     }
 
     pub(crate) fn deliver_up(&mut self, at: usize, mut message: PositionEnvelope<ToParent>) -> Checked {
         let me = self.sequencers[at].incarnation;
-        // A child that knows a newer one says so.
+        // A child reports that it knows a newer parent.
         let is_turned_away = message.message == ToParent::RequestSeal;
         if !is_turned_away && message.to.is_some_and(|meant| meant != me) {
             return self.not_meant(at, NodeMessage::Up { to: me.position, message });
@@ -118,10 +137,10 @@ impl World {
     }
 
     pub(crate) fn deliver_down(&mut self, at: usize, mut message: PositionEnvelope<FromParent>) -> Checked {
-        self.change_ends(at / 2, &mut message.message);
+        self.change_ends(self.sequencers[at].place, &mut message.message);
         let process = &self.sequencers[at];
-        let parent = process.engine.sequencer().map(Sequencer::status).and_then(|status| status.parent);
-        // A parent that knows a newer one says so.
+        let parent = self.engine(at).sequencer().map(Sequencer::status).and_then(|status| status.parent);
+        // A parent reports that it knows a newer child.
         let is_turned_away = message.message == FromParent::Stable(Vec::new());
         let is_seal = matches!(message.message, FromParent::Seal { .. }) || is_turned_away;
         let meant = message.to == Some(process.incarnation) && parent == Some(message.from.epoch);
@@ -155,13 +174,13 @@ impl World {
         self.at_position(at, |engine| engine.step(now, Message::Leader(shard_id(shard), Input::Parent(message))))
     }
 
-    /// What a sequencer is told may wait for more, or go on at once.
+    /// Gives a sequencer an input, and flushes it at once or later.
     fn at_sequencer(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
         self.at_position(at, tell)?;
         if self.chooser.one_in(2) { self.flush(at) } else { Ok(()) }
     }
 
-    /// A planted fault: a sequencer is not told of epochs that are later than its own.
+    /// A planted bug: hides epochs above its own from a sequencer.
     fn hide_later_epochs(&self, epoch: Epoch, message: &mut ToParent) {
         if let ToParent::Sealed { colors, .. } = message
             && self.is_bug(Bug::BelievesOlderMetadata)
@@ -170,7 +189,7 @@ impl World {
         }
     }
 
-    /// A planted fault: the end of a wide color's epoch differs from child to child.
+    /// A planted bug: gives children different ends of a wide color's epoch.
     fn change_ends(&self, at: usize, message: &mut FromParent) {
         if let FromParent::Grant { color, ends: Some(end), .. } = message
             && color.is_wide()
@@ -181,14 +200,14 @@ impl World {
         }
     }
 
-    /// Looks at what is for another process, and puts it on its way.
-    fn position_says(&mut self, at: usize, message: NodeMessage) -> Checked {
+    /// Checks a message for another process, and sends it.
+    pub(crate) fn position_says(&mut self, at: usize, message: NodeMessage) -> Checked {
         match message {
             NodeMessage::ToMember { shard, to, message } => return self.leader_says(at, shard_of(shard), to, message),
             NodeMessage::Down { ref message, .. } => self.owner_says(self.sequencers[at].place, &message.message)?,
             _ => {}
         }
-        self.send(Node::Position(at), message)
+        self.send(self.endpoint_of(at), message)
     }
 
     fn sequencer_answers(&mut self, at: usize, shard: usize, mut message: FromParent) -> Checked {

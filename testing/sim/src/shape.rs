@@ -1,7 +1,9 @@
-//! The tree of a run: which positions there are, which shards each leads with which replicas, and which colors are where.
+//! The tree of a run: which positions there are, which shards each leads with which replicas, and which colors are
+//! where.
 //!
-//! It is drawn once and stays, but for colors that move. The root is place 0; a place's position, and a shard, are named by their index. Trees are
-//! small on purpose: what goes wrong between three levels goes wrong between more, and a small tree gets around more often.
+//! It is drawn once, and only its colors change; in a run of [nodes](crate::nodes) it mirrors the metadata instead. A
+//! *place* is the index of a position, and the root is place 0. Trees are small on purpose: three levels show the same
+//! faults as more, and cover more states in a run.
 
 use std::ops::Range;
 
@@ -26,12 +28,14 @@ pub(crate) struct Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     pub(crate) place: usize,
-    /// Its replicas, members and others.
-    pub(crate) replicas: Range<usize>,
+    /// Its registered replicas, members or not, in ascending order.
+    pub(crate) replicas: Vec<usize>,
     /// Those in the first view.
     pub(crate) members: Range<usize>,
     pub(crate) min_view: u32,
     pub(crate) colors: Vec<Color>,
+    /// Whether clients may use it. A shard that placement adds is closed until its leaf is active.
+    pub(crate) is_open: bool,
 }
 
 /// See the module.
@@ -127,8 +131,9 @@ impl Shape {
         let first = self.replicas();
         let min_view = if kind.fixed { members as u32 } else { kind.min_view.min(members as u32) };
         self.places[place].shards.push(self.shards.len());
-        let replicas = first..first + members + outside;
-        self.shards.push(Shard { place, replicas, members: first..first + members, min_view, colors: Vec::new() });
+        let replicas = (first..first + members + outside).collect();
+        let members = first..first + members;
+        self.shards.push(Shard { place, replicas, members, min_view, colors: Vec::new(), is_open: true });
     }
 
     pub(crate) fn add_color(&mut self, owner: usize, wide: bool, serial: u64, shards: Vec<usize>) {
@@ -204,9 +209,9 @@ impl Shape {
         shards.first().copied()
     }
 
-    /// How many replicas there are.
+    /// The number of registered replicas.
     pub(crate) fn replicas(&self) -> usize {
-        self.shards.last().map_or(0, |shard| shard.replicas.end)
+        self.shards.iter().map(|shard| shard.replicas.len()).sum()
     }
 
     /// The shard of a replica.

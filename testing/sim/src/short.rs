@@ -1,16 +1,17 @@
-//! Logs that come back without their end: a replica's process ends, and before it is started again the last entry, some, or
-//! whole segments are gone from its area, though they were durable.
+//! Logs that come back without their end: a replica's process ends, and before it is started again the last entry,
+//! some, or whole segments are gone from its area, though they were durable.
 //!
-//! It promises that the cluster must survive it: of each shard fewer replicas are short at a time than a view has members at
-//! least, nothing else that is damaged has its only good copy there, and until a short one has everything again nothing takes
-//! the others away. A store may refuse what is left, and then the right area is put back: somebody had a copy.
+//! It promises that the cluster must survive it: of each shard fewer replicas are short at a time than a view has
+//! members at least, nothing else that is damaged has its only good copy there, and until a short one has everything
+//! again nothing takes the others away. A store may refuse what is left, and then the right area is put back: somebody
+//! had a copy.
 
 use flexlog_storage_pm::inspect::{Depth, examine, list_entries};
 use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
 use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
-use crate::net::Node;
+use crate::net::Endpoint;
 use crate::world::{Action, World};
 
 impl World {
@@ -25,11 +26,11 @@ impl World {
         matches!(fault, ClaimAgain | LeaderDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
     }
 
-    /// While some replica lacks what it had, the others learn where their leader is before time passes. One that does not would
-    /// report to nobody, and be exchanged as lost.
+    /// While some replica lacks what it had, the others learn where their leader is before time passes. One that does
+    /// not would report to nobody, and be exchanged as lost.
     pub(crate) fn due_before_time_passes(&self, options: &[(Action, u64)]) -> Option<Action> {
         let mut actions = options.iter().map(|(action, _)| *action);
-        actions.find(|action| matches!(action, Action::Locate(Node::Replica(_), _))).filter(|_| self.is_short())
+        actions.find(|action| matches!(action, Action::Locate(Endpoint::Replica(_), _))).filter(|_| self.is_short())
     }
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.
@@ -37,7 +38,7 @@ impl World {
         let at = self.chooser.index(self.machines.len());
         let shard = self.history.home(at);
         let of = &self.shape.shards[shard];
-        let others = of.replicas.clone().filter(|other| *other != at);
+        let others = of.replicas.iter().copied().filter(|other| *other != at);
         let short = others.clone().filter(|other| self.history.ledgers[*other].short.is_some()).count();
         let machine = &self.machines[at];
         let may = (short as u32) + 1 < of.min_view

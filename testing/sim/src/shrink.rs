@@ -1,7 +1,7 @@
 //! A run that breaks an invariant, made smaller: fewer events before the faults end, and only the faults that matter.
 //!
-//! What is left out changes what is drawn behind it, so that each attempt is another run; it counts if it breaks the same
-//! invariant. So nothing is promised but that: what is left is a run that fails, with no more in it than before.
+//! What is left out changes what is drawn behind it, so that each attempt is another run; it counts if it breaks the
+//! same invariant. So nothing is promised but that: what is left is a run that fails, with no more in it than before.
 
 use crate::{Config, Report, run};
 

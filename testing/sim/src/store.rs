@@ -1,5 +1,5 @@
-//! A replica's store as its engine has it here: the real one over simulated media, with a note of every write and fence for
-//! the ledger, and with the mistakes that are planted between engine and store.
+//! A replica's store as its engine has it here: the real one over simulated media, with a note of every write and fence
+//! for the ledger, and with the mistakes that are planted between engine and store.
 
 use std::cell::Cell;
 use std::ops::Range;

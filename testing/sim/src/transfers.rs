@@ -1,4 +1,5 @@
-//! Moves and cuts, in a share of the runs: when a [`mover`] or a [`cutter`] starts and dies, and what the metadata keeps of moves.
+//! Moves and cuts, in a share of the runs: when a [`mover`] or a [`cutter`] starts and dies, and what the metadata
+//! keeps of moves.
 
 mod cutter;
 pub(crate) mod mover;
@@ -22,7 +23,8 @@ const FIRST_SERIAL: u64 = 1000;
 const MAX_RECREATED: usize = 3;
 /// Clients have the first events of a run for themselves.
 const WARM_EVENTS: u64 = 700;
-/// After so many refusals for want of room a move is cancelled: each try writes entries, and a full store has room for few.
+/// After so many refusals for want of room a move is cancelled: each try writes entries, and a full store has room for
+/// few.
 const MAX_REFUSALS: u32 = 8;
 /// Turns in which a move ends once the faults are over, and after how many of them room is made.
 const ROUNDS: usize = 1500;
@@ -85,8 +87,8 @@ impl Transfers {
 }
 
 impl World {
-    /// Adds the tools' turns. While one is at work the other users mostly stand back: amid all their requests a round trip takes
-    /// so many events that no move would get far before the faults end.
+    /// Adds the tools' turns. While one is at work the other users mostly stand back: amid all their requests a round
+    /// trip takes so many events that no move would get far before the faults end.
     pub(crate) fn tool_options(&mut self, options: &mut Vec<(Action, u64)>) {
         use Action::{Application, Client, Initiator, PassTime, Reader};
         if self.transfers.tools.iter().any(Option::is_some) && !self.chooser.one_in(6) {
@@ -182,7 +184,8 @@ impl World {
         }
     }
 
-    /// With the faults over, a mover brings the move that is under way to its end. Only want of room is a reason to cancel it.
+    /// With the faults over, a mover brings the move that is under way to its end. Only want of room is a reason to
+    /// cancel it.
     pub(crate) fn finish_transfers(&mut self) -> Checked {
         (0..=CUTTER).for_each(|at| self.end_tool(at));
         if self.transfers.running().is_some() {

@@ -1,6 +1,6 @@
-//! Replicas that are lost one after another, for good as far as the others know: the view without the first, then a new leader
-//! without one of those that are left. Where the view may not be smaller, the leader has the first take the second's place before
-//! it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
+//! Replicas that are lost one after another, for good as far as the others know: the view without the first, then a new
+//! leader without one of those that are left. Where the view may not be smaller, the leader has the first take the
+//! second's place before it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};
@@ -16,11 +16,11 @@ impl World {
         for shard in self.shape.shards.clone() {
             let count = shard.replicas.len();
             // What was trimmed is not mended, but a learner asks for it: with the others lost nobody has it whole.
-            let whole = shard.replicas.clone().all(|at| self.history.ledgers[at].rot.is_none());
+            let whole = shard.replicas.iter().copied().all(|at| self.history.ledgers[at].rot.is_none());
             if whole && count >= 3 && count > shard.min_view as usize {
                 let first = self.chooser.index(count);
                 let second = (first + 1 + self.chooser.index(count - 1)) % count;
-                turns.push((shard.place, shard.replicas.start + first, shard.replicas.start + second));
+                turns.push((shard.place, shard.replicas[first], shard.replicas[second]));
             }
         }
         if turns.is_empty() || self.kind.fixed {
@@ -52,7 +52,8 @@ impl World {
         self.loses(at)
     }
 
-    /// Lets so much time pass that leaders find out who is gone. One that has not looked for long takes nobody for dead.
+    /// Lets so much time pass that leaders find out who is gone. One that has not looked for long takes nobody for
+    /// dead.
     pub(crate) fn leaders_look(&mut self) -> Checked {
         (0..LOOKS).try_for_each(|_| self.wait(self.kind.replica_timeout / 4))
     }
@@ -68,7 +69,7 @@ impl World {
             }
             // A member that owes nothing is not missed: a tail needs a word of every member.
             for shard in self.shape.shards.clone() {
-                if let Some(member) = shard.replicas.clone().find(|member| self.member(*member).is_some()) {
+                if let Some(member) = shard.replicas.iter().copied().find(|member| self.member(*member).is_some()) {
                     self.ask_of_all(at, member, false);
                 }
             }

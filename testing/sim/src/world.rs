@@ -1,8 +1,7 @@
-//! The cluster: machines, members, leaders with their sequencers, metadata; its clients and readers; and the scheduler that
-//! lets one thing happen at a time.
+//! The simulated cluster with its clients and readers, and the scheduler that runs one event at a time.
 //!
-//! Each process is the engine that a node runs. What a node does in one go (it empties the engine's queue, flushes, starts a
-//! fence, looks at what is done) are events of their own here, in any order that the streams allow.
+//! Each process runs the production engine. The steps that a server takes together (draining the engine's queue,
+//! flushing, starting a fence, polling for completions) are separate events here, in any order that the streams allow.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +10,6 @@ use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{Color, SeqNum, Time, View, ViewNumber, limits};
 use flexlog_replica::ConnId;
 use flexlog_storage_pm::Options;
-use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_tree_config::StoreState;
 
 use crate::application::Application;
@@ -23,9 +21,10 @@ use crate::history::History;
 use crate::initiator::Initiator;
 use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds};
 use crate::links::Links;
-use crate::machine::{Machine, Member, OpenFailure, replica_id};
+use crate::machine::{Machine, Member, OpenFailure, Storage, replica_id};
 use crate::metadata::Metadata;
-use crate::net::{Net, Node, Packet, Stream};
+use crate::net::{Endpoint, Net, Packet, Stream};
+use crate::nodes::{self, Nodes};
 use crate::positions::Sequencer;
 use crate::readers::Reader;
 use crate::schedule::Chooser;
@@ -34,23 +33,23 @@ use crate::store::Engine;
 use crate::transfers::Transfers;
 use crate::{Config, Counts, Happened, Report};
 
-/// Bytes of an area before its segments, at most.
+/// An upper bound on the bytes of an area before its segments.
 const HEAD: u64 = 64 << 10;
 /// The segment size in runs with small areas. As with the smallest real segment, an append may fill half of one.
 const BULK_SEGMENT: u64 = 32 << 10;
-/// Lines of the end of a run that are kept.
+/// How many of the last lines of a run's record are kept.
 const LINES: usize = 20_000;
 
-/// One thing that can happen.
+/// One event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     Deliver(Stream),
     Flush(usize),
     TickLeaders(usize),
     TickMember(usize),
-    /// A replica's engine handles what it has queued.
+    /// A replica's engine handles its queued messages.
     Step(usize),
-    /// It has nothing queued: it starts a fence, and looks after its store.
+    /// A replica's engine has an empty queue: it starts a fence, and maintains its store.
     Idle(usize),
     FinishFence(usize),
     /// A disk answers a read.
@@ -59,30 +58,32 @@ pub(crate) enum Action {
     Open(usize),
     /// A process of a position starts.
     Start(usize),
-    /// It hears from the metadata who holds its position.
+    /// It learns from the metadata who holds its position.
     Told(usize),
     TickStandby(usize),
-    /// A process hears that the holder of the position at this place has another address.
-    Locate(Node, usize),
-    /// A link makes a connection.
-    Dial(Node, Peer),
+    /// A process learns the new address of the holder of the position at this place.
+    Locate(Endpoint, usize),
+    /// A link connects.
+    Dial(Endpoint, Peer),
     /// It notices that its connection is silent.
-    HangUp(Node, Peer),
-    /// A process whose store failed is started again.
+    HangUp(Endpoint, Peer),
+    /// A process whose store failed is restarted.
     Restart(usize),
-    /// A member reads on in its store, to find what is damaged.
+    /// A member continues to scan its store for damage.
     Scrub(usize),
     PassTime,
     Client(usize),
     Reader(usize),
     Initiator(usize),
     Application(usize),
-    /// A mover, or who takes a cut.
+    /// A step of a color's move, or of a cut.
     Tool(usize),
+    /// A step of a node's supervisor, or of a controller.
+    Node(nodes::Step),
     Fault(Fault),
 }
 
-/// Who is at the other end of a connection.
+/// The client side of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Owner {
     Client(usize),
@@ -92,10 +93,10 @@ pub(crate) enum Owner {
     Tool(usize),
 }
 
-/// Whether something must not happen now.
+/// A predicate for the actions that must not happen now.
 pub(crate) type Held = Box<dyn Fn(&World, Action) -> bool>;
 
-/// See the module.
+/// The whole state of a run.
 pub(crate) struct World {
     pub(crate) config: Config,
     pub(crate) kind: Kind,
@@ -104,12 +105,15 @@ pub(crate) struct World {
     pub(crate) now: Time,
     pub(crate) history: History,
     pub(crate) net: Net,
+    pub(crate) storage: Storage,
     pub(crate) machines: Vec<Machine>,
+    /// Empty unless this is a run of nodes.
+    pub(crate) nodes: Nodes,
     pub(crate) metadata: Metadata,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) sequencers: Vec<Sequencer>,
-    /// Of the processes that run.
-    pub(crate) links: BTreeMap<Node, Links>,
+    /// The links of each running process.
+    pub(crate) links: BTreeMap<Endpoint, Links>,
     pub(crate) clients: Vec<Client>,
     pub(crate) readers: Vec<Reader>,
     pub(crate) initiators: Vec<Initiator>,
@@ -117,15 +121,15 @@ pub(crate) struct World {
     pub(crate) transfers: Transfers,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
-    /// A medium failed as it was told to: the power goes before anything else happens.
+    /// An injected failure of a medium has occurred, so the power fails before the next event.
     pub(crate) power_fails: bool,
     pub(crate) counts: Counts,
     pub(crate) faults: Vec<Happened>,
-    /// Those that happened and those that were left out.
+    /// The number of faults that were drawn, including skipped ones.
     pub(crate) drawn_faults: u32,
     pub(crate) lines: VecDeque<String>,
     options: Vec<(Action, u64)>,
-    /// What a scenario's script keeps from happening.
+    /// The actions that a scenario's script blocks.
     pub(crate) held: Vec<Held>,
 }
 
@@ -137,15 +141,19 @@ impl World {
         script.into_iter().for_each(|script| script.set(&mut kind, config));
         let shape = if let Some(script) = script {
             script.shape(&kind)
+        } else if config.nodes {
+            Shape::default()
         } else if config.tree && !chooser.one_in(5) {
             Shape::draw(&mut chooser, &kind)
         } else {
             Shape::one(config.members, &kind)
         };
         let segment_bytes = chooser.pick(&[8192, 16_384]);
-        // Small enough to be full at times; more of it where more is to come.
+        // Small enough to fill up at times, and larger in longer runs.
         let segments = chooser.pick(&[6, 8, 12, 64]) * (config.events / 3000).max(1);
         let segments = if script.is_some() { 512 } else { segments };
+        // No client trims while a cluster of nodes converges, so its areas must not fill up.
+        let segments = if config.nodes { segments.max(64) } else { segments };
         let mut options = Options {
             segment_bytes,
             limit_bytes: HEAD + segments * segment_bytes,
@@ -158,23 +166,13 @@ impl World {
             options.limit_bytes = limits::AREA_HEAD_BYTES + chooser.pick(&[3, 3, 4]) * BULK_SEGMENT;
         }
         let tiered = kind.small_areas || !chooser.one_in(3);
-        let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas;
-        let ssd = || {
-            let folder = SimFolder::new();
-            if small {
-                folder.set_limit(128 << 10);
-            }
-            folder
-        };
-        // Room for one append of any size, and not for all that clients may have open.
+        let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas && !config.nodes;
+        // Enough for one append of any size, but not for all that clients may have open.
         let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
         let staged_limit = if kind.small_areas { BULK_SEGMENT / 16 * 9 } else { staged_limit };
-        let machine = |member| {
-            let shard = shard_id(shape.shard_at(member));
-            let mut machine = Machine::new(member, shard, kind.fences, options, tiered.then(ssd));
-            machine.staged_limit = staged_limit;
-            machine
-        };
+        let ssd_limit = small.then_some(128 << 10);
+        let storage = Storage { fences: kind.fences, options, has_ssd: tiered, ssd_limit, staged_limit };
+        let machine = |member| Machine::new(member, shard_id(shape.shard_at(member)), storage);
         let replicas = shape.replicas();
         let machines = (0..replicas).map(machine).collect();
         let first =
@@ -186,17 +184,11 @@ impl World {
             views: shape.shards.iter().map(first).collect(),
             stores: vec![StoreState::Fresh; replicas],
         };
-        // What a log that lost its end has still may be another one of the records that a client sent under one token.
+        // A log that lost its end may keep a different variant of the records that a client sent under one token.
         let may_lie = kind.fixed && kind.faults.iter().all(|(fault, _)| *fault != Fault::LogLosesEnd);
-        let mut clients: Vec<Client> = (0..chooser.between(1, 5).max(script.map_or(1, |_| 4)))
+        let clients: Vec<Client> = (0..chooser.between(1, 5).max(script.map_or(1, |_| 4)))
             .map(|_| Client::new(chooser.between(1, 8) as usize, kind.fixed && chooser.one_in(3) && may_lie))
             .collect();
-        let mut initiators = Vec::new();
-        for _ in 0..kind.initiators {
-            let first = clients.len();
-            clients.extend((0..shape.shards.len()).map(Client::led));
-            initiators.push(Initiator::new((first..clients.len()).collect()));
-        }
         let readers = (0..chooser.between(1, 3)).map(|_| Reader::default()).collect();
         Self {
             config,
@@ -205,14 +197,16 @@ impl World {
             now: Time(0),
             history: History::new(&shape),
             net: Net::default(),
+            storage,
             machines,
+            nodes: Nodes::default(),
             metadata,
             catalog: None,
-            sequencers: (0..2 * shape.places.len()).map(|at| Sequencer::new(at / 2)).collect(),
+            sequencers: (0..2 * shape.places.len()).map(|at| Sequencer::new(at / 2, None)).collect(),
             links: BTreeMap::new(),
             clients,
             readers,
-            initiators,
+            initiators: Vec::new(),
             applications: Vec::new(),
             transfers: Transfers::default(),
             conns: BTreeMap::new(),
@@ -228,8 +222,16 @@ impl World {
         }
     }
 
-    /// Runs to the end, faults first, then without.
+    /// Runs with faults, and then to the end without them.
     pub(crate) fn run(&mut self) -> Checked {
+        if self.config.nodes {
+            self.found_cluster()?;
+        }
+        for _ in 0..self.kind.initiators {
+            let first = self.clients.len();
+            self.clients.extend((0..self.shape.shards.len()).map(Client::led));
+            self.initiators.push(Initiator::new((first..self.clients.len()).collect()));
+        }
         (0..self.kind.applications).for_each(|_| self.add_application());
         match self.config.scenario {
             Some(scenario) => scenario.play(self)?,
@@ -258,7 +260,7 @@ impl World {
         self.config.bug == Some(bug)
     }
 
-    /// Writes a line into the record of the run, if there is one.
+    /// Adds a line to the run's record, if it has one.
     pub(crate) fn record(&mut self, line: impl FnOnce() -> String) {
         if self.config.record {
             let line = line();
@@ -304,7 +306,7 @@ impl World {
         self.act(action)
     }
 
-    /// What a scenario's script holds does not happen.
+    /// Removes the actions that a scenario's script blocks.
     pub(crate) fn leave_held(&self, options: &mut Vec<(Action, u64)>) {
         if !self.held.is_empty() {
             options.retain(|(action, _)| !self.is_held(*action));
@@ -315,38 +317,41 @@ impl World {
         self.held.iter().any(|held| held(self, action))
     }
 
-    /// What the cluster has to do by itself.
+    /// Adds the actions that the cluster takes by itself.
     pub(crate) fn inner_options(&self, options: &mut Vec<(Action, u64)>) {
         let event = self.history.event;
         // A request to a replica that is down is lost.
         let takes = |stream: &Stream| match *stream {
             Stream::Request { member, .. } => self.machines[member].still_until <= event,
-            _ => stream.receiver().is_none_or(|node| self.runs(node)),
+            _ => stream.receiver().is_none_or(|endpoint| self.runs(endpoint)),
         };
         options.extend(self.net.ready(event).filter(takes).map(|stream| (Action::Deliver(stream), 6)));
         self.link_options(options);
         self.standby_options(options);
+        self.node_options(options);
         let away = self.net.away_until > event;
         for (at, machine) in self.machines.iter().enumerate() {
             if machine.still_until > event {
                 continue;
             }
-            if machine.up().is_none() && machine.down_until <= event && !away {
+            let is_wanted = || machine.candidate.is_none_or(|candidate| self.may_start(candidate));
+            if machine.up().is_none() && machine.down_until <= event && !away && is_wanted() {
                 options.push((Action::Open(at), 6));
             }
             self.member_options(at, options);
         }
     }
 
-    /// What leaders do whether they have heard anything or not, by these weights.
+    /// Adds the flushes and ticks of leaders, with these weights. They need no input.
     pub(crate) fn leader_options(&self, options: &mut Vec<(Action, u64)>, flush: u64, tick: u64) {
-        for at in self.leading() {
+        // A leader that shares a replica's engine is flushed and ticked with the replica.
+        for at in self.leading().filter(|at| self.sequencers[*at].member.is_none()) {
             options.push((Action::Flush(at), flush));
             options.extend(self.is_due(at).then_some((Action::TickLeaders(at), tick)));
         }
     }
 
-    /// Lets one thing happen.
+    /// Executes one event.
     pub(crate) fn act(&mut self, action: Action) -> Checked {
         self.history.event += 1;
         self.history.now = self.now;
@@ -363,12 +368,13 @@ impl World {
             Action::Read(at) => self.read(at)?,
             Action::Work(at) => self.work(at)?,
             Action::Open(at) => self.open_step(at)?,
+            Action::Start(at) if self.config.nodes => self.start(at, self.is_only_candidate(at))?,
             Action::Start(at) => self.start(at, !self.kind.standbys)?,
             Action::Told(at) => self.tell_holder(at)?,
             Action::TickStandby(at) => self.drive_standby(at, standby::Input::Tick)?,
-            Action::Locate(node, place) => self.locate(node, place)?,
-            Action::Dial(node, peer) => self.dial(node, peer)?,
-            Action::HangUp(node, peer) => self.hang_up(node, peer)?,
+            Action::Locate(endpoint, place) => self.locate(endpoint, place)?,
+            Action::Dial(endpoint, peer) => self.dial(endpoint, peer)?,
+            Action::HangUp(endpoint, peer) => self.hang_up(endpoint, peer)?,
             Action::Restart(at) => self.end_one(at, true)?,
             Action::Scrub(at) => self.scrub(at)?,
             Action::PassTime => self.now = self.now.after(self.chooser.between(1, 20_000)),
@@ -380,6 +386,7 @@ impl World {
             Action::Initiator(at) => self.initiator_acts(at),
             Action::Application(at) => self.application_acts(at)?,
             Action::Tool(at) => self.tool_acts(at)?,
+            Action::Node(step) => self.node_step(step)?,
             Action::Fault(fault) => self.fault(fault)?,
         }
         if std::mem::take(&mut self.power_fails) {
@@ -388,7 +395,7 @@ impl World {
         Ok(())
     }
 
-    /// What those outside the cluster act with, and they.
+    /// Splits the world into the clients' environment and the clients.
     pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
         let Self { chooser, history, net, shape, kind, .. } = self;
         let Kind { payload, conditions, small_areas: is_bulk, .. } = *kind;
@@ -400,7 +407,7 @@ impl World {
         self.users().0
     }
 
-    /// Has a reader do something.
+    /// Runs `act` on a reader.
     pub(crate) fn reader<T>(&mut self, at: usize, act: impl FnOnce(&mut Reader, &mut Outside<'_>) -> T) -> T {
         let (mut outside, _, readers, _) = self.users();
         act(&mut readers[at], &mut outside)
@@ -439,9 +446,13 @@ impl World {
         conn
     }
 
-    /// A connection is gone: each member got some part of what was sent over it, and hears of the end after that.
+    /// Breaks a connection. Each member receives a prefix of its requests, and then the disconnection.
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
         for member in 0..self.machines.len() {
+            // Most replicas of a run of nodes are retired.
+            if self.config.nodes && self.member(member).is_none() {
+                continue;
+            }
             let stream = Stream::Request { conn, member };
             self.cut_anywhere(stream);
             self.net.push(stream, Packet::Disconnected);
@@ -464,7 +475,7 @@ impl World {
         }
     }
 
-    /// These lose their connections.
+    /// Breaks the connections of the matching owners.
     pub(crate) fn disconnect_all(&mut self, these: impl Fn(Owner) -> bool) {
         let conns: Vec<ConnId> = self.conns.iter().filter(|(_, owner)| these(**owner)).map(|(conn, _)| *conn).collect();
         conns.into_iter().for_each(|conn| self.disconnect(conn));
@@ -474,12 +485,14 @@ impl World {
         let nonce = self.chooser.uuid();
         let believing = self.is_bug(Bug::OlderImage);
         let machine = &mut self.machines[at];
+        let candidate = machine.candidate;
         match machine.open_step(&mut self.metadata, nonce, believing) {
             Ok(None) => Ok(()),
             Ok(Some((store, recovered))) => {
                 self.machines[at].lost.clear();
                 i10_recovery::recovered(&mut self.history, at, &recovered, &store)?;
-                let started = self.machines[at].start(store, recovered, self.config.bug);
+                let position = candidate.map(|candidate| self.position_config(self.sequencers[candidate].place));
+                let started = self.machines[at].start(store, recovered, position, self.config.bug);
                 started.map_err(|why| i10_recovery::opening(at, &why))?;
                 self.note_calls(at)?;
                 if let Some(member) = self.machines[at].up_mut() {
@@ -489,6 +502,9 @@ impl World {
                 self.opened_with_rot(at);
                 self.reset_connections(at);
                 self.comes_up(at);
+                candidate.map_or(Ok(()), |candidate| self.store_opened(candidate))
+            }
+            Err(OpenFailure::Refused(_)) if candidate.is_some_and(|candidate| self.nodes.note_refusal(candidate)) => {
                 Ok(())
             }
             Err(OpenFailure::Refused(_)) if machine.aside.is_some() => {
@@ -496,7 +512,7 @@ impl World {
                 self.counts.refused_images += 1;
                 Ok(())
             }
-            // Somebody had a copy.
+            // The operator restores the lost bytes from a copy.
             Err(OpenFailure::Store(_)) if !machine.lost.is_empty() => {
                 machine.lost.drain(..).for_each(|(at, bytes)| machine.media.damage(at, &bytes));
                 self.history.ledgers[at].short = None;
@@ -510,7 +526,7 @@ impl World {
         }
     }
 
-    /// Looks at every count that has a bound.
+    /// Checks every bounded count (I12).
     pub(crate) fn check_bounds(&self) -> Checked {
         i12_bounds::queues(self.net.longest)?;
         for (at, machine) in self.machines.iter().enumerate() {
@@ -518,7 +534,7 @@ impl World {
                 i12_bounds::member(at, &member.replica().summary())?;
             }
         }
-        self.sequencers.iter().flat_map(Sequencer::statuses).try_for_each(|status| i12_bounds::leader(&status))
+        self.all_statuses().try_for_each(|status| i12_bounds::leader(&status))
     }
 
     pub(crate) fn member(&self, at: usize) -> Option<&Member> {

@@ -1,5 +1,5 @@
-//! What clients of a color did and saw, from outside, can be the history of one log: judged by a checker that knows nothing
-//! of what happened inside.
+//! What clients of a color did and saw, from outside, can be the history of one log: judged by a checker that knows
+//! nothing of what happened inside.
 
 use std::fmt::Debug;
 

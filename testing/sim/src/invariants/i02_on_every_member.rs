@@ -47,9 +47,9 @@ pub(crate) fn acknowledges(history: &History, member: usize, lsn: Lsn) -> Checke
     })
 }
 
-/// A leader asks for `count` numbers, for tokens that are at all `members` of the views in force. With those it has asked for
-/// and not given out that is `outstanding`, beyond `numbered`: of these, members that joined meanwhile may lack some, but
-/// not those that were there `since`.
+/// A leader asks for `count` numbers, for tokens that are at all `members` of the views in force. With those it has
+/// asked for and not given out that is `outstanding`, beyond `numbered`: of these, members that joined meanwhile may
+/// lack some, but not those that were there `since`.
 pub(crate) fn asks(
     history: &History,
     (members, since): (&[usize], &[usize]),
@@ -117,8 +117,8 @@ pub(crate) fn takes_back(history: &History, member: usize, upto: Lsn) -> Checked
     })
 }
 
-/// A replica joins the view, or says that it can follow: the log up to `upto` is durable there, and so is each record that
-/// this numbers, unless it was trimmed.
+/// A replica joins the view, or says that it can follow: the log up to `upto` is durable there, and so is each record
+/// that this numbers, unless it was trimmed.
 pub(crate) fn has_all(history: &History, member: usize, upto: Lsn) -> Checked {
     let ledger = &history.ledgers[member];
     let (shard, committed) = (history.home(member), &history.of(member).committed);

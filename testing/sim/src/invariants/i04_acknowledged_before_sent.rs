@@ -1,5 +1,5 @@
-//! I4: if append A was acknowledged before append B of the same color was sent, A's number is smaller. So it is if A was
-//! read, or a tail above A told, before B was sent.
+//! I4: if append A was acknowledged before append B of the same color was sent, A's number is smaller. So it is if A
+//! was read, or a tail above A told, before B was sent.
 
 use flexlog_protocol::{Color, SeqNum, Token};
 

@@ -9,8 +9,8 @@ use crate::history::{History, Scope};
 
 const I6: Invariant = Invariant::AlikeBelowStable;
 
-/// `count` numbers from `first` on are settled on a shard: of a color that is on no other they are the next, of a wide one
-/// they come behind those that are there.
+/// `count` numbers from `first` on are settled on a shard: of a color that is on no other they are the next, of a wide
+/// one they come behind those that are there.
 pub(crate) fn goes_on(history: &mut History, shard: usize, color: Color, first: SeqNum, count: u32) -> Checked {
     let truth = history.color(color);
     let part = truth.parts_of.entry(shard).or_default();

@@ -13,8 +13,8 @@ const I7: Invariant = Invariant::ConditionsAlike;
 /// What a client is told of an append's condition: `None` where it held, else what it met.
 pub(crate) type Told = Option<Option<SeqNum>>;
 
-/// Somebody tells a client what came of an append that got its numbers from `first` on. It is as the model has it, if these
-/// are settled.
+/// Somebody tells a client what came of an append that got its numbers from `first` on. It is as the model has it, if
+/// these are settled.
 pub(crate) fn told(history: &History, token: Token, first: SeqNum, told: Told) -> Checked {
     if history.tokens.get(&token) != Some(&first) {
         return Ok(());
@@ -33,7 +33,8 @@ pub(crate) fn told(history: &History, token: Token, first: SeqNum, told: Told) -
     })
 }
 
-/// A client may take its append for one that counts: of those with its tag that name the same last number it is the only one.
+/// A client may take its append for one that counts: of those with its tag that name the same last number it is the
+/// only one.
 pub(crate) fn wins(history: &mut History, append: &Append) -> Checked {
     let Some(Condition::Tag { tag, last }) = append.condition() else { return Ok(()) };
     if !append.records().iter().any(|record| record.has_tag(tag)) {

@@ -1,7 +1,8 @@
 //! I8: a multi-color append is visible in all its colors or in none, to any reader at any time.
 //!
-//! A client that was shown a part of it, was told that it counts, or read past the place of one, has seen what was decided: nobody
-//! may ever see the contrary, in whichever color. What waits for its decision nobody is shown, and nobody passes it by.
+//! A client that was shown a part of it, was told that it counts, or read past the place of one, has seen what was
+//! decided: nobody may ever see the contrary, in whichever color. What waits for its decision nobody is shown, and
+//! nobody passes it by.
 
 use std::ops::Range;
 

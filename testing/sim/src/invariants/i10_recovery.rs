@@ -14,7 +14,8 @@ use crate::store::{Store, read_all, read_one};
 
 const I10: Invariant = Invariant::Recovery;
 
-/// A store was opened: compares what it found with what it was given, and takes that as the member's medium from here on.
+/// A store was opened: compares what it found with what it was given, and takes that as the member's medium from here
+/// on.
 ///
 /// `Recovered` is looked at as the store gives it, before its replica has seen it.
 pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {

@@ -1,5 +1,5 @@
-//! I12: memory, staged bytes, queues and sessions are bounded; at the bound the sender is told to wait; nothing is dropped
-//! in silence.
+//! I12: memory, staged bytes, queues and sessions are bounded; at the bound the sender is told to wait; nothing is
+//! dropped in silence.
 
 use flexlog_engine::Message;
 use flexlog_protocol::Token;

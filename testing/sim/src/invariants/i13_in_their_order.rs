@@ -1,6 +1,7 @@
 //! I13: what one session appends to one color of one shard is numbered in the order in which it was appended, whatever
-//! members refuse meanwhile; and nothing is numbered in the place of an append that its client still waits for. What its client
-//! has given up may come later: with a replica that was away, when a new leader knows nothing of what was numbered meanwhile.
+//! members refuse meanwhile; and nothing is numbered in the place of an append that its client still waits for. What
+//! its client has given up may come later: with a replica that was away, when a new leader knows nothing of what was
+//! numbered meanwhile.
 
 use flexlog_protocol::{Color, Token};
 

@@ -1,8 +1,9 @@
-//! I14: an append that its client was told is durable gets its number, whatever becomes of the client and the sequencers.
+//! I14: an append that its client was told is durable gets its number, whatever becomes of the client and the
+//! sequencers.
 //!
-//! It is told so only when all members of a view have it on their media. The promise ends in two ways, and in no other: none of
-//! those members has stayed in the view with its log whole, or the leader closes the session after hearing nothing of it for half
-//! a minute more.
+//! It is told so only when all members of a view have it on their media. The promise ends in two ways, and in no other:
+//! none of those members has stayed in the view with its log whole, or the leader closes the session after hearing
+//! nothing of it for half a minute more.
 
 use std::collections::{BTreeMap, BTreeSet};
 

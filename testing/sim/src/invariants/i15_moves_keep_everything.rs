@@ -1,8 +1,8 @@
-//! I15: a move keeps every record under its number, with the tails and trims of its tags, and invents none; nothing is numbered in
-//! a closed color; and the new color goes on above all numbers and tails of the old one.
+//! I15: a move keeps every record under its number, with the tails and trims of its tags, and invents none; nothing is
+//! numbered in a closed color; and the new color goes on above all numbers and tails of the old one.
 //!
-//! What is settled includes all that was acknowledged or read (I3). What was called durable must be settled by then, or I14 finds
-//! it without a number. That the new color keeps to its epoch is left to I4 and I5, which are told its floor.
+//! What is settled includes all that was acknowledged or read (I3). What was called durable must be settled by then, or
+//! I14 finds it without a number. That the new color keeps to its epoch is left to I4 and I5, which are told its floor.
 
 use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Color, SeqNum, Token};

@@ -1,5 +1,5 @@
-//! I16: a cut has all that was acknowledged before something in it was sent, and atomic appends whole or not at all; and every record
-//! of an image stays readable from its snapshot, whatever is trimmed meanwhile.
+//! I16: a cut has all that was acknowledged before something in it was sent, and atomic appends whole or not at all;
+//! and every record of an image stays readable from its snapshot, whatever is trimmed meanwhile.
 
 use std::collections::BTreeMap;
 

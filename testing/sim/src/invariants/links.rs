@@ -1,5 +1,5 @@
-//! A link delivers every message once, in order and as it was sent; or it tells its sender of a loss, and that only where
-//! the receiver is another process or has forgotten the stream.
+//! A link delivers every message once, in order and as it was sent; or it tells its sender of a loss, and that only
+//! where the receiver is another process or has forgotten the stream.
 
 use std::collections::VecDeque;
 use std::fmt::Display;

@@ -1,5 +1,5 @@
-//! Bits that rot do not stay: with faults at an end, and all replicas there, the scrub leaves nothing damaged that another
-//! member has whole, and each store reads back every settled record as it was appended.
+//! Bits that rot do not stay: with faults at an end, and all replicas there, the scrub leaves nothing damaged that
+//! another member has whole, and each store reads back every settled record as it was appended.
 
 use flexlog_protocol::{Color, SeqNum};
 

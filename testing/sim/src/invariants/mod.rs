@@ -1,8 +1,8 @@
-//! The invariants of the log, one named check a file. Each compares what the cores said or did with the
-//! [`History`](crate::history::History), and answers with a [`Violation`] that names the invariant.
+//! The invariants of the log, one a file. Each compares the cores' outputs with the
+//! [`History`](crate::history::History), and returns a [`Violation`] that names the invariant.
 //!
-//! I11 (no safety property depends on a clock) needs no file: time passes here as chance has it, so whatever depends on it
-//! breaks another invariant.
+//! I11 (no safety property depends on a clock) needs no file: time passes at random here, so anything that depends on
+//! it breaks another invariant.
 
 pub(crate) mod history;
 pub(crate) mod i01_one_number_one_record;
@@ -25,6 +25,8 @@ pub(crate) mod i18_space_is_reclaimed;
 pub(crate) mod i19_tenants_are_isolated;
 pub(crate) mod i20_lost_shard_stops_no_other;
 pub(crate) mod i21_forgotten_stays_gone;
+pub(crate) mod i22_last_copy_is_kept;
+pub(crate) mod i23_placement_converges;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -33,7 +35,7 @@ pub(crate) mod outside;
 
 use std::fmt;
 
-/// What was broken.
+/// An invariant that a run can break.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Invariant {
     /// I1: no settled number names two records, and no token settles twice.
@@ -76,6 +78,10 @@ pub enum Invariant {
     LostShardStopsNoOther,
     /// I21: a forgotten color gets no records, and leaves nothing behind.
     ForgottenStaysGone,
+    /// I22: placement never removes a member of a view, or a shard's last good copy.
+    LastCopyIsKept,
+    /// I23: once faults end, a cluster of nodes becomes balanced and serves, and its planner falls silent.
+    PlacementConverges,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -118,6 +124,8 @@ impl fmt::Display for Invariant {
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::LostShardStopsNoOther => "I20 (a lost shard stops no other)",
             Self::ForgottenStaysGone => "I21 (forgotten stays gone)",
+            Self::LastCopyIsKept => "I22 (the last copy is kept)",
+            Self::PlacementConverges => "I23 (placement converges)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",
@@ -132,9 +140,9 @@ impl fmt::Display for Invariant {
 /// An invariant does not hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The invariant.
     pub invariant: Invariant,
-    /// How.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -144,10 +152,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What comes of something that invariants are checked on.
+/// The result of a step that checks invariants.
 pub(crate) type Checked<T = ()> = Result<T, Violation>;
 
-/// Fails unless `holds`; `what` says how.
+/// Fails unless `holds`, with the description that `what` returns.
 pub(crate) fn check(holds: bool, invariant: Invariant, what: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation { invariant, what: what() }) }
 }

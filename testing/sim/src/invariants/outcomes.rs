@@ -1,5 +1,5 @@
-//! What the client's core tells an application is so: an append that is done has that number, one that failed for sure never
-//! counts, none counts twice, they keep their order, and a subscription leaves nothing out.
+//! What the client's core tells an application is so: an append that is done has that number, one that failed for sure
+//! never counts, none counts twice, they keep their order, and a subscription leaves nothing out.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -76,12 +76,12 @@ fn three_shards(cluster: &Cluster, kind: &Kind, other_leaf: usize, owner: usize)
 fn failovers_beside_a_lost_shard(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let replicas = play.world.shape.shards[LOST].replicas.clone();
-    replicas.clone().try_for_each(|replica| play.world.loses(replica))?;
+    replicas.iter().copied().try_for_each(|replica| play.world.loses(replica))?;
     for place in [LEAF, ROOT, INNER] {
         play.position_dies(place);
         promised_by(Invariant::LostShardStopsNoOther, other_colors_are_served(play))?;
     }
-    replicas.for_each(|replica| play.returns(replica));
+    replicas.into_iter().for_each(|replica| play.returns(replica));
     play.until("the root numbers all colors again", |w| w.counts_at(ROOT))?;
     play.all_serve()
 }

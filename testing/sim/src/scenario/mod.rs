@@ -1,9 +1,9 @@
 //! Scripted runs: an execution that broke a draft of the protocol, played step by step.
 //!
-//! A scenario brings its own cluster and a script. The script keeps some things from happening ([`Play::hold`]), lets the
-//! scheduler draw everything else until something is so ([`Play::until`]), has processes die or be cut off, and lets go
-//! ([`Play::release`]). Unless it has a [`pace`], no fault is drawn: only what the script does goes wrong. All invariants are checked on the way as
-//! in any run, and the final phase comes behind the script.
+//! A scenario brings its own cluster and a script. The script keeps some things from happening ([`Play::hold`]), lets
+//! the scheduler draw everything else until something is so ([`Play::until`]), has processes die or be cut off, and
+//! lets go ([`Play::release`]). Unless it has a [`pace`], no fault is drawn: only what the script does goes wrong. All
+//! invariants are checked on the way as in any run, and the final phase comes behind the script.
 //!
 //! It promises that a run that goes well has been through every step: where a step's condition is not reached within
 //! [`PATIENCE`] events, or does not stay as it must, the run fails and names the step.
@@ -30,7 +30,7 @@ use crate::client::Client;
 use crate::faults::Kind;
 use crate::invariants::{Checked, Invariant, Violation};
 use crate::machine::member_of;
-use crate::net::{Cut, Node, Sites, Stream};
+use crate::net::{Cut, Endpoint, Sites, Stream};
 use crate::positions::Sequencer;
 use crate::shape::Shape;
 use crate::world::{Action, World};
@@ -46,7 +46,8 @@ const SOME: u64 = 4;
 /// The cluster of a scenario.
 pub(crate) struct Cluster {
     shape: fn(&Cluster, &Kind) -> Shape,
-    /// Replicas of each shard in its first view, and others of the first shard, which are down until the script has them up.
+    /// Replicas of each shard in its first view, and others of the first shard, which are down until the script has
+    /// them up.
     members: usize,
     outside: usize,
     min_view: u32,
@@ -167,7 +168,8 @@ impl Play<'_> {
                 return Err(self.fails(what, "was not reached"));
             }
             if n % BREATH == 0 && !self.world.is_held(Action::PassTime) {
-                // A leader that is busy all the time takes nobody in, and what was given up is tried again after seconds.
+                // A leader that is busy all the time takes nobody in, and what was given up is tried again after
+                // seconds.
                 for _ in 0..8 {
                     self.world.rest()?;
                     self.world.pass(1_000_000)?;
@@ -175,7 +177,7 @@ impl Play<'_> {
                 self.world.leaders_look()?;
                 // A connection that gets nothing through for so long is given up, as a node's is.
                 let cuts = self.world.net.cuts.clone();
-                self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from, to)));
+                self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from.site(), to.site())));
             } else {
                 self.happens()?;
             }
@@ -285,7 +287,7 @@ impl Play<'_> {
     fn position_dies(&mut self, place: usize) {
         let gone = self.world.address(place);
         self.world.position_dies(place);
-        let is_lost = |stream| matches!(stream, Stream::Link { from, to: Node::Replica(_) } if from == gone);
+        let is_lost = |stream| matches!(stream, Stream::Link { from, to: Endpoint::Replica(_) } if from == gone);
         self.world.net.drop_streams(is_lost);
     }
 
@@ -336,7 +338,7 @@ impl World {
 
     /// Whether a position has sealed to the holder of another.
     fn follows(&self, place: usize, parent: usize) -> bool {
-        let sequencer = self.process(place).and_then(|process| process.engine.sequencer());
+        let sequencer = self.holder(place).and_then(|at| self.engine(at).sequencer());
         sequencer.and_then(|sequencer| sequencer.status().parent) == self.epoch(parent)
     }
 
@@ -352,7 +354,7 @@ impl World {
 
     /// Whether the newest process of a position counts: all below have reported to it.
     fn counts_at(&self, place: usize) -> bool {
-        self.process(place).and_then(|process| process.engine.sequencer()).is_some_and(|counter| counter.serves())
+        self.holder(place).and_then(|at| self.engine(at).sequencer()).is_some_and(|counter| counter.serves())
     }
 
     /// Appends that a shard acknowledged to their clients.
@@ -363,7 +365,8 @@ impl World {
 
     /// Whether all replicas of a shard that may be up are in its view.
     fn is_whole(&self, shard: usize) -> bool {
-        let mut up = self.shape.shards[shard].replicas.clone().filter(|at| self.machines[*at].down_until < u64::MAX);
+        let mut up =
+            self.shape.shards[shard].replicas.iter().copied().filter(|at| self.machines[*at].down_until < u64::MAX);
         up.all(|at| self.view(shard).contains(&at))
     }
 
@@ -377,8 +380,8 @@ impl World {
     }
 
     /// The address of the process that claimed a position last.
-    fn address(&self, place: usize) -> Node {
-        Node::Position(self.metadata.addresses[place])
+    fn address(&self, place: usize) -> Endpoint {
+        Endpoint::Position(self.metadata.addresses[place])
     }
 
     /// What is on its way between the holders of two positions.

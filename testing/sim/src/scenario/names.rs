@@ -7,7 +7,7 @@ use super::pace::Pace;
 use super::{Checked, Cluster, Invariant, Play, Scenario, promised_by};
 use crate::faults::Kind;
 use crate::invariants::i20_lost_shard_stops_no_other as i20;
-use crate::net::{Node, Sites};
+use crate::net::{Endpoint, Sites};
 use crate::shape::Shape;
 
 const ROOT: usize = 0;
@@ -72,7 +72,7 @@ fn forgotten_and_created_again(play: &mut Play<'_>) -> Checked {
             current = operator.relocate(&current)?;
         }
         // A replica may miss it all, and return with appends and queries for the color.
-        operator.pace.lost = 0..operator.world().chooser.index(2);
+        operator.pace.lost = (0..operator.world().chooser.index(2)).collect();
         operator.delete(current.color)?;
         operator.forget(threshold)?;
         operator.pace.end_loss();
@@ -104,7 +104,7 @@ fn restored_into_its_cluster(play: &mut Play<'_>) -> Checked {
 fn shard_is_given_up(play: &mut Play<'_>) -> Checked {
     let replicas = play.world.shape.shards[LOST].replicas.clone();
     let (mut operator, [intact, narrow, wide]) =
-        begin(play, replicas.clone().map(|at| Node::Replica(at).site()).sum())?;
+        begin(play, replicas.iter().copied().map(|at| Endpoint::Replica(at).site()).sum())?;
     let backups = [operator.back_up(&narrow)?, operator.back_up(&wide)?];
     operator.await_append(narrow.color)?;
 
@@ -133,7 +133,7 @@ fn shard_is_given_up(play: &mut Play<'_>) -> Checked {
 
     let world = operator.world();
     world.power_cut();
-    world.machines.truncate(replicas.start);
+    world.machines.truncate(replicas[0]);
     world.shape.shards.pop();
     world.shape.places[LEAF].shards.pop();
     world.clients.pop();

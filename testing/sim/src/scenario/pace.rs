@@ -1,14 +1,14 @@
-//! Runs the steps of a script among drawn faults. Each step meets faults for its first turns, and must end without them.
+//! Runs the steps of a script among drawn faults. Each step meets faults for its first turns, and must end without
+//! them.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::rc::Rc;
 
 use super::{Checked, Play};
 use crate::catalog::{Catalog, Memory};
 use crate::client::Client;
 use crate::faults::Fault;
-use crate::net::{Node, Sites};
+use crate::net::{Endpoint, Sites};
 use crate::transfers::tool::{Port, Step, Tool};
 use crate::world::World;
 
@@ -21,7 +21,7 @@ pub(super) struct Pace<'a, 'w> {
     pub(super) play: &'a mut Play<'w>,
     pub(super) store: Memory,
     /// Replicas that stay cut off, and down once they have crashed.
-    pub(super) lost: Range<usize>,
+    pub(super) lost: Vec<usize>,
 }
 
 impl<'a, 'w> Pace<'a, 'w> {
@@ -39,17 +39,17 @@ impl<'a, 'w> Pace<'a, 'w> {
         world.kind.faults.retain(|(fault, _)| !lasting.contains(fault));
         world.kind.scrubs = 0;
         world.kind.fault_every = world.chooser.pick(&[100, 200, 600]);
-        Ok(Self { play, store, lost: 0..0 })
+        Ok(Self { play, store, lost: Vec::new() })
     }
 
     pub(super) fn end_loss(&mut self) {
-        self.lost = 0..0;
+        self.lost.clear();
         self.play.world.heal();
     }
 
     fn keep_lost(&mut self) {
-        let side: Sites = self.lost.clone().map(|at| Node::Replica(at).site()).sum();
-        self.play.world.machines[self.lost.clone()].iter_mut().for_each(|machine| machine.down_until = u64::MAX);
+        let side: Sites = self.lost.iter().copied().map(|at| Endpoint::Replica(at).site()).sum();
+        self.lost.iter().for_each(|at| self.play.world.machines[*at].down_until = u64::MAX);
         if side != 0 && self.play.world.net.cuts.iter().all(|cut| cut.until < u64::MAX) {
             self.play.cut_off(side);
             self.play.world.silence(|from, to| (from.site() & side == 0) != (to.site() & side == 0));

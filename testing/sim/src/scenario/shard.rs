@@ -10,7 +10,7 @@ use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries, to_membe
 use crate::client::Client;
 use crate::ledger::{assigned, runs};
 use crate::machine::{Member, member_of, replica_id};
-use crate::net::{Node, Stream};
+use crate::net::{Endpoint, Stream};
 use crate::shape::Shape;
 use crate::world::{Action, World};
 
@@ -122,9 +122,9 @@ pub(super) const ALL: &[Scenario] = &[
 fn the_other_side_goes_on(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     // Replica 0 with the old leader and what that wants of metadata; replica 1 with all that comes later.
-    play.cut_off(Node::Replica(0).site() | Node::Position(0).site());
+    play.cut_off(Endpoint::Replica(0).site() | Endpoint::Position(0).site());
     play.hold(|_, action| matches!(action, Action::Deliver(Stream::ToMetadata { at: 0, .. })));
-    play.hold(|_, action| matches!(action, Action::Locate(Node::Replica(0), _)));
+    play.hold(|_, action| matches!(action, Action::Locate(Endpoint::Replica(0), _)));
     play.is_replaced(0)?;
     play.until("the new side has dropped member 0", |w| w.view(0) == [1])?;
     play.returns(2);
@@ -227,7 +227,7 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
 fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.position_dies(0);
-    play.cut_off(Node::Position(0).site() | Node::Replica(0).site());
+    play.cut_off(Endpoint::Position(0).site() | Endpoint::Replica(0).site());
     let view = play.world.view(0).to_vec();
     play.until("member 0 follows a new leader", |w| w.member(0).is_some_and(|m| m.follows == w.metadata.holders[0]))?;
     play.stays(800, "nobody is evicted", move |w| w.view(0) == view)?;
@@ -280,7 +280,7 @@ fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Checked {
     play.stays(150, "the leader does not know", |w| w.serves(0))?;
     play.position_dies(0);
     play.world.held.clear();
-    play.cut_off(Node::Position(0).site() | Node::Replica(2).site());
+    play.cut_off(Endpoint::Position(0).site() | Endpoint::Replica(2).site());
     play.until("the next leader goes on with replica 2 alone", |w| w.view(0) == [2])?;
     play.appends()?;
     play.release();

@@ -1,4 +1,5 @@
-//! Executions of media, stores and sessions: torn logs, older images, openings that stop half way, tokens that come late.
+//! Executions of media, stores and sessions: torn logs, older images, openings that stop half way, tokens that come
+//! late.
 
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ fn token_comes_again(play: &mut Play<'_>) -> Checked {
     let Some(append) = done.find_map(|(_, sent)| sent.variants.first().cloned()) else { return Ok(()) };
     let (token, color) = (append.token(), append.color());
     let number = play.world.history.tokens[&token];
-    let elsewhere = play.world.shape.shards[1].replicas.start;
+    let elsewhere = play.world.shape.shards[1].replicas[0];
     play.returns(2);
     play.hold_to_leader(|member, message| member == 2 && matches!(message, ToLeader::Learned { .. }));
     play.until("replica 2 learns", |w| w.member(2).is_some_and(|member| member.outside.is_some()))?;

@@ -7,7 +7,7 @@ use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries};
 use crate::client::Client;
 use crate::faults::Kind;
 use crate::ledger::runs;
-use crate::net::{Node, Stream};
+use crate::net::{Endpoint, Stream};
 use crate::shape::{Shape, place_of};
 use crate::world::{Action, World};
 
@@ -91,10 +91,11 @@ fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let [old_root, old] = [ROOT, INNER].map(|place| play.world.epoch(place));
     let before = [ROOT, INNER, LEAF].map(|place| play.world.address(place));
-    // These three hear of no other process. (A position that hears of another child takes nothing from the old one any more.)
+    // These three hear of no other process. (A position that hears of another child takes nothing from the old one any
+    // more.)
     play.hold(move |_, action| match action {
-        Action::Deliver(Stream::Link { from: Node::Position(at), to }) => before.contains(&to) && at % 2 == 1,
-        Action::Locate(node, _) => before.contains(&node),
+        Action::Deliver(Stream::Link { from: Endpoint::Position(at), to }) => before.contains(&to) && at % 2 == 1,
+        Action::Locate(endpoint, _) => before.contains(&endpoint),
         _ => false,
     });
     play.is_replaced(INNER)?;
@@ -149,7 +150,7 @@ fn positions_die_together(play: &mut Play<'_>) -> Checked {
 fn shards_settle_apart(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
-    let dead = play.world.shape.shards[1].replicas.start + 1;
+    let dead = play.world.shape.shards[1].replicas[1];
     play.hold_to_member(move |member, message| member == dead && brings(message, assigns));
     play.hold_time();
     play.until("a number of shard 1 is on its way to a member", move |w| under_way(w, dead, color).is_some())?;
@@ -247,7 +248,7 @@ fn granted(w: &World, color: Color) -> SeqNum {
 /// Whether some grant from a number on is settled, and has numbers without a record.
 fn nobodys(w: &World, color: Color, from: SeqNum) -> bool {
     let Some(truth) = w.history.colors.get(&color) else { return false };
-    let stable = w.shape.shards.iter().map(|shard| w.stable(shard.replicas.start, color)).min().unwrap_or_default();
+    let stable = w.shape.shards.iter().map(|shard| w.stable(shard.replicas[0], color)).min().unwrap_or_default();
     truth.granted.range(from..).any(|(first, end)| {
         let numbers = (end.counter() - first.counter()) as usize;
         *end <= stable && truth.records.range(*first..*end).count() < numbers

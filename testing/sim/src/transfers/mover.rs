@@ -1,5 +1,6 @@
-//! One attempt at a move: it copies, closes the source, copies the rest, opens the target, switches the name and drops the source.
-//! It keeps nothing: the target's snapshots say what is left to do. A restore takes the same steps from a backup.
+//! One attempt at a move: it copies, closes the source, copies the rest, opens the target, switches the name and drops
+//! the source. It keeps nothing: the target's snapshots say what is left to do. A restore takes the same steps from a
+//! backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -241,8 +242,8 @@ impl Mover {
     }
 }
 
-/// Has the target's owner serve above all that the closed source has told anybody, and returns that epoch. A tail leaves no
-/// trace in a log, so the epoch of the source's owner counts too.
+/// Has the target's owner serve above all that the closed source has told anybody, and returns that epoch. A tail
+/// leaves no trace in a log, so the epoch of the source's owner counts too.
 pub(super) async fn later_epoch(port: &Port, source: Color, target: Color, known: Epoch) -> Step<Epoch> {
     let holder = port.with(move |world| world.metadata.holders[place_of(source.owner())]).await;
     let above = holder.ok_or(Stop::GivesUp)?.epoch.max(known);
@@ -256,9 +257,10 @@ pub(super) async fn later_epoch(port: &Port, source: Color, target: Color, known
 }
 
 impl World {
-    /// The epoch in which the owner of a color serves, if that is above this one. One that serves below is claimed again.
+    /// The epoch in which the owner of a color serves, if that is above this one. One that serves below is claimed
+    /// again.
     fn serves_above(&mut self, color: Color, above: Epoch) -> Checked<Option<Epoch>> {
-        let serves = |at: &usize| self.sequencers[*at].engine.sequencer().is_some_and(|it| it.serves());
+        let serves = |at: &usize| self.engine(*at).sequencer().is_some_and(|it| it.serves());
         let Some(at) = self.holder(place_of(color.owner())).filter(serves) else { return Ok(None) };
         let epoch = self.sequencers[at].incarnation.epoch;
         if epoch <= above {

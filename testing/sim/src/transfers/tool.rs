@@ -1,5 +1,5 @@
-//! A client that follows a procedure. It is written as an `async fn` and polled by the scheduler alone, so a run stays its seed.
-//! Whatever goes wrong for it ends it, as a crash would: the next one starts from what the cluster has.
+//! A client that follows a procedure. It is written as an `async fn` and polled by the scheduler alone, so a run stays
+//! its seed. Whatever goes wrong for it ends it, as a crash would: the next one starts from what the cluster has.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

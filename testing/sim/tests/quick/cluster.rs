@@ -1,4 +1,5 @@
-//! The cluster under the scheduler: many short seeds, one device that loses lines, and the proof that a run is its seed.
+//! The cluster under the scheduler: many short seeds, one device that loses lines, and the proof that a run is its
+//! seed.
 
 use flexlog_sim::{Config, Counts, Report, run};
 
@@ -7,32 +8,34 @@ fn seeds(first: u64, all: u64) -> std::ops::Range<u64> {
     first..first + if is_exhaustive() { all } else { all / 10 }
 }
 
-/// Whether something happened often enough for the runs to show anything: `least` times in all seeds. Few seeds vary more.
+/// Whether something happened often enough for the runs to show anything: `least` times in all seeds. Few seeds vary
+/// more.
 fn often(count: u64, least: u64) -> bool {
     count >= if is_exhaustive() { least } else { least / 30 }
 }
 
-fn is_exhaustive() -> bool {
+pub(crate) fn is_exhaustive() -> bool {
     std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some()
 }
 
 /// Runs a seed; on a violation it runs again, to say what led there.
-fn survives(seed: u64, config: Config) -> Report {
+pub(crate) fn survives(seed: u64, config: Config) -> Report {
     let report = run(seed, config);
     if let Some(violation) = &report.violation {
         let again = run(seed, Config { record: true, ..config });
         let last = again.last_events.len().saturating_sub(40);
         panic!(
-            "seed {seed}, event {}: {violation}\n{}\nmore: cargo run --profile checked -p flexlog-sim -- --from {seed} --seeds 1",
+            "seed {seed}, event {}: {violation}\n{}\nmore: cargo run --profile checked -p flexlog-sim -- --from {seed} --seeds 1{}",
             report.events,
-            again.last_events[last..].join("\n")
+            again.last_events[last..].join("\n"),
+            if config.nodes { " --nodes" } else { "" }
         );
     }
     report
 }
 
-/// The log as a whole on the simulated device that loses unfenced lines at random: what was acknowledged or read is there
-/// after every crash, on every member, with the same number and the same bytes.
+/// The log as a whole on the simulated device that loses unfenced lines at random: what was acknowledged or read is
+/// there after every crash, on every member, with the same number and the same bytes.
 #[test]
 fn whole_log_survives_lost_lines() {
     let (mut acknowledged, mut counts) = (0, Counts::default());

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod cluster;
+mod nodes;
 mod planted;
 mod scenarios;
 mod tenants;

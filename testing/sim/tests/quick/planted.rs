@@ -89,6 +89,12 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::RestoredInOldEpoch
         | Bug::GivenUpShardStillLed
         | Bug::RecalledReplicaNotAnnounced => &[],
+        // These are planted in runs of nodes: see `nodes.rs`.
+        Bug::RemovedWithoutDrain
+        | Bug::FoldersDeletedAtStart
+        | Bug::LostReplicaNotReported
+        | Bug::HandoverIgnored
+        | Bug::ProcessIdChanges => &[],
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
@@ -122,8 +128,8 @@ fn reused_positions_are_caught() {
 
 #[test]
 fn planted_bugs_are_caught() {
-    // What is drawn does not lead to where one member's confirmation is not enough, and seldom to where what is taken back had
-    // tags, or to a shard whose only member gave up what it does not know to be trimmed: `scenarios.rs` does.
+    // What is drawn does not lead to where one member's confirmation is not enough, and seldom to where what is taken
+    // back had tags, or to a shard whose only member gave up what it does not know to be trimmed: `scenarios.rs` does.
     let by_script = [Bug::ConfirmedByOne, Bug::LastsNotTakenBack, Bug::CommitForgotten];
     let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 8 };
     let drawn =
