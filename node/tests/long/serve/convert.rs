@@ -133,7 +133,7 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
     fs::write(path("secret"), "the secret of the converted cluster").unwrap();
     let plan = Plan::new(1).options(&["--secret-file", &path("secret")]);
     let nodes = plan.client_options(&["--token-file", &path("admin.token")]).prepare();
-    nodes.add_options(0, &["--convert", "--dir", &path("data"), "--ssd-limit", "10MiB"]);
+    nodes.add_options(0, &["--convert", "--dir", &path("data")]);
     assert_refused(serve(&nodes, &["--archive", &path("archive")]), &data, "--ssd");
     nodes.add_options(0, &["--ssd", &path("ssd")]);
     assert_refused(serve(&nodes, &[]), &data, "archived files");
