@@ -3,8 +3,8 @@
 //! Everything runs on one thread. Each task passes its input to the engine and runs it immediately ([`Server::run`]),
 //! so no message waits for another task. Each part of a [`Server`] owns its state, in its own module.
 //!
-//! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and in these
-//! modules, each such server counts as a process.
+//! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and
+//! in these modules, each such server counts as a process.
 
 mod access;
 mod catalog;

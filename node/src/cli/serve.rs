@@ -18,7 +18,10 @@ use super::http::{HttpArgs, Opener};
 use super::output::announce;
 use super::rights::Mode;
 use super::storage::StorageArgs;
-use super::{Stop, absolute, address, amount, log};
+use super::{Stop, absolute, address, amount, log, note};
+
+/// How long the servers may take to stop after the drain.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `flexlog serve`.
 #[derive(Args)]
@@ -158,12 +161,20 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
             }
         }),
         close_clients: Box::pin(async {
+            tokio::spawn(exit_if_stuck());
             drop(close);
             // The task fails only if the runtime shuts down.
             _ = port.await;
         }),
     };
     Ok(node::run(options, move |event| announcer.on_event(event), stop).await?)
+}
+
+/// Ends the process if its threads do not stop, as when one waits for a dead disk. Stores survive that like a crash.
+async fn exit_if_stuck() {
+    tokio::time::sleep(STOP_TIMEOUT).await;
+    note(&format!("the node's servers did not stop within {} s: check its disks", STOP_TIMEOUT.as_secs()));
+    std::process::exit(1);
 }
 
 /// Tells the operator and the service manager how the start goes.

@@ -45,8 +45,8 @@ pub(super) struct StorageArgs {
     #[arg(long, value_name = "N", default_value_t = SCRUB_MIB_S,
           value_parser = amount::within::<u32>(0, u32::MAX.into()))]
     scrub_mib_s: u32,
-    /// Go on with metadata that is an earlier copy, or none, where no newer one is left. Colors whose names are lost are called
-    /// `lost-` and their id.
+    /// Go on with metadata that is an earlier copy, or none, where no newer one is left. Colors whose names are lost
+    /// are called `lost-` and their id.
     #[arg(long)]
     rebuild_metadata: bool,
 }

@@ -18,6 +18,7 @@ use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 
 use super::Options;
+use crate::access::exposure::is_loopback;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::NODE_IDENTITY_FILE as IDENTITY_FILE;
@@ -194,14 +195,16 @@ fn choose(options: &Options, address: &str) -> Result<(PathBuf, Option<Identity>
     if let Some((path, identity)) = by_name.or(by_address) {
         return Ok((path.clone(), Some(identity.clone())));
     }
-    // A node that neither runs nor is one of the peers may be this one, from before it got a new address.
+    // A node that does not run may be this one, from before it got a new address.
     let mut idle = Vec::new();
     for (path, identity) in &existing {
-        if !options.peers.contains(&identity.address) && try_lock(path)?.is_some() {
+        if try_lock(path)?.is_some() {
             idle.push((path, identity));
         }
     }
-    if let ([(path, identity)], 1, None) = (&idle[..], existing.len(), &options.name) {
+    if let ([(path, identity)], 1, None) = (&idle[..], existing.len(), &options.name)
+        && !(options.peers.contains(&identity.address) && is_same_machine(&identity.address, address))
+    {
         return Ok(((*path).clone(), Some((*identity).clone())));
     }
     for (path, Identity { name, .. }) in idle.into_iter().filter(|(_, identity)| identity.cluster.is_some()) {
@@ -224,6 +227,12 @@ fn choose(options: &Options, address: &str) -> Result<(PathBuf, Option<Identity>
     }
     check_unused(&path)?;
     Ok((path, None))
+}
+
+/// Whether two addresses may be those of nodes that share a folder.
+fn is_same_machine(one: &str, other: &str) -> bool {
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+    host(one) == host(other) || (is_loopback(one) && is_loopback(other))
 }
 
 fn check_name(options: &Options, path: &Path, stored: &Identity) -> Result<(), StartError> {

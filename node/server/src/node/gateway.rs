@@ -7,15 +7,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::api::Failure;
+use flexlog_tree_config::nodes::NodeState;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, nodes};
 
-use super::{Ended, Event, LocalNode, Phase, founding};
+use super::{Ended, Event, LocalNode, Phase, discovery, founding};
 use crate::access::exposure::{Exposure, ModeOption};
 use crate::access::{Access, Setup};
-use crate::clustered::{links, read_tree, retry};
+use crate::clustered::{RETRY_AFTER, links, read_tree, retry};
 use crate::error::StartError;
+use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::port_dialer::PortDialer;
 use crate::server::{Gateway, NodePart, Opened, Peers, Server, reply};
@@ -24,6 +26,7 @@ use crate::stores::Stores;
 /// Waits for the metadata, and starts the gateway. Returns a reason if the node must end instead.
 pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartError> {
     node.voter.serve_unreplicated().await?;
+    wait_while_outgrown(node).await;
     let cluster = node.connector.cluster();
     let known = nodes::nodes(&read_tree(&*node.metadata).await?.1);
     // A node that was named after an earlier address has lost that name with its folder.
@@ -42,6 +45,26 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
     node.folder.update(|identity| identity.cluster = Some(cluster))?;
     start(node).await?;
     Ok(None)
+}
+
+/// Waits while this node's copy makes it the only voter, although a running node knows of more. Such a copy is from
+/// before the cluster grew, and needs no other voter to elect itself and serve its old stores.
+async fn wait_while_outgrown(node: &LocalNode) {
+    let has_more_voters =
+        |state: &NodeState| state.cluster == node.cluster_id() && !state.running.is_empty() && state.voters.len() > 1;
+    let mut has_warned = false;
+    while matches!(&node.host().status().wanted[..], [only] if only.name == node.name) {
+        let answers = discovery::ask(node, node.peers().into_iter().chain(node.folder.identity().nodes)).await;
+        let witness = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(has_more_voters));
+        let Some((address, _)) = witness else { return };
+        if !std::mem::replace(&mut has_warned, true) {
+            logging::warn!(
+                "this node's metadata names no other voter, but {address} knows of more. If the node does not become \
+                 ready, its folder is an earlier copy: start it with an empty folder"
+            );
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
 }
 
 /// Fails if a process with this node's name still runs at `address`.

@@ -86,8 +86,8 @@ impl HostedServer {
         }
     }
 
-    /// Runs the server on the calling thread until it is told to stop, or its store fails. Reports that it is ready once
-    /// its store is open.
+    /// Runs the server on the calling thread until it is told to stop, or its store fails. Reports that it is ready
+    /// once its store is open.
     pub(super) async fn run(&self, context: &ThreadContext<()>) -> Result<(), StartError> {
         let serving: OnceCell<Weak<Server>> = OnceCell::new();
         let open = async |_: Option<&_>| self.open().await.inspect(|_| context.ready(()));
@@ -106,9 +106,9 @@ impl HostedServer {
         };
         start::run(&self.settings, &self.connector.transport, open, on_serving, stopped).await?;
         if has_failed {
-            // Opening the store again shows whether it is lost.
-            let why = "its store has failed".to_owned();
-            return Err(StartError::Shard { path: self.settings.directory.clone(), why });
+            // The store is lost if it does not open again, or keeps failing.
+            let what = self.settings.directory.display().to_string();
+            return Err(OpenError::Io { what, source: std::io::Error::other("the store has failed") }.into());
         }
         Ok(())
     }

@@ -55,6 +55,10 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
         is_node.set(shown.node_key.is_some());
         let wants_gateway = shown.server.is_none_or(str::is_empty);
         match theirs.role {
+            // With certificates, the secret is only an admin's token.
+            Role::Metadata if node.connector.transport.has_certificates() && !shown.has_node_certificate => {
+                Some("its certificate is not that of one of the cluster's processes".to_owned())
+            }
             Role::Metadata => voter.refusal(shown, shown.has_node_certificate),
             // So that `cluster init` creates no cluster of nodes that would refuse each other.
             Role::Client if wants_gateway && is_node.get() && node.options.needs_proof() => {

@@ -32,7 +32,7 @@ use crate::threads::Threads;
 /// The first and the longest delay before a server that has failed is started again.
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// A store that cannot be opened is lost once its delay has grown to this.
+/// A store that keeps failing is lost once its delay has grown to this.
 const UNUSABLE_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between checks for folders to delete, and for changes of the node's identity.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
@@ -210,7 +210,7 @@ async fn tidy(node: Rc<LocalNode>) {
             }
             lost.remove(&replica);
             if let Err(why) = delete_store(&node, replica).await {
-                logging::warn!(%replica, why, "the folder of a replica that the cluster lacks is kept; check it by hand");
+                logging::warn!(%replica, why, "keeping the folder of an unknown replica; check it by hand");
                 undeletable.insert(replica);
             }
         }

@@ -95,8 +95,8 @@ impl LocalVoter {
         Ok(cluster)
     }
 
-    /// Serves a copy that names no voters, as `flexlog metadata export` leaves it. The operator has chosen that copy, so
-    /// this must be called before the locator knows of voters that could supersede it.
+    /// Serves a copy that names no voters, as `flexlog metadata export` leaves it. The operator has chosen that copy,
+    /// so this must be called before the locator knows of voters that could supersede it.
     pub(super) async fn serve_export(&self) -> Result<(), StartError> {
         let is_export = lock(&self.unreplicated).as_ref().is_some_and(|cluster| cluster.voters().is_empty());
         if is_export { self.serve_unreplicated().await } else { Ok(()) }

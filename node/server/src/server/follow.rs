@@ -84,7 +84,10 @@ impl Follower<'_> {
             let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
                 // These reads fail if the metadata has lost something that was seen before.
                 revision(metadata).await?;
-                operations::tree(metadata).await?;
+                // A node's gateway checks for all its servers, or the load would grow with the square of the tree.
+                if !server.is_hosted() {
+                    operations::tree(metadata).await?;
+                }
                 continue;
             };
             match event? {
