@@ -1,6 +1,6 @@
 // The view of the cluster.
 
-import { get } from "./api.js";
+import { get, Problem } from "./api.js";
 import * as cluster from "./cluster.js";
 import { badge, h, notice, update } from "./dom.js";
 import { nodes } from "./nodes.js";
@@ -8,6 +8,13 @@ import { clusterRates, note, ownRates } from "./rates.js";
 
 /** @import { Recent, Status } from "./types.js" */
 /** @import { View } from "./view.js" */
+
+/** What a node waits for before it serves, such as a cluster. @param {AbortSignal} signal */
+async function startingProblem(signal) {
+  /** @type {{ problems: { reason: string, detail: string }[] }} */
+  const { problems } = await get("health", {}, signal).catch(() => ({ problems: [] }));
+  return problems.find((problem) => problem.reason === "starting")?.detail;
+}
 
 /** Fills the view, and returns its header. @param {View} view */
 export function overview(view) {
@@ -19,18 +26,21 @@ export function overview(view) {
   const details = h("details", { class: "reveal", hidden: true }, h("summary", {}, h("span", {}, "Sequencers and shards")), tree);
   view.body.append(troubles, parts, details);
   view.repeat(2, async (signal) => {
-    /** @type {[Status, Recent]} */
-    const [status, recent] = await Promise.all([get("v1/status", {}, signal), get("metrics/recent", {}, signal)]).catch((error) => {
+    /** @type {[Status, Recent] | string} */
+    const answer = await Promise.all([get("v1/status", {}, signal), get("metrics/recent", {}, signal)]).catch(async (error) => {
+      const awaited = error instanceof Problem && error.code === "unavailable" && (await startingProblem(signal));
+      if (awaited) return awaited;
       if (!signal.aborted) update(health);
       throw error;
     });
-    details.hidden = !status.nodes;
-    if (status.waiting) {
+    if (typeof answer === "string") {
+      details.hidden = true;
       update(health, badge("warn", "Waiting"));
-      update(about, `${status.process} · version ${status.version}`);
-      update(troubles, notice("warn", "This node has no cluster yet:", status.waiting));
+      update(troubles, notice("warn", "This node does not serve yet:", answer));
       return update(parts);
     }
+    const [status, recent] = answer;
+    details.hidden = !status.nodes;
     const isOneProcess = status.positions.every((position) => !position.address);
     note(status);
     update(health, cluster.health(status));

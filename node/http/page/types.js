@@ -45,7 +45,6 @@
  * @property {ClusterNode[]} [nodes] only in a cluster of `flexlog serve`, like the next two
  * @property {string[]} [placement]
  * @property {string[]} [risks]
- * @property {string} [waiting] only at a node without a cluster
  */
 
 /**

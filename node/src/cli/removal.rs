@@ -9,7 +9,7 @@ pub(super) async fn confirm(consequence: &str) -> Result<(), Stop> {
     confirm_or(consequence, "check that this is the cluster's current file, and confirm with --yes").await
 }
 
-/// Asks on a terminal, after naming the `consequence`. Fails with `advice` if the answer is no, or there is no terminal.
+/// Asks on a terminal, after naming the `consequence`. Fails with `advice` on a refusal, or without a terminal.
 pub(super) async fn confirm_or(consequence: &str, advice: &str) -> Result<(), Stop> {
     if io::stdin().is_terminal() && io::stderr().is_terminal() {
         write!(io::stderr(), "{}", terminal::remark(&format!("{consequence}. Continue? [y/N] ")))?;

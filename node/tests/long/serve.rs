@@ -4,7 +4,9 @@ mod bootstrap;
 mod chaos;
 mod commands;
 mod convert;
+mod growth;
 mod healing;
 mod released;
+mod status;
 #[cfg(feature = "quic")]
 mod tls;

@@ -4,7 +4,7 @@
 //! It relies on every action being safe when it is stale or repeated, so it needs no lease and retries nothing. It
 //! promises that a node which does not answer delays neither the polls of the others nor their actions.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +28,8 @@ use crate::metrics::placement::{self as metrics, Gauges};
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The pause after a plan that had actions, since they often enable the next ones.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
+/// Nodes restart, so a silent one is logged only after this time.
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs the controller whenever this node leads the metadata.
 pub(super) async fn run(node: Rc<LocalNode>) {
@@ -51,8 +53,8 @@ struct Controller<'a> {
     planner: Planner,
     poller: Poller,
     requests: Requests,
-    /// The nodes whose silence has been logged.
-    down: BTreeSet<String>,
+    /// The nodes that do not answer, each with the start of its silence, or `None` once that is logged.
+    down: BTreeMap<String, Option<Instant>>,
 }
 
 impl Drop for Controller<'_> {
@@ -69,7 +71,7 @@ impl<'a> Controller<'a> {
             planner: Planner::new(),
             poller: Poller::new(node, POLL_EVERY),
             requests: Requests::new(node),
-            down: BTreeSet::new(),
+            down: BTreeMap::new(),
         }
     }
 
@@ -124,13 +126,16 @@ impl<'a> Controller<'a> {
 
     fn log_reachability(&mut self) {
         let failures = self.poller.failures();
-        for (node, why) in failures.iter().filter(|(node, _)| !self.down.contains(*node)) {
-            logging::warn!(node, why, "a node does not answer: see `flexlog status`");
-        }
-        for node in self.down.iter().filter(|node| !failures.contains_key(*node)) {
+        for (node, _) in self.down.iter().filter(|(node, since)| since.is_none() && !failures.contains_key(*node)) {
             logging::info!(node, "a node answers again, or was removed");
         }
-        self.down = failures.into_keys().collect();
+        self.down.retain(|node, _| failures.contains_key(node));
+        for (node, why) in failures {
+            let since = self.down.entry(node.clone()).or_insert_with(|| Some(Instant::now()));
+            if since.take_if(|since| since.elapsed() >= WARN_AFTER).is_some() {
+                logging::warn!(node, why, "a node does not answer: see `flexlog status`");
+            }
+        }
     }
 
     fn gauges(&self, tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Gauges {
@@ -140,7 +145,7 @@ impl<'a> Controller<'a> {
             is_running && tree.shard(record.shard).is_some_and(|shard| !shard.view.members.contains(&record.replica))
         };
         let is_up = |node: Node| {
-            let is_up = !self.down.contains(&node.name);
+            let is_up = !self.down.contains_key(&node.name);
             (node.name, is_up)
         };
         Gauges {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_admin::node::{NodeList, NodeOperation, SettingsChange};
@@ -14,10 +15,13 @@ use flexlog_tree_config::record::Voter;
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use super::LocalNode;
 use super::requests::Channel;
-use super::{DESCRIBE_TIMEOUT, LocalNode};
 use crate::logging;
 use crate::server::{failure, reply};
+
+/// How long a list waits for the metadata. Asking the nodes follows, and both must fit a client's request timeout.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Executes an operation. The caller has checked the rights.
 pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> Result<Bytes, Failure> {
@@ -51,7 +55,7 @@ async fn configure(node: &LocalNode, change: SettingsChange) -> Result<Settings,
 
 /// Asks all nodes now. It also works while the metadata is unreachable, from this node's last copy of the tree.
 async fn list(node: &LocalNode) -> NodeList {
-    let current = timeout(DESCRIBE_TIMEOUT, read_metadata(node)).await.ok().flatten();
+    let current = timeout(METADATA_TIMEOUT, read_metadata(node)).await.ok().flatten();
     let (cluster, tree) = current.map_or_else(|| (None, node.tree()), |(cluster, tree)| (Some(cluster), tree));
     let voters = cluster.as_ref().map_or_else(|| node.voter.locator().voters(), ClusterRecord::voters);
     let describe = async |other: Node| {

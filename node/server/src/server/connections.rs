@@ -120,6 +120,10 @@ impl Server {
 
     /// Authenticates a peer, and serves it here or on the thread of the server that it names.
     pub(crate) async fn handshake(self: Rc<Self>, incoming: Incoming) {
+        // A node accepts until its last server has stopped. Clients that keep reconnecting would delay that.
+        if *self.stopping.borrow() {
+            return;
+        }
         let policy = self.access.policy();
         let credential = Cell::default();
         let is_absent = Cell::new(false);
