@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use super::LocalNode;
 use super::poller::Poller;
 use super::requests::Requests;
+use super::supervisor::Membership;
 use crate::logging;
 use crate::metrics::placement::{self as metrics, Gauges};
 
@@ -95,6 +96,12 @@ impl<'a> Controller<'a> {
         self.poller.follow(&tree);
         let seen = Observations::new(self.poller.states(), self.voting());
         self.log_reachability();
+        if Membership::of(self.node, &tree) != Membership::Member {
+            self.resign(&seen).await;
+            if !leads(self.node) {
+                return Ok(false);
+            }
+        }
         metrics::set_gauges(Some(self.gauges(&tree, &cluster, &seen)));
 
         let now = Time(self.started.elapsed().as_micros() as u64);
@@ -106,6 +113,17 @@ impl<'a> Controller<'a> {
             };
         }
         Ok(has_acted)
+    }
+
+    /// Hands the metadata's leadership to another voter. As long as this process leads, the one that has taken its name
+    /// cannot take its vote.
+    async fn resign(&self, seen: &Observations) {
+        let answers = |name: &&String| **name != self.node.name && seen.nodes.contains_key(*name);
+        for successor in seen.voting.iter().filter(answers) {
+            if self.node.host().hand_over(successor).await.is_ok() {
+                return logging::info!(successor, "this process is no longer a node, and has handed over the metadata");
+            }
+        }
     }
 
     fn voting(&self) -> Vec<String> {

@@ -59,7 +59,7 @@ async fn list(node: &LocalNode) -> NodeList {
     let (cluster, tree) = current.map_or_else(|| (None, node.tree()), |(cluster, tree)| (Some(cluster), tree));
     let voters = cluster.as_ref().map_or_else(|| node.voter.locator().voters(), ClusterRecord::voters);
     let describe = async |other: Node| {
-        let state = match other.name == node.name {
+        let state = match other.name == node.name && other.address == node.address {
             true => Ok(node.state()),
             false => Channel::new(node, &other.address).describe(&other.name).await,
         };

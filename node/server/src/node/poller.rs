@@ -43,7 +43,8 @@ impl Poller {
     /// Starts and stops polls to match the tree's nodes and their addresses.
     pub(super) fn follow(&mut self, tree: &Tree) {
         let mut others = nodes::nodes(tree);
-        others.retain(|other| other.name != self.node.name);
+        // Another process may have taken this node's name, at another address.
+        others.retain(|other| other.name != self.node.name || other.address != self.node.address);
         self.polls.retain(|name, poll| others.iter().any(|it| it.name == *name && it.address == poll.address));
         for other in others {
             self.polls.entry(other.name.clone()).or_insert_with(|| Poll::start(&self.node, other, self.every));
@@ -58,7 +59,8 @@ impl Poller {
     /// The states of the nodes that answered their latest poll, and of this node.
     pub(super) fn states(&self) -> Vec<NodeState> {
         let others = self.polls.values().filter_map(|poll| poll.latest.borrow().clone()?.ok());
-        others.chain([self.node.state()]).collect()
+        let own = (!self.polls.contains_key(&self.node.name)).then(|| self.node.state());
+        others.chain(own).collect()
     }
 
     /// The nodes whose latest poll failed, each with the reason.

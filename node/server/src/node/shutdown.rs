@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use super::LocalNode;
 use super::poller::Poller;
 use super::requests::Requests;
+use super::supervisor::Membership;
 use crate::logging;
 
 /// Interval between polls of the other nodes, which may begin to stop too.
@@ -61,7 +62,9 @@ pub(super) async fn drain(node: &Rc<LocalNode>) {
             tried_successors.push(successor);
             continue;
         }
-        let Some(steps) = Steps::next(&tree, &node.name, &staying) else {
+        // The servers under this node's name may be those of another process.
+        let is_member = Membership::of(node, &tree) == Membership::Member;
+        let Some(steps) = Steps::next(&tree, &node.name, &staying).filter(|_| is_member) else {
             return logging::info!(ms = begun.elapsed().as_millis() as u64, "drained");
         };
         sent.retain(|(_, at)| at.elapsed() < REPEAT_AFTER);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flexlog_protocol::api::{PositionInfo, PositionStatus, ReplicaInfo, ShardPlace, Status, TreeInfo};
 use flexlog_tree_config::fields::Transfer;
 use flexlog_tree_config::operations::{self, OperationError, Reservation, Tree};
-use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
+use flexlog_tree_config::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
 
 use super::Server;
@@ -14,6 +14,13 @@ use crate::engine::Engine;
 
 /// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+
+async fn within_timeout<T>(read: impl Future<Output = Result<T, OperationError>>) -> Result<T, String> {
+    match timeout(METADATA_TIMEOUT, read).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("the metadata did not answer within {} s", METADATA_TIMEOUT.as_secs())),
+    }
+}
 
 fn transfer_warning(Transfer { name, from, failure, .. }: &Transfer) -> String {
     match (from, failure) {
@@ -46,17 +53,21 @@ impl Server {
         status
     }
 
+    async fn read_metadata(&self) -> Result<(Option<ClusterRecord>, Tree), String> {
+        let metadata = &*self.metadata;
+        let read_tree = async {
+            // A status of the cluster asks every server, and uses the tree of only one.
+            if self.is_hosted() { Ok(self.tree()) } else { within_timeout(operations::tree(metadata)).await }
+        };
+        let (cluster, tree) = tokio::join!(within_timeout(operations::cluster(metadata)), read_tree);
+        // The tree takes several reads. On a busy node, one answer shows that the metadata is there.
+        let tree = if self.is_gateway() { tree.or_else(|_| Ok(self.tree())) } else { tree };
+        Ok((cluster?, tree?))
+    }
+
     pub(super) async fn own_status(&self) -> Status {
-        let read_metadata = async {
-            let cluster = operations::cluster(&*self.metadata).await?;
-            Ok::<_, OperationError>((cluster, operations::tree(&*self.metadata).await?))
-        };
-        let answer = match timeout(METADATA_TIMEOUT, read_metadata).await {
-            Ok(answer) => answer.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("the metadata did not answer within {} s", METADATA_TIMEOUT.as_secs())),
-        };
         // The rest of the status is useful even if the metadata does not answer.
-        let (cluster, tree) = match answer {
+        let (cluster, tree) = match self.read_metadata().await {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };

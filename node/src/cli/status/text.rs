@@ -215,7 +215,7 @@ fn rows(report: &Report) -> Vec<Row> {
         for (name, address, away, state) in report.standbys(info).filter(|(_, address, ..)| !has_own_row(address)) {
             rows.push(Row {
                 depth: depth + 1,
-                name,
+                name: short_name(report, name, &address),
                 address,
                 words: format!("standby, {state}"),
                 is_well: away.is_none(),
@@ -238,8 +238,16 @@ fn rows(report: &Report) -> Vec<Row> {
     rows
 }
 
+/// A process's name, with its node's name in place of the node's address.
+fn short_name(report: &Report, name: String, address: &str) -> String {
+    match name.split_once('@').zip(report.node_at(address)) {
+        Some(((server, _), node)) => format!("{server}@{}", node.name),
+        None => name,
+    }
+}
+
 fn position(report: &Report, info: &PositionInfo) -> String {
-    let (holder, _) = report.holder(info);
+    let (holder, address) = report.holder(info);
     if let Some(why) = report.away(&holder) {
         return match info.epoch.0 {
             0 => format!("away: {why}"),
@@ -249,7 +257,7 @@ fn position(report: &Report, info: &PositionInfo) -> String {
     let Some((status, rate)) = report.position(info.position) else { return "not known".to_owned() };
     let mut words = report.state(info, status);
     if holder != info.name {
-        words.push_str(&format!(", held by {holder}"));
+        words.push_str(&format!(", held by {}", short_name(report, holder, &address)));
     }
     if status.epoch.0 > 0 {
         let colors = count(status.colors, "color");

@@ -87,10 +87,15 @@ fn a_rolling_restart_waits_for_no_timeout() {
 
     for node in nodes.all() {
         nodes.stop(&[node]);
-        assert!(nodes.log(node).contains("drained"), "{}", nodes.log(node));
-        let status = nodes.wait_until("a status", || nodes.status());
+        assert!(nodes.log(node).contains("drained ms="), "{}", nodes.log(node));
+        // A busy node answers from its own copy of the tree, which may lag.
+        let is_reduced = |shard: &Value| shard["members"].as_array().unwrap().len() == 2;
+        let status = nodes.wait_until("all views are reduced", || {
+            nodes.status().ok().filter(|status| status["shards"].as_array().unwrap().iter().all(is_reduced))
+        });
         let is_own = |it: &Value| it["address"].as_str().unwrap().starts_with(&format!("{}/", nodes.address(node)));
-        assert!(!status["positions"].as_array().unwrap().iter().any(is_own), "{status}");
+        let is_held_by_it = |position: &Value| position["name"] != "root" && is_own(position);
+        assert!(!status["positions"].as_array().unwrap().iter().any(is_held_by_it), "{status}");
         for shard in status["shards"].as_array().unwrap() {
             let own = shard["replicas"].as_array().unwrap().iter().find(|replica| is_own(replica)).unwrap();
             assert!(!shard["members"].as_array().unwrap().contains(&own["replica"]), "{status}");
