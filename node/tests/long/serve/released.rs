@@ -76,6 +76,8 @@ fn the_first_release_uses_every_shard_and_follows_replicas_that_move() {
         Stream::start(&flexlog, &seed, shard)
     });
     streams.iter_mut().for_each(Stream::assert_flows);
+    // The metadata needs a third voter.
+    nodes.add(0);
     let mut removal = Guard::spawn(nodes.command(&["node", "remove", &name(1), "--yes"]).stdout(Stdio::null()));
     let removed = nodes.wait_until("the node is removed", || {
         streams.iter_mut().for_each(Stream::write);
