@@ -16,6 +16,8 @@ use crate::net::{ClientConnection, Connect, ConnectError, address, quic};
 
 /// How long QUIC is tried alone where it worked before.
 const QUIC_HEAD_START: Duration = Duration::from_millis(250);
+/// How long QUIC may still answer after TLS was refused.
+const QUIC_GRACE: Duration = Duration::from_secs(1);
 
 /// What a client presents and trusts.
 #[derive(Debug, Clone)]
@@ -106,7 +108,11 @@ impl Connector {
             }
             let failure = match super::dial(address, node, side).await {
                 Ok(halves) => return Ok(Session::Tls(Box::new(halves))),
-                Err(DialFailure::Other(error @ ConnectError::Refused { .. })) => return Err(error),
+                Err(DialFailure::Other(error @ ConnectError::Refused { .. })) => {
+                    // The TCP port may belong to another server than the UDP port, as at a load balancer.
+                    let _ = timeout(QUIC_GRACE, quic::port_is_closed(node)).await;
+                    return Err(error);
+                }
                 Err(failure) => failure,
             };
             *tcp_failure = Some(match failure {
