@@ -8,7 +8,8 @@ mod convert;
 pub(crate) mod draft;
 mod operations;
 mod reset;
-#[cfg(all(test, feature = "embedded"))]
+#[cfg(test)]
+#[cfg(feature = "embedded")]
 mod tests;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};

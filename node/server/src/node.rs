@@ -130,8 +130,8 @@ pub fn run<'a>(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Ended {
     Stopped,
-    /// Its folder has a new name now, under which it must start again.
-    Renamed,
+    /// It must start again from its folder: it has a new name, or the cluster that it was joining is gone.
+    Restart,
 }
 
 /// The state that the parts of a node share.
@@ -228,9 +228,13 @@ impl LocalNode {
         spawn_local(self.connector.transport.clone().watch_certificates());
         let start = async {
             self.voter.serve_export().await?;
-            spawn_local(discovery::run(Rc::clone(self)));
+            let discovery = spawn_local(discovery::run(Rc::clone(self)));
             self.reached(Phase::Joining).await;
-            if let Some(ended) = gateway::join(self).await? {
+            let ended = tokio::select! {
+                ended = gateway::join(self) => ended?,
+                _ = discovery => Some(Ended::Restart),
+            };
+            if let Some(ended) = ended {
                 return Ok(ended);
             }
             spawn_local(supervisor::run(Rc::clone(self)));
@@ -242,7 +246,7 @@ impl LocalNode {
             error = self.voter.heal() => Err(error),
             () = &mut stop.requested => Ok(Ended::Stopped),
         };
-        if matches!(ended, Ok(Ended::Renamed)) {
+        if matches!(ended, Ok(Ended::Restart)) {
             return ended;
         }
         self.is_stopping.set(true);
@@ -273,6 +277,11 @@ impl LocalNode {
 
     fn cluster_id(&self) -> Option<ClusterId> {
         self.connector.known.get().copied()
+    }
+
+    /// Whether the folder records the cluster. Until then the node has only another node's word for it.
+    fn has_stored_cluster(&self) -> bool {
+        self.folder.identity().cluster.is_some() || self.voter.has_copy()
     }
 
     /// Binds this process to a cluster. From now on, handshakes keep it apart from all others.
@@ -322,7 +331,7 @@ impl LocalNode {
         let mut record = self.record();
         record.is_leaving = nodes::nodes(&self.tree()).iter().any(|node| node.name == self.name && node.is_leaving);
         let mut state = NodeState::new(record, self.process);
-        state.cluster = self.cluster_id();
+        state.cluster = self.cluster_id().filter(|_| self.has_stored_cluster());
         state.peers = self.peers();
         state.voters = self.voter.locator().voters();
         env!("CARGO_PKG_VERSION").clone_into(&mut state.version);

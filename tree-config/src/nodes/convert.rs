@@ -82,10 +82,10 @@ mod tests {
             let members: Vec<ReplicaId> = (5 * shard - 4..=5 * shard).map(ReplicaId).collect();
             operations::add_shard(&store, ShardId(shard), &members, 2).await.unwrap();
         }
-        let before = operations::tree(&store).await.unwrap();
+        let before = tree(&store).await.unwrap();
         for (name, address) in [("first", "a:1"), ("second", "b:2")] {
             convert(&store, &Node::new(name, address)).await.unwrap();
-            let tree = operations::tree(&store).await.unwrap();
+            let tree = tree(&store).await.unwrap();
             assert_eq!(assignments(&tree, name).len(), 200);
             assert_eq!(tree.replicas[199].addresses, [format!("{address}/replica-200")]);
             assert_eq!(tree.positions[0].address, format!("{address}/replica-1"));

@@ -59,7 +59,7 @@ pub(super) fn cluster_of(answers: &Answers) -> Result<Option<ClusterId>, String>
     }
 }
 
-/// Runs for the life of the node.
+/// Runs for the life of the node. Completes if the cluster that the node is joining has no data on any node.
 pub(super) async fn run(node: Rc<LocalNode>) {
     let mut discovery = Discovery { node: &node, voters: BTreeMap::new(), warn_at: None, has_announced: false };
     discovery.note(node.folder.identity().voters);
@@ -76,7 +76,11 @@ pub(super) async fn run(node: Rc<LocalNode>) {
             }
         }
         discovery.note(node.voter.locator().voters());
-        discovery.round().await;
+        let answers = discovery.round().await;
+        let are_all_empty = answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|it| it.cluster.is_none()));
+        if are_all_empty && node.cluster_id().is_some() && !node.has_stored_cluster() {
+            return logging::warn!("no node has data of the cluster that this node was joining, so it waits again");
+        }
         // A founder must tell its locator of its new copy at once.
         let mut phase = node.phase.subscribe();
         let _ = timeout(ASK_EVERY, phase.changed()).await;
@@ -93,7 +97,7 @@ struct Discovery<'a> {
 }
 
 impl Discovery<'_> {
-    async fn round(&mut self) {
+    async fn round(&mut self) -> Answers {
         let node = self.node;
         let mut addresses: BTreeSet<String> = node.peers().into_iter().collect();
         addresses.extend(node.folder.identity().nodes);
@@ -110,6 +114,7 @@ impl Discovery<'_> {
         }
         self.configure(&members);
         self.warn(&answers);
+        answers
     }
 
     async fn adopt_cluster(&mut self, answers: &Answers) {

@@ -26,6 +26,9 @@ pub(super) async fn init(node: &Rc<LocalNode>, settings: Settings) -> Result<Fou
 
 async fn find_or_create(node: Rc<LocalNode>, settings: Settings) -> Result<Founded, Failure> {
     if let Some(cluster) = node.cluster_id() {
+        if !node.has_stored_cluster() {
+            return Err(Failure::NotReady(format!("'{}' is joining cluster {cluster}", node.name)));
+        }
         return Ok(Founded::existing(cluster, awaited(&node).await));
     }
     let founding = node.founding.lock().await;
@@ -67,6 +70,9 @@ fn agreeing_peers(node: &LocalNode, answers: Answers) -> Result<Vec<(String, Nod
                 continue;
             }
         };
+        if !state.voters.is_empty() {
+            return Err(Failure::NotReady(format!("{address} is joining a cluster")));
+        }
         if state.peers != own {
             return Err(refusal(
                 node,

@@ -36,7 +36,7 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
             identity.name.clone_from(&former.name);
             identity.cluster = Some(cluster);
         })?;
-        return Ok(Some(Ended::Renamed));
+        return Ok(Some(Ended::Restart));
     }
     if let Some(namesake) = known.iter().find(|it| it.name == node.name && it.address != node.address) {
         check_gone(node, &namesake.address).await?;

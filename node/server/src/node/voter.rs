@@ -76,6 +76,10 @@ impl LocalVoter {
         Arc::clone(&lock(&self.host))
     }
 
+    pub(super) fn has_copy(&self) -> bool {
+        !is_missing(&self.path.join("journal"))
+    }
+
     pub(super) fn locator(&self) -> &Arc<Locator> {
         &self.locator
     }

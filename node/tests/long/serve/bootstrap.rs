@@ -194,3 +194,23 @@ fn unsafe_options_and_foreign_folders_are_refused_untouched() {
     assert_eq!(fs::read_to_string(folder.path().join("node.json")).unwrap(), newer);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
 }
+
+#[test]
+fn a_cluster_is_forgotten_once_no_node_has_its_data() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "1"]);
+    let first = init_at(&nodes, 0, &[]).unwrap()["cluster"].clone();
+    nodes.all().for_each(|node| nodes.kill(node));
+    nodes.restart(2);
+    for node in [0, 1] {
+        nodes.wipe(node);
+        nodes.restart(node);
+        nodes.wait_until("the cluster's id", || request(&nodes, node, "GET /ready", "").1.contains("for the metadata"));
+    }
+    nodes.kill(2);
+    nodes.wipe(2);
+    nodes.restart(2);
+    let second = init_at(&nodes, 0, &["--shards", "1", "--timeout", "5m"]).unwrap();
+    assert_ne!(second["cluster"], first);
+    wait_until_all_are_ready(&nodes);
+}
