@@ -139,7 +139,12 @@ impl Server {
             let proven = self.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
+            let has_wrong_secret = !is_node && shown.node_key.is_some_and(|key| !key.is_empty());
             match theirs.role {
+                // A node asks for the cluster as a client, and must learn then why it could not join.
+                Role::Client if has_wrong_secret && self.gateway().is_some_and(|gateway| gateway.needs_proof) => {
+                    Some(self.unproven(shown))
+                }
                 Role::Client => None,
                 Role::Node if self.is_single_process() => {
                     Some("this node is a cluster of its own: is the address right?".to_owned())
