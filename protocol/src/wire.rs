@@ -34,9 +34,9 @@ use crate::limits::MAX_FRAME_BYTES;
 use crate::record::RecordError;
 use crate::version::Versions;
 
-pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
 #[cfg(feature = "net")]
 pub(crate) use hello::{HelloExtras, decode_dialer_hello, encode_dialer_hello};
+pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
 
