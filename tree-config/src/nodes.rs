@@ -8,9 +8,6 @@ mod convert;
 pub(crate) mod draft;
 mod operations;
 mod reset;
-#[cfg(test)]
-#[cfg(feature = "embedded")]
-mod tests;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};

@@ -62,37 +62,3 @@ fn assign_all(draft: &mut Draft, node: &Node) {
         }
     }
 }
-
-#[cfg(all(test, feature = "embedded"))]
-mod tests {
-    use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::Embedded;
-    use crate::nodes::assignments;
-    use crate::operations::{self, Layout};
-
-    #[tokio::test]
-    async fn more_replicas_than_a_transaction_holds_are_converted_and_a_repeat_may_rename_the_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Embedded::open(folder.path()).unwrap();
-        operations::create_cluster(&store, ClusterId(Uuid::from_u128(1)), &Layout::single(5, 2)).await.unwrap();
-        for shard in 2..=40 {
-            let members: Vec<ReplicaId> = (5 * shard - 4..=5 * shard).map(ReplicaId).collect();
-            operations::add_shard(&store, ShardId(shard), &members, 2).await.unwrap();
-        }
-        let before = tree(&store).await.unwrap();
-        for (name, address) in [("first", "a:1"), ("second", "b:2")] {
-            convert(&store, &Node::new(name, address)).await.unwrap();
-            let tree = tree(&store).await.unwrap();
-            assert_eq!(assignments(&tree, name).len(), 200);
-            assert_eq!(tree.replicas[199].addresses, [format!("{address}/replica-200")]);
-            assert_eq!(tree.positions[0].address, format!("{address}/replica-1"));
-            assert_eq!(tree.shards, before.shards);
-            assert_eq!(crate::nodes::settings(&tree).replicas, 5);
-            let cluster = operations::cluster(&store).await.unwrap().unwrap();
-            assert_eq!((cluster.format, cluster.voters().len()), (NODES_FORMAT, 1));
-        }
-    }
-}

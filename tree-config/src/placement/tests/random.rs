@@ -1,9 +1,10 @@
-//! Seeded runs with random sizes, zones and faults. `FLEXLOG_PLACEMENT_SEEDS` sets their number.
+//! Seeded runs with random sizes, zones and faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::ReplicaId;
-use rand::prelude::*;
+use proptest::prelude::RngExt;
+use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::checks;
 use super::model::{Bug, Outcome, World, node, settings};
@@ -15,11 +16,19 @@ const MAX_MACHINES: usize = 9;
 const FAULTY_STEPS: usize = 50;
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("FLEXLOG_PLACEMENT_SEEDS").map_or(30, |count| count.parse().unwrap())
+    0..30
+}
+
+fn seeded(seed: u64) -> TestRng {
+    TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4))
+}
+
+fn pick<T: Copy>(rng: &mut TestRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
 }
 
 struct Run {
-    rng: StdRng,
+    rng: TestRng,
     zones: Vec<char>,
     has_equal_nodes: bool,
     world: World,
@@ -27,21 +36,20 @@ struct Run {
     shelved: BTreeMap<usize, BTreeSet<ReplicaId>>,
 }
 
-fn random_node(rng: &mut StdRng, index: usize, zones: &[char], is_equal: bool) -> Node {
-    let cores = if is_equal { 1 } else { *[2, 4, 8].choose(rng).unwrap() };
-    Node { cores, ..node(index, *zones.choose(rng).unwrap()) }
+fn random_node(rng: &mut TestRng, index: usize, zones: &[char], is_equal: bool) -> Node {
+    let cores = if is_equal { 1 } else { pick(rng, &[2, 4, 8]) };
+    Node { cores, ..node(index, pick(rng, zones)) }
 }
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let zones: Vec<char> =
-            ["-", "-", "ab", "abc", "aabc", "abcd", "-ab"].choose(&mut rng).unwrap().chars().collect();
+        let mut rng = seeded(seed);
+        let zones: Vec<char> = pick(&mut rng, &["-", "-", "ab", "abc", "aabc", "abcd", "-ab"]).chars().collect();
         let has_equal_nodes = rng.random_bool(0.75);
         let count = rng.random_range(1..=6);
         let nodes: Vec<Node> = (0..count).map(|index| random_node(&mut rng, index, &zones, has_equal_nodes)).collect();
         let shards = rng.random_bool(0.5).then(|| rng.random_range(1..=10));
-        let mut world = World::of(&nodes, settings(*[1, 2, 3, 3, 3, 3, 5].choose(&mut rng).unwrap(), shards));
+        let mut world = World::of(&nodes, settings(pick(&mut rng, &[1, 2, 3, 3, 3, 3, 5]), shards));
         world.copy_steps = rng.random_range(1..=4);
         world.has_appends = rng.random_bool(0.7);
         Self { rng, zones, has_equal_nodes, world, shelved: BTreeMap::new() }
@@ -113,7 +121,8 @@ fn run_with_faults(seed: u64, bug: Option<Bug>) -> Outcome {
         }
         run.world.step()?;
         // A deposed controller's action arrives late.
-        if let Some(stale) = run.world.log.choose(&mut run.rng).cloned().filter(|_| run.rng.random_bool(0.2)) {
+        if !run.world.log.is_empty() && run.rng.random_bool(0.2) {
+            let stale = run.world.log[run.rng.random_range(0..run.world.log.len())].clone();
             run.world.execute(&stale);
             checks::is_safe(&run.world)?;
         }

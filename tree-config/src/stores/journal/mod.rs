@@ -13,6 +13,8 @@ pub(super) mod file;
 pub(super) mod folder;
 #[cfg(test)]
 mod monotonic_tests;
+#[cfg(test)]
+mod node_tests;
 pub(super) mod state;
 #[cfg(test)]
 mod tests;

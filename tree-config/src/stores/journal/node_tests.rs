@@ -1,13 +1,14 @@
 //! The operations on nodes and the planner's actions, on a real store.
 
-use flexlog_protocol::{Epoch, ViewNumber};
+use flexlog_protocol::{ClusterId, Epoch, Position, ReplicaId, ShardId, ViewNumber};
 use tempfile::TempDir;
+use uuid::Uuid;
 
-use super::*;
 use crate::fields::Stage;
-use crate::operations::{self as ops, Layout};
+use crate::nodes::*;
+use crate::operations::{self as ops, Layout, Tree};
 use crate::placement::{Action, apply};
-use crate::record::NODES_FORMAT;
+use crate::record::{NODES_FORMAT, Voter};
 use crate::{CommitError, Embedded, Key, Kind, Metadata, Revision, Transaction};
 
 const ID: ClusterId = ClusterId(Uuid::from_u128(1));
@@ -221,4 +222,27 @@ async fn the_ids_of_a_discarded_shard_are_not_used_again() {
     let new = tree.shards.last().unwrap();
     assert_eq!((new.shard, new.leaf, new.stage()), (ShardId(3), Position(3), Stage::Joining));
     assert_eq!((tree.replicas.len(), &new.view.members[..]), (4, &[ReplicaId(5)][..]));
+}
+
+#[tokio::test]
+async fn more_replicas_than_a_transaction_holds_are_converted_and_a_repeat_may_rename_the_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Embedded::open(folder.path()).unwrap();
+    ops::create_cluster(&store, ID, &Layout::single(5, 2)).await.unwrap();
+    for shard in 2..=40 {
+        let members: Vec<ReplicaId> = (5 * shard - 4..=5 * shard).map(ReplicaId).collect();
+        ops::add_shard(&store, ShardId(shard), &members, 2).await.unwrap();
+    }
+    let before = ops::tree(&store).await.unwrap();
+    for (name, address) in [("first", "a:1"), ("second", "b:2")] {
+        convert(&store, &Node::new(name, address)).await.unwrap();
+        let tree = ops::tree(&store).await.unwrap();
+        assert_eq!(assignments(&tree, name).len(), 200);
+        assert_eq!(tree.replicas[199].addresses, [format!("{address}/replica-200")]);
+        assert_eq!(tree.positions[0].address, format!("{address}/replica-1"));
+        assert_eq!(tree.shards, before.shards);
+        assert_eq!(settings(&tree).replicas, 5);
+        let cluster = ops::cluster(&store).await.unwrap().unwrap();
+        assert_eq!((cluster.format, cluster.voters().len()), (NODES_FORMAT, 1));
+    }
 }
