@@ -12,7 +12,7 @@ use flexlog_cache_core::message::{Body, Resume, ToSite, VERSION};
 use flexlog_cache_core::{Day, Secret, frame};
 use flexlog_client::{Client, Event, SeqNum};
 use flexlog_testkit::proxy::Wire;
-use flexlog_testkit::wait::{eventually, with_timeout};
+use flexlog_testkit::wait::{eventually, soon};
 use futures::{SinkExt, StreamExt};
 use rustix::process::Signal;
 use tokio_tungstenite::tungstenite::Message;
@@ -68,7 +68,7 @@ async fn an_operator_lists_prints_exports_and_erases_with_only_the_log() {
         txn.get_or_insert_xml_fragment("x").push_back(txn, yrs::XmlElementPrelim::empty("p"));
     });
     edit.unwrap();
-    with_timeout("durable", insert(&mut text, 0, "héllo\n").durable()).await.unwrap();
+    soon("durable", insert(&mut text, 0, "héllo\n").durable()).await.unwrap();
 
     let listed = json_lines(&run("list a/ --json").await);
     assert_eq!(listed.iter().map(|line| &line["name"]).collect::<Vec<_>>(), ["a/all", "a/text", hostile]);
@@ -128,7 +128,7 @@ async fn erased_content_leaves_every_site_log_and_connected_cache() {
     })
     .await;
     let mut text = eventually("a text", async || writer.text("gone/text").await).await;
-    with_timeout("durable", insert(&mut text, 0, "PRIVATE").durable()).await.unwrap();
+    soon("durable", insert(&mut text, 0, "PRIVATE").durable()).await.unwrap();
     eventually("a call", async || writer.call("ticket", Value::Null).await).await;
     let reader = rig.cache(&[1]).await;
     let _hold = eventually("a hold", async || reader.hold("/").await).await;
