@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
+use flexlog_testkit::nodes::Plan;
 use flexlog_testkit::{On, folder, run, skipped, text, tool};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -86,6 +87,9 @@ fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
     let config =
         MANUAL.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap().replace("127.0.0.1:8480", &port.0);
     assert!(config.contains(&port.0), "{config}");
+    // Only `flexlog serve` has the metrics of placement.
+    let nodes = Plan::new(1).start(&[]);
+    let config = config.replace("targets: [", &format!("targets: [\"{}\", ", nodes.http(0)));
     fs::write(folder.path().join("prometheus.yml"), format!("global: {{scrape_interval: 1s}}\n{config}")).unwrap();
     let (api, mut command) = (Port::free(), Command::new(prometheus));
     command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address", &api.0]);
