@@ -527,13 +527,13 @@ pub enum AppendRefusal {
     #[error("the replica's storage is full: trim colors, or give it a larger area")]
     Full,
     /// The member's limit of staged appends is reached. It holds nothing of the append; try again.
-    #[error("the replica has too much in flight: try again")]
+    #[error("the replica has too many appends in flight: try again")]
     Busy,
     /// The session is unknown or closed.
     #[error("the session has expired: open a new one")]
     SessionExpired,
     /// The seq is below the client's own low mark.
-    #[error("the append is older than what its session still cares about")]
+    #[error("the append is below its session's low mark: its result is no longer kept")]
     TooOld,
     /// The seq is [`crate::limits::TOKEN_WINDOW`] or more above the client's low mark.
     #[error("the session has too many appends open")]
@@ -563,7 +563,7 @@ pub enum AppendRefusal {
     TagsFull,
     /// The shard tracks [`crate::limits::MAX_HOLES`] ranges of void appends, and this append could add another.
     #[error(
-        "the shard remembers {} places where conditions did not hold, its limit: trim the colors that have conditional appends",
+        "the shard remembers {} failed conditions, its limit: trim the colors that have conditional appends",
         crate::limits::MAX_HOLES
     )]
     HolesFull,
@@ -598,7 +598,7 @@ pub enum Failure {
     #[error("the cluster has {0} colors, its limit")]
     TooManyColors(u64),
     /// The shard's limit of sessions is reached.
-    #[error("the shard has as many sessions as it can: close clients, or wait until idle ones expire")]
+    #[error("the shard's session limit is reached: close clients, or wait until idle ones expire")]
     TooManySessions,
     /// The trim point would be at or above the tail.
     #[error("cannot trim up to {upto}: the color's next number is {tail}, and only numbers below it can be trimmed")]

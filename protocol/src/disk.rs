@@ -57,7 +57,7 @@ fn compare_with_disk(file: &File, cached: &[u8]) -> io::Result<()> {
         let (cache_len, disk_len) = (file.read_at(cache_page, at)?, disk.read_at(disk_page, at)?);
         if cache_page[..cache_len] != disk_page[..disk_len] {
             let why =
-                "a process has a part of it mapped that is not as the disk has it: end that one (`fuser` names it)";
+                "a process has mapped pages of it that differ from the disk: stop that process (`fuser` finds it)";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
         }
     }
@@ -85,9 +85,9 @@ pub fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
             ". Make it readable and writable for this user, or choose another folder"
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ". Make room on its disk, then start again",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ". Free space on its disk, then start again",
         io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput | io::ErrorKind::ResourceBusy => "",
-        _ => ". Check the disk, mount its file system anew if it has refused writes, then start again",
+        _ => ". Check the disk, remount its file system if it has refused writes, then start again",
     }
 }
 

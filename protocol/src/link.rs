@@ -44,7 +44,7 @@ const MAX_STREAMS: usize = 4096;
 
 /// A stream's queue exceeded its limit, because the peer does not acknowledge. The stream is lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes wait to be taken by the other side, which is more than may: is it overloaded, or unreachable?")]
+#[error("{bytes} bytes are queued for the peer, which exceeds the limit: is it overloaded, or unreachable?")]
 pub struct Overflowed {
     /// The bytes that were queued.
     pub bytes: usize,
@@ -54,7 +54,7 @@ pub struct Overflowed {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// A parcel arrived out of sequence.
-    #[error("parcel {got} of a stream came where {want} was due")]
+    #[error("parcel {got} of a stream arrived out of order: expected {want}")]
     Gap {
         /// The expected parcel number.
         want: u64,
@@ -73,10 +73,10 @@ pub enum LinkError {
     #[error("a message of more than {MAX_BULK_BYTES} bytes")]
     TooLarge,
     /// The stream has moved to another connection.
-    #[error("the stream goes on over another connection")]
+    #[error("the stream has moved to a newer connection")]
     Superseded,
     /// The limit of open streams is reached.
-    #[error("{MAX_STREAMS} streams are open, which is as many as may be")]
+    #[error("{MAX_STREAMS} streams are open, which is the limit")]
     TooManyStreams,
 }
 

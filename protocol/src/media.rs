@@ -12,8 +12,9 @@ use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
 
 /// The next step in messages about a store that is beyond repair, or that belongs to another replica.
-pub const GIVE_UP: &str = "give the replica up: another one copies its data from the others. Remove its folder and start \
-                           `flexlog up` again, or, in a cluster of several processes, `flexlog replica replace OLD NEW`";
+pub const GIVE_UP: &str = "replace the replica: the new one copies its data from the others. Remove its folder and \
+                           start `flexlog up` again, or, in a cluster of several processes, \
+                           `flexlog replica replace OLD NEW`";
 
 /// Identifies a memory fence of one device. Ids count up from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -144,7 +145,7 @@ pub enum StoreError {
         limit: u64,
     },
     /// The medium failed. The store accepts no more writes.
-    #[error("{what} failed and takes nothing any more: {source}. Check the disk, then start the replica again")]
+    #[error("{what} failed and accepts no more writes: {source}. Check the disk, then start the replica again")]
     Failed {
         /// The store's path.
         what: String,

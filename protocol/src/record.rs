@@ -69,7 +69,7 @@ pub enum RecordError {
         tags: usize,
     },
     /// An append has no record, or more than [`limits::MAX_RECORDS_PER_TOKEN`].
-    #[error("an append has {records} records, it takes 1 to {}", limits::MAX_RECORDS_PER_TOKEN)]
+    #[error("an append has {records} records, expected 1 to {}", limits::MAX_RECORDS_PER_TOKEN)]
     RecordCount {
         /// Records of the append.
         records: usize,
@@ -84,10 +84,10 @@ pub enum RecordError {
         bytes: usize,
     },
     /// A condition is about [`SeqNum::MAX`], which no record has.
-    #[error("a condition is about the number {}, which no record can have", SeqNum::MAX)]
+    #[error("a condition refers to the number {}, which no record can have", SeqNum::MAX)]
     NoSuchNumber,
     /// The checksum that came with a record is not that of its bytes.
-    #[error("a record's checksum does not match its bytes: it was damaged on the way, send it again")]
+    #[error("a record's checksum does not match its bytes: it was damaged in transit, send it again")]
     Damaged,
 }
 

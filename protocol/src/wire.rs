@@ -231,7 +231,7 @@ impl<'a> Frames<'a> {
         scan::put_field_head(self.out, 1, len);
         let body = self.out.len();
         write(self.out);
-        debug_assert_eq!(self.out.len() - body, len, "a message has the length that it announced");
+        debug_assert_eq!(self.out.len() - body, len, "a message has its computed length");
         Ok(())
     }
 

@@ -92,7 +92,7 @@ impl Failure {
     #[must_use]
     pub fn deleted(color: Color) -> Self {
         Self::NoSuchColor(format!(
-            "with id {color} any more: it was deleted, or moved. Look its name up again, or create it anew"
+            "with id {color} any more: it was deleted, or moved. Look its name up again, or create it again"
         ))
     }
 }

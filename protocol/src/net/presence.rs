@@ -103,7 +103,7 @@ impl<H: AsRef<TcpStream>> Monitored<H> {
             ready!(timer.as_mut().poll(cx));
             timer.as_mut().reset(Instant::now() + POLL_INTERVAL);
             if TcpInfo::of(self.half.as_ref().as_fd()).is_ok_and(TcpInfo::is_dead) {
-                let reason = format!("the machine has answered nothing for {} s", DEAD_PEER_TIMEOUT.as_secs());
+                let reason = format!("the peer's machine has not responded for {} s", DEAD_PEER_TIMEOUT.as_secs());
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
         }

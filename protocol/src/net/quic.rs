@@ -207,7 +207,7 @@ async fn diagnose_timeout(address: &str, via: &str, patience: Duration, probe_ti
     match timeout(probe_timeout, TcpStream::connect(via)).await {
         Ok(Ok(_)) => ConnectError::Refused {
             address: address.to_owned(),
-            reason: "nobody answers by QUIC, and somebody does by TCP: is it a node without certificates (connect \
+            reason: "the address answers over TCP but not over QUIC: is it a node without certificates (connect \
                      without them) or one that uses TLS over TCP, or does a firewall block UDP?"
                 .to_owned(),
         },
@@ -470,7 +470,7 @@ fn net_error(peer: &str, error: &ConnectionError) -> NetError {
         ConnectionError::ApplicationClosed(close) if close.reason.is_empty() => NetError::Closed { peer },
         ConnectionError::LocallyClosed | ConnectionError::Reset => NetError::Closed { peer },
         ConnectionError::TimedOut => {
-            let reason = format!("nothing was heard for {} s", IDLE_TIMEOUT.as_secs());
+            let reason = format!("nothing was received for {} s", IDLE_TIMEOUT.as_secs());
             NetError::Io { peer, source: io::Error::new(io::ErrorKind::TimedOut, reason) }
         }
         other => NetError::Io { peer, source: io::Error::other(certificate::printable(&other.to_string())) },

@@ -164,7 +164,7 @@ async fn hellos_are_exchanged_and_checked(mut fixture: Fixture) {
     for (hello, expected) in [
         (Hello { version: 99, ..Hello::client(cluster()) }, versions.as_str()),
         (Hello::client(ClusterId(Uuid::from_u128(78))), "is of cluster"),
-        (Hello::node(cluster()), "both sides say that they are a node"),
+        (Hello::node(cluster()), "both sides are nodes"),
     ] {
         let error = fixture.connector.connect(&hello).await.unwrap_err();
         let ConnectError::Refused { address, reason } = error else { panic!("{error}") };
@@ -216,7 +216,7 @@ async fn large_messages_arrive_whole(mut fixture: Fixture) {
 
 async fn dropped_calls_lose_nothing(mut fixture: Fixture) {
     let (mut client, mut node) = fixture.pair().await;
-    // A send that cannot finish, because nobody reads, and is dropped.
+    // A send that cannot finish, because the peer does not read, and is dropped.
     let mut batch: Vec<_> = (0..20_000).map(|_| append(1000)).collect();
     let mut sending = Box::pin(client.sender.send(&mut batch));
     let polled = std::future::poll_fn(|context| std::task::Poll::Ready(sending.as_mut().poll(context))).await;

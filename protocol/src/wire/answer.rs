@@ -39,7 +39,7 @@ impl Message for Answer {
                 return check_answer(&delivered).map(|()| into.push(delivered));
             }
             let proto::Answer { id, kind } = proto::Answer::decode(scan::share(&frame, message))?;
-            let kind = kind.ok_or(WireError::Malformed("an answer is of no kind that this program knows"))?;
+            let kind = kind.ok_or(WireError::Malformed("unknown response type"))?;
             into.push(Self::from_wire((id, kind))?);
             Ok(())
         })
@@ -125,7 +125,7 @@ wire! {
 
 wire! {
     AppendRefusal as proto::Refusal,
-    refuse: Proto::Unspecified => "an append was refused for no reason that this program knows";
+    refuse: Proto::Unspecified => "unknown reason for a refused append";
     Self::Full <=> Proto::Full;
     Self::Busy <=> Proto::Busy;
     Self::SessionExpired <=> Proto::SessionExpired;
@@ -158,11 +158,11 @@ defaulted!(Retention as proto::Retention, |retention: &Retention| !retention.is_
 wire! { ShardInfo { shard, view, addresses }, check: check_shard }
 
 fn check_shard(shard: &ShardInfo) -> Result<(), WireError> {
-    ensure(shard.addresses.len() == shard.view.members.len(), "a shard has not one address for each member")
+    ensure(shard.addresses.len() == shard.view.members.len(), "a shard must have one address for each member")
 }
 
 wire! {
-    Failure as proto::failure::Kind, required: "a request failed for no reason that this program knows";
+    Failure as proto::failure::Kind, required: "unknown reason for a failed request";
     Self::NoSuchColor(name) <=> Proto::NoSuchColor(name);
     Self::BadName { name, why } <=> Proto::BadName(proto::BadName { name, why });
     Self::TooManyColors(limit) <=> Proto::TooManyColors(limit);

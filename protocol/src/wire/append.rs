@@ -43,7 +43,10 @@ pub(super) fn with_attributes(record: Record, time: u64, trace: &[u8], full_crc:
         return Ok(record);
     }
     let context = TraceContext::from_bytes(trace);
-    ensure(trace.is_empty() || context.is_some(), "a trace context has 25 bytes, and ids that are not all zeros")?;
+    ensure(
+        trace.is_empty() || context.is_some(),
+        "a trace context must have 25 bytes, and ids that are not all zeros",
+    )?;
     let attributes = Attributes { time: UnixNanos::from_raw(time), trace: context.map(Box::new) };
     Ok(record.with_checked_attributes(attributes, full_crc)?)
 }
@@ -94,7 +97,7 @@ pub(super) fn condition_of(kind: u64, number: Option<SeqNum>, tag: Bytes) -> Res
         (3, _) => {
             Extended::decode(&tag).map(Guard::Extended).ok_or(WireError::Malformed("a list of conditions is damaged"))
         }
-        _ => Err(WireError::Malformed("a condition is of no kind that this program knows")),
+        _ => Err(WireError::Malformed("unknown condition type")),
     }
 }
 
@@ -261,7 +264,7 @@ fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: Session
             _ => {}
         }
     }
-    ensure((1..=MAX_SEQ).contains(&seq), "an append's seq is from 1 to 2^63 - 1")?;
+    ensure((1..=MAX_SEQ).contains(&seq), "an append's seq must be from 1 to 2^63 - 1")?;
     Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?)
 }
 
@@ -298,7 +301,7 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, Wir
         }
     }
     let session = session_id.ok_or(WireError::Malformed("an append names no session"))?;
-    ensure(low <= MAX_SEQ, "a low mark is at most 2^63 - 1")?;
+    ensure(low <= MAX_SEQ, "a low mark must be at most 2^63 - 1")?;
     ensure(count <= TOKEN_WINDOW, "a message has more appends than a session may have open")?;
     let members = replicas(members)?;
     let mut appends: Vec<Arc<Append>> = Vec::with_capacity(count as usize);
@@ -318,6 +321,8 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, Wir
 fn replicas(raw: Vec<u64>) -> Result<Vec<ReplicaId>, WireError> {
     ensure(raw.len() <= MAX_MEMBERS, "a message names more replicas than a view may have")?;
     raw.into_iter()
-        .map(|id| u32::try_from(id).map(ReplicaId).map_err(|_| WireError::Malformed("a replica is named by 32 bits")))
+        .map(|id| {
+            u32::try_from(id).map(ReplicaId).map_err(|_| WireError::Malformed("a replica id must fit into 32 bits"))
+        })
         .collect()
 }

@@ -9,7 +9,7 @@ use super::WireError;
 
 /// The most items in one list. Real messages stay far below it.
 pub(super) const MAX_ITEMS: usize = 1 << 22;
-pub(super) const TOO_MANY: &str = "a message lists more items than it may";
+pub(super) const TOO_MANY: &str = "a list in a message exceeds its limit";
 
 /// A value that travels as a `P`.
 pub(super) trait Wire<P>: Sized {

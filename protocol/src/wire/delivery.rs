@@ -83,6 +83,6 @@ fn numbered(frame: &Bytes, message: &[u8]) -> Result<(SeqNum, Record), WireError
             _ => {}
         }
     }
-    let found = found.ok_or(WireError::Malformed("a number comes without its record"))?;
+    let found = found.ok_or(WireError::Malformed("a log number has no record"))?;
     Ok((SeqNum::from_raw(number), record(frame, found)?))
 }

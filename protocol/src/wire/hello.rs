@@ -18,7 +18,7 @@ fn offered(known: Versions, newest: u32) -> Versions {
 }
 
 wire! {
-    Role as proto::Role, refuse: Proto::Unspecified => "the opening words name no role";
+    Role as proto::Role, refuse: Proto::Unspecified => "the handshake has no role";
     Self::Client <=> Proto::Client;
     Self::Node <=> Proto::Node;
     Self::Metadata <=> Proto::Metadata;
@@ -106,7 +106,7 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
     match proto::Welcome::decode(frame)?.kind {
         Some(proto::welcome::Kind::Accepted(hello)) => Ok(Welcome::Accepted(from_proto(&hello, VERSIONS)?)),
         Some(proto::welcome::Kind::Refused(reason)) => Ok(Welcome::Refused(reason)),
-        None => Err(WireError::Malformed("the answer to the opening words neither accepts nor refuses")),
+        None => Err(WireError::Malformed("the handshake response neither accepts nor refuses")),
     }
 }
 
@@ -130,7 +130,7 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
         return Some(format!("{them} speaks version {version} of the protocol, {me} speaks {own}: update {older}"));
     }
     if theirs.role != Role::Node && mine.role != Role::Node {
-        return Some("neither side says that it is a node that serves: check the address".to_owned());
+        return Some("neither side is a serving node: check the address".to_owned());
     }
     let any = ClusterId::default();
     if theirs.cluster != any && mine.cluster != any && theirs.cluster != mine.cluster {
@@ -144,7 +144,7 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
 #[must_use]
 pub fn not_a_client(theirs: &Hello) -> Option<String> {
     let served = theirs.role == Role::Client;
-    (!served).then(|| "both sides say that they are a node, and this one serves clients here: check the address".into())
+    (!served).then(|| "both sides are nodes, but this port serves clients: check the address".into())
 }
 
 impl Hello {
@@ -197,12 +197,12 @@ mod tests {
     fn hello_without_a_role_or_with_a_short_cluster_id_is_malformed() {
         assert_eq!(
             decode_welcome(Bytes::new()),
-            Err(WireError::Malformed("the answer to the opening words neither accepts nor refuses"))
+            Err(WireError::Malformed("the handshake response neither accepts nor refuses"))
         );
-        assert_eq!(decode_hello(Bytes::new()), Err(WireError::Malformed("the opening words name no role")));
+        assert_eq!(decode_hello(Bytes::new()), Err(WireError::Malformed("the handshake has no role")));
         let half =
             proto::Hello { version: 1, newest: 0, cluster: Bytes::from_static(&[1; 8]), role: 1, ..Default::default() };
-        assert_eq!(decode_hello(half.encode_to_vec().into()), Err(WireError::Malformed("a UUID has 16 bytes")));
+        assert_eq!(decode_hello(half.encode_to_vec().into()), Err(WireError::Malformed("a UUID must have 16 bytes")));
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         for other in [Hello::node(one), Hello::metadata(one)] {
             assert_eq!(mismatch(&node, &other), None);
             assert_eq!(mismatch(&other, &node), None);
-            assert!(not_a_client(&other).unwrap().contains("this one serves clients here"));
+            assert!(not_a_client(&other).unwrap().contains("this port serves clients"));
             let old = Hello { version: 0, ..other };
             assert!(mismatch(&node, &old).unwrap().contains("the other node speaks version 0"));
         }

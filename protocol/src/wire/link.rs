@@ -73,7 +73,7 @@ impl Message for LinkFrame {
 
 wire! {
     LinkFrame as proto::link_frame::Kind,
-    required: "a frame of a link is of no kind that this program knows", check: check_frame;
+    required: "unknown link frame type", check: check_frame;
     Self::Open { process, stream, to, first } <=> Proto::Open(proto::LinkOpen { process, stream, to, first });
     Self::Welcome { process, next } <=> Proto::Welcome(proto::LinkWelcome { process, next });
     Self::Data(Parcel { seq, more, content }) <=> Proto::Data(proto::LinkData { seq, more, content });
@@ -84,14 +84,14 @@ wire! {
 fn check_frame(frame: &LinkFrame) -> Result<(), WireError> {
     let seq = match frame {
         LinkFrame::Open { to, first, .. } => {
-            ensure(to.len() <= MAX_PEER_NAME_BYTES, "the name of the addressee is too long")?;
+            ensure(to.len() <= MAX_PEER_NAME_BYTES, "the destination name is too long")?;
             *first
         }
         LinkFrame::Welcome { next, .. } => *next,
         LinkFrame::Data(Parcel { seq, .. }) | LinkFrame::Ack { upto: seq } => Some(*seq),
         LinkFrame::Refused { .. } => None,
     };
-    ensure(seq.is_none_or(|seq| seq <= MAX_PARCEL_SEQ), "a place in a stream is at most 2^63 - 1")
+    ensure(seq.is_none_or(|seq| seq <= MAX_PARCEL_SEQ), "a stream sequence number must be at most 2^63 - 1")
 }
 
 #[cfg(test)]

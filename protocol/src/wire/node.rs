@@ -31,8 +31,8 @@ use crate::peer::{
 use crate::record::{Append, Record};
 use crate::transfer::Placement;
 
-const NO_KIND: &str = "a message between nodes is of no kind that this program knows";
-const COPIED_OUT_OF_ORDER: &str = "copied records do not ascend, or are not as many as their numbers";
+const NO_KIND: &str = "unknown type of message between nodes";
+const COPIED_OUT_OF_ORDER: &str = "copied records are not in ascending order, or differ in count from their numbers";
 
 /// Appends the first message to `out`, together with the following ones of the same run. Returns how many it encoded,
 /// which is 0 only if `messages` is empty.
@@ -73,7 +73,7 @@ fn check_addressee(message: &proto::NodeMessage) -> Result<(), WireError> {
         }
         _ => true,
     };
-    ensure(is_addressed, "a message between positions does not say which incarnation is meant")
+    ensure(is_addressed, "a message between positions has no destination incarnation")
 }
 
 wire! {
@@ -152,11 +152,11 @@ wire! { Entry { lsn, epoch, body } }
 fn check_entries(entries: &[Arc<Entry>]) -> Result<(), WireError> {
     let is_log = entries.first().is_none_or(|first| first.lsn > Lsn(0))
         && entries.is_sorted_by(|before, entry| before.lsn.next() == entry.lsn);
-    ensure(is_log, "the entries of a shard log do not follow one another, from 1 up")
+    ensure(is_log, "the entries of a shard log must have consecutive LSNs of at least 1")
 }
 
 wire! {
-    Body as proto::entry::Body, required: "an entry is of no kind that this program knows", check: check_body;
+    Body as proto::entry::Body, required: "unknown log entry type", check: check_body;
     Self::Assign(assigns) <=> Proto::Assign(proto::Numbers { numbers: assigns });
     Self::Hole { color, first, count } <=> Proto::Hole(proto::ColorRange { color, first, count });
     Self::EpochEnd { color, end, next } <=> Proto::EpochEnd(proto::EpochEnd { color, end, next });
@@ -173,7 +173,7 @@ fn check_body(body: &Body) -> Result<(), WireError> {
     match *body {
         Body::Hole { first, count, .. } => flat::check_range(&Range { first, count }),
         Body::EpochEnd { end, next, .. } => {
-            ensure(end.epoch() < next, "the epoch after an ended one is not a later one")
+            ensure(end.epoch() < next, "the successor of an ended epoch must be a later epoch")
         }
         _ => Ok(()),
     }
@@ -228,7 +228,7 @@ impl Wire<proto::Pulled> for Append {
     }
 
     fn from_wire(proto::Pulled { shard, session, append }: proto::Pulled) -> Result<Self, WireError> {
-        let append = append.ok_or(WireError::Malformed("a pulled append comes without its records"))?;
+        let append = append.ok_or(WireError::Malformed("a pulled append has no records"))?;
         let token = Token { shard: Wire::from_wire(shard)?, session: Wire::from_wire(session)?, seq: append.seq };
         check_token(&token)?;
         let (color, guard) = (Wire::from_wire(append.color)?, Wire::from_wire(append.condition)?);

@@ -11,7 +11,7 @@ wire! {
 }
 
 wire! {
-    Note as proto::note::Kind, required: "a note is of no kind that this program knows", check: check_note;
+    Note as proto::note::Kind, required: "unknown note type", check: check_note;
     Self::Decide { decision: Token { shard, session, seq }, commit }
         <=> Proto::Decide(proto::Decision { shard, session, seq, commit, color }), with color = 0;
     Self::Resolve { color, decision: Token { shard, session, seq }, commit }
@@ -30,10 +30,10 @@ impl Wire<proto::Note> for Note {
     }
 }
 
-required!(Note as proto::Note, "a shard is to note nothing");
+required!(Note as proto::Note, "a note request has no note");
 
 fn check_decision(decision: &Token) -> Result<(), WireError> {
-    ensure(decision.seq <= MAX_SEQ, "a decision's seq is at most 2^63 - 1")
+    ensure(decision.seq <= MAX_SEQ, "a decision's seq must be at most 2^63 - 1")
 }
 
 fn check_note(note: &Note) -> Result<(), WireError> {

@@ -40,7 +40,7 @@ impl Message for Request {
                 into.push(Self::Append(append::decode(&frame, append)?.into()));
             } else {
                 let proto::Request { id, kind } = proto::Request::decode(scan::share(&frame, message))?;
-                let kind = kind.ok_or(WireError::Malformed("a request is of no kind that this program knows"))?;
+                let kind = kind.ok_or(WireError::Malformed("unknown request type"))?;
                 into.push(Self::from_wire((id, kind))?);
             }
             Ok(())
@@ -56,8 +56,8 @@ fn append_in(request: &[u8]) -> Result<Option<&[u8]>, WireError> {
         match (field, value) {
             (1, _) => {}
             (2, Value::Bytes(append)) if found.is_none() => found = Some(append),
-            (2, _) => return Err(WireError::Malformed("a request is two appends")),
-            _ if found.is_some() => return Err(WireError::Malformed("a request is of two kinds")),
+            (2, _) => return Err(WireError::Malformed("a request has two append fields")),
+            _ if found.is_some() => return Err(WireError::Malformed("a request has two types")),
             _ => return Ok(None),
         }
     }
@@ -68,7 +68,7 @@ wire! {
     Request as (u64, Kind), check: check_request,
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
-    refuse: (_, Kind::Append(_)) => "a request is of two kinds";
+    refuse: (_, Kind::Append(_)) => "a request has two types";
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));
     Self::Status { id } <=> (id, Kind::Status(proto::StatusAsk {}));
@@ -94,7 +94,7 @@ wire! {
 
 fn check_request(request: &Request) -> Result<(), WireError> {
     let Request::Aux { set: Some(value), .. } = request else { return Ok(()) };
-    ensure(value.len() <= MAX_AUX_BYTES, "a value beside a record has at most 4096 bytes")
+    ensure(value.len() <= MAX_AUX_BYTES, "an auxiliary value must have at most 4096 bytes")
 }
 
 wire! { Placement { owner, width } }

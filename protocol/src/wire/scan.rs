@@ -127,8 +127,8 @@ impl<'a> Value<'a> {
     }
 }
 
-const WIRE_TYPE: WireError = WireError::Malformed("a field has another type than the protocol gives it");
-const SHORT: WireError = WireError::Malformed("a field is longer than what holds it");
+const WIRE_TYPE: WireError = WireError::Malformed("a field has the wrong wire type");
+const SHORT: WireError = WireError::Malformed("a field is longer than its enclosing message");
 
 /// An iterator over the fields of a message within a frame.
 pub(super) struct Fields<'a> {

@@ -71,7 +71,7 @@ impl Wire<(Vec<u32>, Vec<u32>)> for Vec<Child> {
 wire! { LinkStatus { peer, address, down, queued_bytes } }
 
 wire! {
-    Peer as proto::link_status::Peer, required: "a link leads to nobody that this program knows";
+    Peer as proto::link_status::Peer, required: "unknown type of link peer";
     Self::Position(position) <=> Proto::Position(position);
     Self::Replica(replica) <=> Proto::Replica(replica);
 }

@@ -541,8 +541,8 @@ fn hostile_requests_are_refused_with_a_reason() {
     refused(proto::Append { session: None, ..good.clone() }, "no session");
     refused(proto::Append { low: u64::MAX, ..good.clone() }, "low mark");
     refused(proto::Append { members: vec![1; 65], ..good.clone() }, "more replicas");
-    refused(proto::Append { appends: vec![one(0)], ..good.clone() }, "seq is from 1");
-    refused(proto::Append { appends: vec![one(u64::MAX)], ..good.clone() }, "seq is from 1");
+    refused(proto::Append { appends: vec![one(0)], ..good.clone() }, "seq must be from 1");
+    refused(proto::Append { appends: vec![one(u64::MAX)], ..good.clone() }, "seq must be from 1");
     refused(proto::Append { appends: vec![one(2), one(2)], ..good.clone() }, "ascending");
     refused(proto::Append { appends: (1..=4097).map(one).collect(), ..good.clone() }, "more appends");
     let with = |record: proto::Record| proto::Append {
@@ -562,7 +562,7 @@ fn hostile_requests_are_refused_with_a_reason() {
     // Two bytes a message: 8 MiB of them would become hundreds of megabytes.
     let many = vec![proto::Request { id: 1, kind: None }; MAX_MESSAGES_PER_FRAME + 1];
     let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
-    assert_eq!(error, WireError::Malformed("a request is of no kind that this program knows"));
+    assert_eq!(error, WireError::Malformed("unknown request type"));
     let kind = Some(Kind::Status(proto::StatusAsk {}));
     let many = vec![proto::Request { id: 1, kind }; MAX_MESSAGES_PER_FRAME + 1];
     let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();

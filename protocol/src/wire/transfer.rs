@@ -13,7 +13,7 @@ use crate::transfer::{
     Ask, ColorImage, Command, Finish, Image, Locate, Operation, Phase, PhaseChange, Scope, ShardRequest, TagState,
 };
 
-const NO_KIND: &str = "a command is of no kind that this program knows";
+const NO_KIND: &str = "unknown command type";
 
 impl Wire<u32> for Phase {
     fn to_wire(&self) -> u32 {
@@ -22,7 +22,7 @@ impl Wire<u32> for Phase {
 
     fn from_wire(wire: u32) -> Result<Self, WireError> {
         let all = [Self::Importing, Self::Open, Self::Closing, Self::Closed, Self::Dropped];
-        all.get(wire as usize).copied().ok_or(WireError::Malformed("a color is in no phase that this program knows"))
+        all.get(wire as usize).copied().ok_or(WireError::Malformed("unknown color phase"))
     }
 }
 
@@ -33,7 +33,7 @@ wire! { Finish { color, attempt, own_end, end, next, trim }, check: check_finish
 fn check_finish(finish: &Finish) -> Result<(), WireError> {
     let is_below = |number: SeqNum| number.epoch() < finish.next;
     let is_sound = finish.own_end <= finish.end && is_below(finish.end) && finish.trim.is_none_or(is_below);
-    ensure(is_sound, "an imported color must go on in a later epoch than all of its numbers")
+    ensure(is_sound, "an imported color must continue in a later epoch than all of its numbers")
 }
 
 wire! {

@@ -51,13 +51,13 @@ scalars! {
     // without this bound.
     Lsn as u64:
         |lsn| lsn.0,
-        |raw| ensure(raw <= MAX_SEQ, "a place of a shard log is at most 2^63 - 1").map(|()| Self(raw));
+        |raw| ensure(raw <= MAX_SEQ, "an LSN must be at most 2^63 - 1").map(|()| Self(raw));
     NonZeroU64 as u64:
         |bound| bound.get(),
-        |raw| Self::new(raw).ok_or(WireError::Malformed("a bound of a retention is 0"));
+        |raw| Self::new(raw).ok_or(WireError::Malformed("a retention limit is 0"));
     Uuid as Bytes:
         |uuid| Bytes::copy_from_slice(uuid.as_bytes()),
-        |bytes| Self::from_slice(&bytes).map_err(|_| WireError::Malformed("a UUID has 16 bytes"));
+        |bytes| Self::from_slice(&bytes).map_err(|_| WireError::Malformed("a UUID must have 16 bytes"));
     Uuid as (u64, u64): Self::as_u64_pair, |(high, low)| Ok(Self::from_u64_pair(high, low));
     ClusterId as Bytes:
         |cluster| if cluster.0.is_nil() { Bytes::new() } else { cluster.0.to_wire() },
@@ -80,7 +80,7 @@ fn check_view(view: &View) -> Result<(), WireError> {
 /// The bound on the token of an append.
 #[inline]
 pub(super) fn check_token(token: &Token) -> Result<(), WireError> {
-    ensure((1..=MAX_SEQ).contains(&token.seq), "a token's seq is from 1 to 2^63 - 1")
+    ensure((1..=MAX_SEQ).contains(&token.seq), "a token's seq must be from 1 to 2^63 - 1")
 }
 
 #[inline]
@@ -112,7 +112,7 @@ impl Wire<proto::Record> for Record {
     }
 }
 
-required!(Record as proto::Record, "a number comes without its record");
+required!(Record as proto::Record, "a log number has no record");
 
 impl Wire<proto::Condition> for Guard {
     fn to_wire(&self) -> proto::Condition {

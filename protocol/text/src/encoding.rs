@@ -97,7 +97,7 @@ impl<R: Read> Text<R> {
             [0xff, 0xfe, ..] => Kind::Utf16(u16::from_le_bytes),
             [0xfe, 0xff, ..] => Kind::Utf16(u16::from_be_bytes),
             first if looks_like_utf16(first) => {
-                return Err(invalid("it looks like text in UTF-16 without a mark for it: save it as UTF-8"));
+                return Err(invalid("it looks like text in UTF-16 without a byte order mark: save it as UTF-8"));
             }
             first if first.starts_with(UTF8_BOM) => Kind::Marked,
             _ => Kind::Plain,
@@ -112,7 +112,7 @@ impl<R: Read> Text<R> {
 
     /// Decodes more UTF-16 into the output buffer. Adds nothing at the end of the input.
     fn decode(&mut self, order: fn([u8; 2]) -> u16) -> io::Result<()> {
-        let broken = || invalid("it is text in UTF-16, and a character of it is broken: save it as UTF-8");
+        let broken = || invalid("it is text in UTF-16, with an invalid character: save it as UTF-8");
         self.at = 0;
         self.ready.clear();
         let mut is_over = false;
@@ -225,9 +225,9 @@ mod tests {
             (&utf16("one\n", u16::to_le_bytes)[..], "UTF-16 without"),
             (&utf16("one\n", u16::to_be_bytes), "UTF-16 without"),
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"\xff\xfea\0b", "broken"),
-            (b"\xff\xfe\x3e\xd8", "broken"),
-            (b"\xff\xfe\x3e\xd8a\0", "broken"),
+            (b"\xff\xfea\0b", "invalid character"),
+            (b"\xff\xfe\x3e\xd8", "invalid character"),
+            (b"\xff\xfe\x3e\xd8a\0", "invalid character"),
         ] {
             let says = read(bytes, usize::MAX).unwrap_err();
             assert!(says.contains(word) && says.contains("save it as UTF-8"), "{says}");

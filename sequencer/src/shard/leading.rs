@@ -135,10 +135,10 @@ impl Leading {
         let in_force = cx.views.in_force();
         for needed in [self.log.needed(), self.tokens.needed()] {
             ensure(members.is_subset(needed), "completion and commit need every member (I2)")?;
-            ensure(needed.is_subset(in_force), "only members in force are waited for")?;
+            ensure(needed.is_subset(in_force), "only current members are waited for")?;
         }
         ensure(in_force == members || cx.views.writes_paused(), "writes are paused while a learner joins")?;
-        ensure(cx.views.learner().is_none_or(|slot| !members.contains(slot)), "the learner is no member")?;
+        ensure(cx.views.learner().is_none_or(|slot| !members.contains(slot)), "the learner is not a member")?;
         let has_asked = self.numbering.requests.has_sent() || self.tails.rounds.in_flight().is_some();
         ensure(self.stage == Stage::Attached || !has_asked, "nothing is requested before a seal is answered")?;
         if let Stage::Recovering(new_view) = self.stage {
@@ -383,7 +383,7 @@ mod tests {
         let (fewer, more) = (MemberSet::first(2), MemberSet::first(4));
         assert_caught(planted(|leading| _ = leading.log.set_needed(fewer)), "need every member");
         assert_caught(planted(|leading| _ = leading.tokens.set_needed(Time(5), fewer)), "need every member");
-        assert_caught(planted(|leading| _ = leading.log.set_needed(more)), "only members in force");
+        assert_caught(planted(|leading| _ = leading.log.set_needed(more)), "only current members");
         assert_caught(planted(|leading| leading.stage = Stage::Recovered), "nothing is requested");
         let committed = |leading: &mut Leading| {
             leading.stage = Stage::Recovering(leading.log.commit());

@@ -49,7 +49,7 @@ pub enum StopReason {
     },
     /// Two members have different entries at one LSN.
     #[error(
-        "replica {member} has another entry at {at} of the shard log than the longest log: its store is not of this \
+        "replica {member} differs from the longest shard log at entry {at}: its store belongs to another \
          history"
     )]
     Diverged {
@@ -60,7 +60,7 @@ pub enum StopReason {
     },
     /// The log has entries of this leader's epoch or a later one.
     #[error(
-        "the shard log has entries of epoch {log}, which this leaf's epoch is not above: the metadata is older than \
+        "the shard log has entries of epoch {log}, which is not below this leaf's epoch: the metadata is older than \
          the log; restore the metadata"
     )]
     OldEpoch {

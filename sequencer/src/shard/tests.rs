@@ -689,7 +689,10 @@ fn a_wrong_state_is_caught() {
     assert_caught(serving(&|leader| leader.cx.pending_seals.push(me())), "answered all seals");
     assert_caught(serving(&|leader| leader.cx.views.propose(next(3, &[A, B, C]))), "follows the current one");
     assert_caught(sealing(&|leader| leader.cx.views.propose(next(2, &[A]))), "below min_view");
-    assert_caught(serving(&|leader| _ = leader.cx.views.start_learner(START, [0].into_iter().collect())), "no member");
+    assert_caught(
+        serving(&|leader| _ = leader.cx.views.start_learner(START, [0].into_iter().collect())),
+        "not a member",
+    );
     let joins_early = |leader: &mut ShardLeader| {
         add_learner(leader);
         leader.cx.views.propose(next(2, &[A, B, C, ReplicaId(14)]));

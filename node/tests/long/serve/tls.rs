@@ -129,7 +129,7 @@ fn a_cluster_uses_certificates_of_any_ca_and_admits_only_nodes() {
     foreign.issue(&mount("stranger"), EC_SEC1, NODE);
     fs::write(mount("stranger").join("ca.crt"), foreign.read("root.crt") + &ca.read("root.crt")).unwrap();
     nodes.restart(stranger);
-    nodes.wait_for_log(0, "is not of the expected CA 'O=ours'");
+    nodes.wait_for_log(0, "is not signed by the expected CA 'O=ours'");
     nodes.wait_for_log(stranger, "the certificate is not accepted");
     assert_node_count(&nodes, 3);
 

@@ -73,7 +73,7 @@ fn serve_clients_that_have_only_the_ca(options: &[&str], transport: &str) {
     let foreign = folder.path().join("foreign");
     make_certificates(&foreign, &[], &[]);
     User::at(&server.address, &["--ca", foreign.join("ca.pem").to_str().unwrap()])
-        .fails("colors", "is not of the expected CA");
+        .fails("colors", "is not signed by the expected CA");
 }
 
 #[test]

@@ -166,16 +166,16 @@ async fn a_node_of_another_ca_is_refused() {
         true,
         &[
             "the certificate 'b' (valid until 20",
-            "signed by 'FlexLog two') is not of the expected CA 'FlexLog one'",
+            "signed by 'FlexLog two') is not signed by the expected CA 'FlexLog one'",
             &fingerprint,
             "`flexlog cert issue b`",
         ],
     );
-    assert!(reported.1.contains("This side shows 'b' (valid until"), "{}", reported.1);
+    assert!(reported.1.contains("This side presents 'b' (valid until"), "{}", reported.1);
     // A CA that has the same name is another one all the same.
     let same = Ca::new("FlexLog one");
     let reported = refusal_errors(one.credentials("a"), same.credentials("b"), "127.0.0.1").await;
-    assert_errors_contain(&reported, true, &["is not of the expected CA 'FlexLog one'", &fingerprint]);
+    assert_errors_contain(&reported, true, &["is not signed by the expected CA 'FlexLog one'", &fingerprint]);
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ async fn a_dialing_side_of_another_ca_is_refused() {
     assert_errors_contain(
         &reported,
         false,
-        &["'a' (valid until", "signed by 'FlexLog two') is not of the expected CA 'FlexLog one'"],
+        &["'a' (valid until", "signed by 'FlexLog two') is not signed by the expected CA 'FlexLog one'"],
     );
 }
 
@@ -227,7 +227,7 @@ async fn server_only_certificate_is_refused_for_a_client() {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let half = Credentials::new(Material { cas: vec![ca.parsed()], chain: vec![leaf], own, key }).unwrap();
     let reported = refusal_errors(half, ca.credentials("b"), "127.0.0.1").await;
-    assert_errors_contain(&reported, false, &["the certificate 'a'", "is not made for this end"]);
+    assert_errors_contain(&reported, false, &["the certificate 'a'", "is not valid for this end"]);
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn missing_certificate_or_wrong_alpn_is_refused() {
     let ca = Ca::new("FlexLog one");
     let (trust, node) = (Trust::new(&[ca.parsed()]).unwrap(), ca.credentials("b"));
     for (protocol, expected, alert) in [
-        (ALPN, "it shows no certificate; expected is one of the CA 'FlexLog one'", 116_u64),
+        (ALPN, "it presents no certificate; expected one signed by the CA 'FlexLog one'", 116_u64),
         (b"h3", "it speaks QUIC, but not FlexLog's protocol", 120),
     ] {
         let listener = Listener::bind("127.0.0.1:0", node.clone()).await.unwrap();
@@ -317,7 +317,7 @@ async fn quic_at_a_port_for_tcp_and_at_one_for_nothing_are_told_apart() {
     let dial = || connect_as::<Request, Answer>(&address, &credentials, &hello, patience);
     let error = dial().await.unwrap_err();
     assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
-    assert!(error.to_string().contains("nobody answers by QUIC, and somebody does by TCP"), "{error}");
+    assert!(error.to_string().contains("answers over TCP but not over QUIC"), "{error}");
     drop(listener);
     let error = dial().await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
@@ -389,7 +389,7 @@ fn files_are_loaded_or_refused_by_name() {
     refused("early", "early.pem", &["is valid from"]);
     other.write(folder.path(), "foreign", VALID_DAYS);
     ca.write(folder.path(), "a", VALID_DAYS);
-    refused("foreign", "foreign.pem", &["signed by 'FlexLog two') is not of the expected CA 'FlexLog one'"]);
+    refused("foreign", "foreign.pem", &["signed by 'FlexLog two') is not signed by the expected CA 'FlexLog one'"]);
     fs::copy(at("a.pem"), at("ca.pem")).unwrap();
     refused("a", "ca.pem", &["'a' is not a CA"]);
     Ca::valid("FlexLog old", (-9, -2)).write(folder.path(), "a", VALID_DAYS);

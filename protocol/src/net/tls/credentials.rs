@@ -96,7 +96,7 @@ pub enum CredentialsError {
         why: String,
     },
     /// The TLS library rejects the files for another reason.
-    #[error("{}: TLS does not take these files: {source}. {next}", directory.display())]
+    #[error("{}: TLS rejects these files: {source}. {next}", directory.display())]
     Tls {
         /// The folder.
         directory: PathBuf,
@@ -223,7 +223,7 @@ impl Files {
     fn renew_hint(&self) -> String {
         match &self.issued {
             Some((directory, name)) => {
-                format!("`flexlog cert issue {name} --renew --dir {}` makes both anew", directory.display())
+                format!("`flexlog cert issue {name} --renew --dir {}` recreates both", directory.display())
             }
             None => "Name the PEM file with the certificate's unencrypted key: RSA of 2048 to 4096 bits, ECDSA on \
                      P-256 or P-384, or Ed25519"
@@ -378,7 +378,7 @@ impl Credentials {
     /// Reads a peer's verified chain, which is empty if it presented none. The error is the reason for a refusal.
     pub(in crate::net) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Option<PeerCertificate>, String> {
         let Some(leaf) = chain.first() else { return Ok(None) };
-        let peer = Certificate::parse(leaf).map_err(|fault| format!("its certificate names nobody: {fault}"))?;
+        let peer = Certificate::parse(leaf).map_err(|fault| format!("its certificate has no usable name: {fault}"))?;
         // `flexlog cert issue` names the loopback hosts by default, also for clients. So these mark a node only in a
         // cluster that is confined to one machine.
         let has_host = if self.parts.own.has_remote_host() { peer.has_remote_host() } else { !peer.hosts.is_empty() };
@@ -461,6 +461,6 @@ fn check_ca(path: &Path, ca: &Certificate) -> Result<(), CredentialsError> {
         return Ok(());
     };
     let next =
-        "`flexlog cert init` in another folder makes a new one, and all certificates are to be issued anew".to_owned();
+        "`flexlog cert init` in another folder makes a new one, and all certificates must then be reissued".to_owned();
     Err(CredentialsError::Ca { path: path.to_owned(), ca: Box::new(ca.clone()), what, next })
 }

@@ -79,9 +79,8 @@ impl Watched {
             }
             Err(error) => {
                 let valid = found.valid.certificate();
-                let why = format!(
-                    "the certificate that is there now is not taken: {error}. Until then connections go on with {valid}"
-                );
+                let why =
+                    format!("the new certificate is rejected: {error}. Until that is fixed, connections use {valid}");
                 if found.fault.as_ref().is_none_or(|(before, _)| *before != why) {
                     tracing::warn!("{why}");
                 }
@@ -124,7 +123,7 @@ impl Credentials {
             format!("the certificate {own} expires soon: renew it ({how})")
         });
         let cas = current.cas().iter().filter(|ca| ca.is_due(now));
-        let cas = cas.map(|ca| format!("the CA {ca} expires soon: make another one, and issue all certificates anew"));
+        let cas = cas.map(|ca| format!("the CA {ca} expires soon: make another one, and reissue all certificates"));
         own.into_iter().chain(cas).collect()
     }
 }

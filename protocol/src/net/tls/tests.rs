@@ -79,7 +79,7 @@ async fn both_sides_explain_a_refused_certificate() {
     let (one, two) = (Ca::new("one"), Ca::new("two"));
     let node = one.credentials("node");
     for (client, verifier_says, client_says) in [
-        (two.issue("a", HOSTS, VALID_DAYS, &one), "is not of the expected CA 'one'", "certificates of one CA"),
+        (two.issue("a", HOSTS, VALID_DAYS, &one), "is not signed by the expected CA 'one'", "certificates of one CA"),
         (one.issue("a", HOSTS, (-9, -2), &one), "has expired", "`flexlog cert issue a --renew`"),
     ] {
         let (dialed, accepted) = pair(&client, &node, "localhost:1").await;
@@ -120,7 +120,7 @@ async fn files_behind_a_swapped_link_are_reloaded() {
     symlink("1", at("data")).unwrap();
     let node = Credentials::from_files(&at("data/tls.crt"), &at("data/tls.key"), &at("data/ca.crt")).unwrap();
     let client = new.credentials("client");
-    assert!(refusal(pair(&client, &node, "localhost:1").await.0).contains("is not of the expected CA 'new'"));
+    assert!(refusal(pair(&client, &node, "localhost:1").await.0).contains("is not signed by the expected CA 'new'"));
     symlink("2", at("next")).unwrap();
     fs::rename(at("next"), at("data")).unwrap();
     pair(&client, &node, "localhost:1").await.0.unwrap();

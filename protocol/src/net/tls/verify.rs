@@ -94,7 +94,7 @@ impl Trust {
     fn explain(&self, der: &[u8], error: &CertificateError) -> String {
         let shown = match Certificate::parse(der) {
             Ok(shown) => shown,
-            Err(fault) => return format!("the certificate that was shown cannot be used: {fault}"),
+            Err(fault) => return format!("the peer's certificate cannot be used: {fault}"),
         };
         let name = &shown.name;
         match error {
@@ -103,7 +103,7 @@ impl Trust {
                 Moment::now()
             ),
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => format!(
-                "the certificate {shown} is valid from {} only, and now it is {}: set the clocks, or issue it anew \
+                "the certificate {shown} is valid from {} only, and now it is {}: set the clocks, or reissue it \
                  (`flexlog cert issue {name} --renew`)",
                 shown.from,
                 Moment::now()
@@ -113,14 +113,14 @@ impl Trust {
                 wrong_host(&shown, &printable(&expected.to_str()))
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
-                "the certificate {shown} is not of the expected CA {self}: both sides need certificates of one CA \
-                 (`flexlog cert issue {name}` in the folder of that CA)"
+                "the certificate {shown} is not signed by the expected CA {self}: both sides need certificates of \
+                 one CA (`flexlog cert issue {name}` in the folder of that CA)"
             ),
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => format!(
-                "the certificate {shown} is not made for this end of a connection: a client needs the extended key \
+                "the certificate {shown} is not valid for this end of a connection: a client needs the extended key \
                  usage clientAuth, and a node both serverAuth and clientAuth (`flexlog cert issue {name}` sets both)"
             ),
-            other => format!("the certificate {shown} is not good for CA {self}: {}", printable(&other.to_string())),
+            other => format!("the certificate {shown} is not valid for CA {self}: {}", printable(&other.to_string())),
         }
     }
 
@@ -253,14 +253,14 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 const OTHER_PROTOCOL: &str = "it speaks QUIC, but not FlexLog's protocol: check the address";
 
 fn no_certificate(trust: &Trust) -> String {
-    format!("it shows no certificate; expected is one of the CA {trust} (`flexlog cert issue NAME` makes one)")
+    format!("it presents no certificate; expected one signed by the CA {trust} (`flexlog cert issue NAME` makes one)")
 }
 
 /// Explains an alert from a peer that gave no explanation of its own.
 fn explain_alert(alert: u8, own: Option<&Certificate>) -> String {
     match (alert, own) {
         (CERTIFICATE_REQUIRED, _) => {
-            "a certificate is required while rights are off, and none was shown (`flexlog cert issue NAME` makes one)"
+            "a certificate is required while rights are off, and none was sent (`flexlog cert issue NAME` makes one)"
                 .to_owned()
         }
         (NO_APPLICATION_PROTOCOL, _) => "it does not speak FlexLog's protocol: check the address".to_owned(),
@@ -278,7 +278,7 @@ fn explain_alert(alert: u8, own: Option<&Certificate>) -> String {
 
 fn refused_by_peer(explanation: &str, own: Option<&Certificate>, trust: &Trust) -> String {
     let own = own.map_or_else(|| "no certificate".to_owned(), ToString::to_string);
-    format!("the other side refused: {explanation}. (This side shows {own} and trusts the CA {trust}.)")
+    format!("the other side refused: {explanation}. (This side presents {own} and trusts the CA {trust}.)")
 }
 
 /// Why a TLS handshake over TCP failed, for the side that presents `own` and verifies by `trust`.

@@ -138,7 +138,7 @@ fn check_staged(staged: &Staged) -> Result<(), WireError> {
 
 fn check_color_end(end: &ColorEnd) -> Result<(), WireError> {
     let are_apart = end.own.is_sorted_by(|a, b| a.end() <= b.first);
-    ensure(are_apart, "the ranges of a color are not in ascending order and apart")
+    ensure(are_apart, "the ranges of a color overlap or are not in ascending order")
 }
 
 fn check_order(order: &Order) -> Result<(), WireError> {

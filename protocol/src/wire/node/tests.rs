@@ -496,9 +496,9 @@ fn out_of_bounds_values_are_refused_with_a_reason() {
         assert_eq!(decoded(&encoded(std::slice::from_ref(&good))), Ok(vec![good]));
     }
     for (bad, word) in [
-        (entries(vec![(1, trim()), (3, trim())]), "do not follow"),
-        (entries(vec![(2, trim()), (1, trim())]), "do not follow"),
-        (entries(vec![(0, trim())]), "from 1 up"),
+        (entries(vec![(1, trim()), (3, trim())]), "consecutive LSNs"),
+        (entries(vec![(2, trim()), (1, trim())]), "consecutive LSNs"),
+        (entries(vec![(0, trim())]), "at least 1"),
         (entries(vec![(u64::MAX, trim())]), "2^63"),
         (entries(vec![(1, Body::Assign(vec![Assign { tokens: 0, ..sound }]))]), "assignment"),
         (entries(vec![(1, Body::Assign(vec![Assign { tokens: u32::MAX, ..sound }]))]), "assignment"),
@@ -513,9 +513,9 @@ fn out_of_bounds_values_are_refused_with_a_reason() {
         (view(vec![2, 1]), "ascending"),
         (grant(0, 0), "range"),
         (grant(2, u32::MAX - 1), "range"),
-        (ends(vec![(1, 3), (3, 1)]), "apart"),
+        (ends(vec![(1, 3), (3, 1)]), "overlap"),
         (end(4), "later"),
-        (nobody(order(1)), "which incarnation"),
+        (nobody(order(1)), "destination incarnation"),
         (up_from_here(order(0)), "asks for none"),
     ] {
         let error = decoded(&encoded(std::slice::from_ref(&bad))).unwrap_err().to_string();
@@ -547,7 +547,7 @@ fn lists_that_end_inside_an_item_are_refused() {
     assert!(Vec::<ColorEnd>::from_wire(vec![1, 2, 0, 4, u64::MAX]).is_err());
     assert!(Vec::<ColorEnd>::from_wire(vec![1_u64, 2, 2, 4, 0]).unwrap_err().to_string().contains("flag"));
     let stables = Vec::<(Color, SeqNum)>::from_wire(vec![0_u64; 2 * MAX_ITEMS + 2]);
-    assert!(stables.unwrap_err().to_string().contains("more items"));
+    assert!(stables.unwrap_err().to_string().contains("exceeds its limit"));
 }
 
 /// The encoded size of the messages for one append.
