@@ -161,6 +161,9 @@ pub struct NodeState {
     /// The metadata voters that it knows.
     #[serde(default)]
     pub voters: Vec<Voter>,
+    /// Whether its folder has a copy of the metadata.
+    #[serde(default)]
+    pub has_metadata: bool,
     /// The version of its program.
     #[serde(default)]
     pub version: String,
@@ -185,6 +188,7 @@ impl NodeState {
             cluster: None,
             peers: Vec::new(),
             voters: Vec::new(),
+            has_metadata: false,
             version: String::new(),
             is_stopping: false,
             running: Vec::new(),

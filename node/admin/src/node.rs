@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use self::list::{NodeInfo, NodeList, has_nodes};
 use crate::{Cluster, Error};
 
-/// A request to a node. Each is idempotent. A node without a cluster answers only the first two.
+/// A request to a node. Each is idempotent. A node without a cluster answers only the first three.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -19,6 +19,8 @@ pub enum NodeOperation {
     Describe,
     /// Creates a cluster of the node's peers, unless it or one of them has one. Replies with [`Founded`].
     Init(Settings),
+    /// Tells an empty node the address of a member of the cluster that lists it, in case its peers are gone.
+    Introduce(String),
     /// Replies with a [`NodeList`]. Like the status, it needs only some role.
     List,
     /// Starts removing the node of this name.

@@ -24,6 +24,7 @@ mod poller;
 mod readiness;
 mod requests;
 mod shutdown;
+mod sole_voter;
 mod supervisor;
 mod voter;
 
@@ -36,8 +37,9 @@ use std::time::Duration;
 
 use flexlog_admin::Cluster;
 use flexlog_admin::node::NodeOperation;
-use flexlog_client::{Client, ClientBuilder, ConnectError};
+use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::Hello;
 use flexlog_protocol::net::in_process;
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
@@ -98,7 +100,7 @@ pub struct Stop<'a> {
 /// # Errors
 /// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
 pub fn run<'a>(
-    options: Options,
+    mut options: Options,
     on_event: impl Fn(Event) + 'static,
     mut stop: Stop<'a>,
 ) -> LocalBoxFuture<'a, Result<(), StartError>> {
@@ -109,9 +111,8 @@ pub fn run<'a>(
         let listener = Rc::new(options.transport.listen(&options.listen).await?);
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
-        if options.convert {
-            convert::convert(&options, &address).await?;
-        }
+        // From here on, the option means that this process has converted the folder.
+        options.convert = options.convert && convert::convert(&options, &address).await?;
         let folder = Rc::new(Folder::open(&options, &address)?);
         loop {
             let name = folder.identity().name;
@@ -154,6 +155,8 @@ pub(crate) struct LocalNode {
     phase: watch::Sender<Phase>,
     /// What a node without a gateway waits for.
     awaited: RefCell<String>,
+    /// A member of the cluster that has found this node empty, until discovery has asked it.
+    introducer: RefCell<Option<String>>,
     /// The gateway, and a connector to it with a node's rights.
     gateway: OnceCell<(Rc<Server>, in_process::Connector)>,
     supervisor: Supervisor,
@@ -210,6 +213,7 @@ impl LocalNode {
             founding: Mutex::new(()),
             phase: watch::Sender::new(Phase::Waiting),
             awaited: RefCell::new(discovery::awaiting_init(address)),
+            introducer: RefCell::default(),
             gateway: OnceCell::new(),
             supervisor: Supervisor::default(),
             is_stopping: Cell::new(false),
@@ -227,6 +231,7 @@ impl LocalNode {
         spawn_local(readiness::report(Rc::clone(self)));
         spawn_local(self.connector.transport.clone().watch_certificates());
         let start = async {
+            self.check_certificate().await?;
             self.voter.serve_export().await?;
             let discovery = spawn_local(discovery::run(Rc::clone(self)));
             self.reached(Phase::Joining).await;
@@ -267,6 +272,19 @@ impl LocalNode {
         };
         tokio::join!(self.supervisor.stop_all(), stop_gateway);
         ended
+    }
+
+    /// Dials this node's own address, so that a certificate for another host is refused before the node joins.
+    async fn check_certificate(&self) -> Result<(), StartError> {
+        if !self.connector.transport.has_certificates() {
+            return Ok(());
+        }
+        match self.dialer().dial(&self.address).connect(&Hello::client(self.connector.cluster())).await {
+            Err(ConnectError::Refused { reason, .. }) => {
+                Err(StartError::Access(format!("other nodes could not connect to {}: {reason}", self.address)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Waits until the start has reached a phase.
@@ -335,6 +353,7 @@ impl LocalNode {
         state.peers = self.peers();
         state.voters = self.voter.locator().voters();
         env!("CARGO_PKG_VERSION").clone_into(&mut state.version);
+        state.has_metadata = self.voter.has_copy();
         state.is_stopping = self.is_stopping();
         state.running = self.supervisor.directory.running();
         state.lost = self.supervisor.lost();

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
 use flexlog_client::Client;
 use flexlog_protocol::limits::DEFAULT_PORT;
@@ -90,7 +91,7 @@ struct SecurityArgs {
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// The CA that has signed the certificates of all nodes.
-    #[arg(long, value_name = "FILE", requires = "cert")]
+    #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }
 
@@ -99,7 +100,11 @@ impl SecurityArgs {
         match (&self.cert, &self.key, &self.ca) {
             #[cfg(feature = "quic")]
             (Some(cert), Some(key), Some(ca)) => Ok(Transport::tls(&absolute(cert), &absolute(key), &absolute(ca))?),
-            (None, ..) => Ok(Transport::Tcp),
+            (None, _, None) => Ok(Transport::Tcp),
+            (None, _, Some(_)) => Err(Stop::Usage(
+                "a node with --ca or FLEXLOG_CA needs --cert and --key: add them, or unset FLEXLOG_CA to run without TLS"
+                    .to_owned(),
+            )),
             _ => Err(Stop::Usage("this program was built without TLS: build it with the feature quic".to_owned())),
         }
     }
@@ -112,7 +117,11 @@ fn with_variable(option: Arg) -> Arg {
     let variable = option.get_env().map_or(own.into(), ToOwned::to_owned);
     let is_blank = std::env::var(&variable).is_ok_and(|value| value.trim().is_empty());
     let option = if is_blank { option.env(None) } else { option.env(variable) };
-    if matches!(option.get_action(), ArgAction::Append) { option.value_delimiter(',') } else { option }
+    match option.get_action() {
+        ArgAction::Append => option.value_delimiter(','),
+        ArgAction::SetTrue => option.value_parser(BoolishValueParser::new()),
+        _ => option,
+    }
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
@@ -208,6 +217,21 @@ impl Announcer {
     fn notify(&self) {
         if !self.has_notified.replace(true) {
             lifecycle::notify_ready();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_option_has_a_variable() {
+        let command = ServeArgs::augment_args(clap::Command::new("serve"));
+        assert!(command.get_arguments().count() > 25);
+        for option in command.get_arguments() {
+            let variable = option.get_env().and_then(|name| name.to_str());
+            assert!(variable.is_some_and(|name| name.starts_with("FLEXLOG_")), "{}", option.get_id());
         }
     }
 }

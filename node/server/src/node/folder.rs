@@ -113,9 +113,7 @@ impl Folder {
     pub(super) fn open(options: &Options, address: &str) -> Result<Self, StartError> {
         let top = &options.storage.directory;
         Rollback::default().create_folder(top)?;
-        // Nodes that share `--dir` choose one after the other.
-        let choosing = File::open(top).and_then(|folder| folder.lock().map(|()| folder));
-        let _choosing = choosing.map_err(|error| unwritable(top, &error))?;
+        let _choosing = lock_shared(top)?;
         let (path, stored) = choose(options, address)?;
         disk::make_folder(&path).map_err(|source| StartError::Folder { path: path.clone(), source })?;
         let lock = try_lock(&path)?.ok_or_else(|| {
@@ -183,13 +181,48 @@ fn try_lock(folder: &Path) -> Result<Option<File>, StartError> {
     }
 }
 
+/// Locks `--dir`, so that the nodes that share it inspect their folders one after the other.
+fn lock_shared(top: &Path) -> Result<File, StartError> {
+    File::open(top).and_then(|folder| folder.lock().map(|()| folder)).map_err(|error| unwritable(top, &error))
+}
+
+/// The folders of all nodes in `--dir`.
+fn node_folders(top: &Path) -> Result<Vec<(PathBuf, Identity)>, StartError> {
+    let mut existing = Vec::new();
+    for path in [top.to_owned()].into_iter().chain(entries(top, "node-").into_iter().map(|(_, path)| path)) {
+        existing.extend(Identity::read(&path)?.map(|identity| (path, identity)));
+    }
+    Ok(existing)
+}
+
+/// The addresses of the nodes that have a folder in `--dir`.
+pub(super) fn addresses_in(top: &Path) -> Result<Vec<String>, StartError> {
+    Ok(node_folders(top)?.into_iter().map(|(_, identity)| identity.address).collect())
+}
+
+/// Fails if `--dir` has a cluster's data that no process uses. The nodes that should continue it have then started as
+/// new ones, because their addresses have changed.
+pub(super) fn check_no_idle_cluster(top: &Path) -> Result<(), StartError> {
+    let _choosing = lock_shared(top)?;
+    for (path, identity) in node_folders(top)? {
+        if let Some(cluster) = identity.cluster
+            && try_lock(&path)?.is_some()
+        {
+            return Err(StartError::Topology(format!(
+                "{} has the data of node '{}' of cluster {cluster}. Continue that node with --name {1}, or start the \
+                 new cluster with another --dir",
+                path.display(),
+                identity.name
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Chooses between `--dir` itself and its subfolders, and returns the choice with its identity.
 fn choose(options: &Options, address: &str) -> Result<(PathBuf, Option<Identity>), StartError> {
     let top = &options.storage.directory;
-    let mut existing = Vec::new();
-    for path in [top.clone()].into_iter().chain(entries(top, "node-").into_iter().map(|(_, path)| path)) {
-        existing.extend(Identity::read(&path)?.map(|identity| (path, identity)));
-    }
+    let existing = node_folders(top)?;
     let by_name = existing.iter().find(|(_, identity)| Some(&identity.name) == options.name.as_ref());
     let by_address = existing.iter().find(|(_, identity)| identity.address == address);
     if let Some((path, identity)) = by_name.or(by_address) {

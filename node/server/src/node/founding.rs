@@ -8,13 +8,15 @@ use std::rc::Rc;
 use flexlog_admin::node::{Founded, NodeOperation};
 use flexlog_admin::{Cluster, Error};
 use flexlog_protocol::api::{Failure, Status};
+use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::nodes::{Node, NodeState, Settings};
 use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::discovery::{self, Answers};
-use super::{DESCRIBE_TIMEOUT, LocalNode};
+use super::{DESCRIBE_TIMEOUT, LocalNode, folder};
+use crate::error::StartError;
 use crate::logging;
 
 /// Executes [`NodeOperation::Init`]. Fails with [`Failure::NotReady`] if a later attempt may succeed.
@@ -38,6 +40,7 @@ async fn find_or_create(node: Rc<LocalNode>, settings: Settings) -> Result<Found
         return Ok(Founded::existing(cluster, Some(format!("'{}' is joining it", node.name))));
     }
     let peers = agreeing_peers(&node, answers)?;
+    check_folder(&node, &peers).map_err(|why| refusal(&node, &why.to_string()))?;
     let Some((address, founder)) = peers.iter().min_by_key(|(_, state)| &state.node.name) else {
         return Err(refusal(&node, "it has no peers"));
     };
@@ -55,6 +58,24 @@ async fn find_or_create(node: Rc<LocalNode>, settings: Settings) -> Result<Found
 
 fn refusal(node: &LocalNode, why: &str) -> Failure {
     Failure::Metadata(format!("'{}' creates no cluster: {why}", node.name))
+}
+
+/// Refuses a cluster that would hide the data in `--dir`, or whose nodes would refuse each other once rights are on.
+fn check_folder(node: &LocalNode, peers: &[(String, NodeState)]) -> Result<(), StartError> {
+    let top = &node.options.storage.directory;
+    folder::check_no_idle_cluster(top)?;
+    if node.options.access != Some(AccessMode::Rights) || node.options.needs_proof() {
+        return Ok(());
+    }
+    // Without a secret, the node key is a file in `--dir`.
+    let neighbors = folder::addresses_in(top)?;
+    match peers.iter().find(|(_, state)| !neighbors.contains(&state.node.address)) {
+        Some((address, _)) => Err(StartError::Access(format!(
+            "with --access rights, it and {address} must authenticate each other. Start all nodes with the same \
+             --secret-file"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The distinct nodes that have answered, each with its address in `--peers`. Fails unless all have answered alike.

@@ -7,17 +7,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::api::Failure;
-use flexlog_tree_config::nodes::NodeState;
+use flexlog_tree_config::nodes::Node;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, nodes};
 
-use super::{Ended, Event, LocalNode, Phase, discovery, founding};
-use crate::access::exposure::{Exposure, ModeOption};
+use super::{Ended, Event, LocalNode, Phase, founding, sole_voter};
+use crate::access::exposure::{Exposure, ModeOption, is_loopback};
 use crate::access::{Access, Setup};
-use crate::clustered::{RETRY_AFTER, links, read_tree, retry};
+use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
-use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::port_dialer::PortDialer;
 use crate::server::{Gateway, NodePart, Opened, Peers, Server, reply};
@@ -26,7 +25,7 @@ use crate::stores::Stores;
 /// Waits for the metadata, and starts the gateway. Returns a reason if the node must end instead.
 pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartError> {
     node.voter.serve_unreplicated().await?;
-    wait_while_outgrown(node).await;
+    sole_voter::confirm(node).await;
     let cluster = node.connector.cluster();
     let known = nodes::nodes(&read_tree(&*node.metadata).await?.1);
     // A node that was named after an earlier address has lost that name with its folder.
@@ -41,30 +40,24 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
     if let Some(namesake) = known.iter().find(|it| it.name == node.name && it.address != node.address) {
         check_gone(node, &namesake.address).await?;
     }
+    check_reachable(node, &known)?;
     retry(async || Ok(register(node).await?)).await?;
     node.folder.update(|identity| identity.cluster = Some(cluster))?;
     start(node).await?;
     Ok(None)
 }
 
-/// Waits while this node's copy makes it the only voter, although a running node knows of more. Such a copy is from
-/// before the cluster grew, and needs no other voter to elect itself and serve its old stores.
-async fn wait_while_outgrown(node: &LocalNode) {
-    let has_more_voters =
-        |state: &NodeState| state.cluster == node.cluster_id() && !state.running.is_empty() && state.voters.len() > 1;
-    let mut has_warned = false;
-    while matches!(&node.host().status().wanted[..], [only] if only.name == node.name) {
-        let answers = discovery::ask(node, node.peers().into_iter().chain(node.folder.identity().nodes)).await;
-        let witness = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(has_more_voters));
-        let Some((address, _)) = witness else { return };
-        if !std::mem::replace(&mut has_warned, true) {
-            logging::warn!(
-                "this node's metadata names no other voter, but {address} knows of more. If the node does not become \
-                 ready, its folder is an earlier copy: start it with an empty folder"
-            );
-        }
-        tokio::time::sleep(RETRY_AFTER).await;
+/// Fails if a new node advertises a loopback address to a cluster of other machines, which could never reach it.
+fn check_reachable(node: &LocalNode, known: &[Node]) -> Result<(), StartError> {
+    let is_remote = |other: &Node| other.name != node.name && !is_loopback(&other.address);
+    if !is_loopback(&node.address) || known.is_empty() || !known.iter().all(is_remote) {
+        return Ok(());
     }
+    Err(StartError::Topology(format!(
+        "the cluster's nodes are on other machines, and cannot reach this one at {}: give --listen or --advertise an \
+         address of this machine",
+        node.address
+    )))
 }
 
 /// Fails if a process with this node's name still runs at `address`.
@@ -165,6 +158,10 @@ pub(super) async fn operate(node: &Rc<LocalNode>, operation: NodeOperation) -> R
     match operation {
         NodeOperation::Describe => reply(node.state()),
         NodeOperation::Init(settings) => reply(founding::init(node, settings).await?),
+        NodeOperation::Introduce(address) => {
+            node.introducer.replace(Some(address));
+            reply(())
+        }
         other => super::operations::operate(node, other).await,
     }
 }

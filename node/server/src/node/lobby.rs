@@ -133,14 +133,16 @@ impl Visitor<'_> {
 
     async fn operate(&self, json: &[u8]) -> Result<Bytes, Failure> {
         match serde_json::from_slice(json) {
-            Ok(NodeOperation::Init(_)) if self.node.options.needs_proof() && !self.is_proven => {
+            Ok(NodeOperation::Init(_) | NodeOperation::Introduce(_))
+                if self.node.options.needs_proof() && !self.is_proven =>
+            {
                 Err(AccessRefusal::Unauthenticated.failure(
                     "creating a cluster needs the nodes' secret or a node's certificate: add --token-file with the \
                      file of their --secret-file, or --certs"
                         .to_owned(),
                 ))
             }
-            Ok(operation @ (NodeOperation::Describe | NodeOperation::Init(_))) => {
+            Ok(operation @ (NodeOperation::Describe | NodeOperation::Init(_) | NodeOperation::Introduce(_))) => {
                 gateway::operate(self.node, operation).await
             }
             _ => Err(self.not_ready()),

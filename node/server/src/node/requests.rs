@@ -23,23 +23,30 @@ use super::{DESCRIBE_TIMEOUT, LocalNode};
 pub(super) struct Channel {
     connector: Box<dyn Connect>,
     hello: Hello,
+    /// The address of this node.
+    own_address: String,
     connection: Option<ClientConnection>,
 }
 
 impl Channel {
     pub(super) fn new(node: &LocalNode, address: &str) -> Self {
         let hello = Hello::client(node.connector.cluster());
-        Self { connector: node.dialer().dial(address), hello, connection: None }
+        Self { connector: node.dialer().dial(address), hello, own_address: node.address.clone(), connection: None }
     }
 
-    /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster.
+    /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster. In the last
+    /// case it is told where its cluster is.
     pub(super) async fn describe(&mut self, name: &str) -> Result<NodeState, String> {
         let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        // A node without `--name` has lost its name with its folder.
+        if state.cluster.is_none() && (state.node.name == name || state.node.name == state.node.address) {
+            self.ask::<()>(&NodeOperation::Introduce(self.own_address.clone())).await?;
+        }
         if state.node.name != name {
             return Err(format!("node '{}' has its address now", state.node.name));
         }
         if state.cluster != Some(self.hello.cluster) {
-            return Err("it runs with an empty folder, and has not joined again: check its --peers".to_owned());
+            return Err("it runs with an empty folder, and has not joined again yet".to_owned());
         }
         Ok(state)
     }

@@ -169,6 +169,38 @@ fn a_node_without_a_name_is_known_by_its_first_address_after_a_move_and_a_wipe()
 }
 
 #[test]
+fn no_cluster_is_created_beside_the_idle_data_of_another() {
+    let _turn = turn();
+    let nodes = Plan::new(1).start(&["--shards", "1"]);
+    nodes.stop(&[0]);
+    nodes.change_address(0);
+    nodes.set_peers(0, [0]);
+    nodes.add_options(0, &["--name", "other"]);
+    nodes.restart(0);
+    nodes.wait_until_listening(0);
+    assert_fails(init_at(&nodes, 0, &[]), "Continue that node with --name");
+}
+
+#[test]
+fn nodes_with_rights_and_their_own_folders_need_a_secret() {
+    let nodes = Plan::new(2).options(&["--access", "rights"]).launch();
+    assert_fails(init_at(&nodes, 1, &[]), "the same --secret-file");
+}
+
+#[test]
+fn a_node_on_loopback_cannot_join_other_machines() {
+    let _turn = turn();
+    let nodes = Plan::new(1).partitionable().start(&["--shards", "1"]);
+    if nodes.address(0).starts_with("127.") {
+        // The kit has reported that it cannot create network namespaces.
+        return;
+    }
+    let local = nodes.prepare_node(0);
+    nodes.add_options(local, &["--listen", "127.0.0.1:7481"]);
+    assert_fails(outcome(nodes.serve_command(local), ""), "--listen or --advertise");
+}
+
+#[test]
 fn unsafe_options_and_foreign_folders_are_refused_untouched() {
     let folder = memory_folder();
     let serve = |options: &[&str]| {
@@ -180,6 +212,7 @@ fn unsafe_options_and_foreign_folders_are_refused_untouched() {
     assert_fails(serve(&["--advertise", "node.invalid:7481"]), "--access rights");
     assert_fails(serve(&["--advertise", "node.invalid:7481", "--access", "open"]), "--secret-file");
     assert_fails(serve(&["--advertise", "0.0.0.0:7481"]), "--advertise HOST:PORT");
+    assert_fails(serve(&["--ca", "ca.pem"]), "unset FLEXLOG_CA");
     assert_fails(serve(&["--name", "a/b"]), "invalid node name");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
 
@@ -188,6 +221,11 @@ fn unsafe_options_and_foreign_folders_are_refused_untouched() {
     }
     fs::write(folder.path().join("metadata/journal"), "").unwrap();
     assert_fails(serve(&[]), "--convert");
+    let mut converting = Command::new(binary());
+    let empty = memory_folder();
+    converting.args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--dir"]).arg(empty.path());
+    converting.env("FLEXLOG_CONVERT", "1");
+    assert_fails(outcome(converting, ""), "was not converted");
     let newer = r#"{"format":2}"#;
     fs::write(folder.path().join("node.json"), newer).unwrap();
     assert_fails(serve(&[]), "has format 2");

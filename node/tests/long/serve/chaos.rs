@@ -158,17 +158,11 @@ impl<'a> Chaos<'a> {
         self.log("back:", victims);
         for &node in victims {
             match outage {
-                Outage::Kill | Outage::Terminate => self.restart(node),
+                Outage::Kill | Outage::Terminate => self.nodes.restart(node),
                 Outage::CutOff if self.nodes.net.is_some() => self.nodes.reconnect(node),
                 Outage::Freeze | Outage::CutOff => self.nodes.thaw(node),
             }
         }
-    }
-
-    /// A node with an empty folder finds the cluster only through `--peers`, whose first value may have been removed.
-    fn restart(&self, node: usize) {
-        self.nodes.set_peers(node, self.nodes.all());
-        self.nodes.restart(node);
     }
 
     fn brief_outage(&mut self, outage: Outage, node: usize) {
@@ -276,7 +270,7 @@ impl<'a> Chaos<'a> {
             self.log("updating", &[node]);
             self.nodes.stop(&[node]);
             self.nodes.set_program(node, Path::new(binary()));
-            self.restart(node);
+            self.nodes.restart(node);
             self.nodes.wait_until_ready(node);
             self.workload.grow(1);
         }
@@ -319,6 +313,12 @@ fn zones_are_lost_after_an_update() {
     let release = release::latest_program(programs.path());
     let previous = std::env::var_os("FLEXLOG_PREVIOUS_BINARY").map_or_else(|| binary().into(), PathBuf::from);
     let nodes = Plan::new(5).zones(&ZONES).program(&previous).partitionable().start(&["--shards", "2"]);
+    let status = nodes.wait_until("a status", || nodes.status());
+    let positions = status["positions"].as_array().unwrap();
+    for shard in status["shards"].as_array().unwrap() {
+        let leaf = positions.iter().find(|position| position["name"] == shard["leaf"]).unwrap();
+        assert!(leaf["parent"].as_str().is_some_and(|parent| parent.starts_with("zone-")), "{status}");
+    }
     let mut chaos = Chaos::start(&nodes, release.as_deref());
     chaos.update();
     chaos.run(&[Fault::ZoneOutage, Fault::ZoneWipe, Fault::Outage(Outage::Terminate)]);

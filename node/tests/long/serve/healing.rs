@@ -3,7 +3,7 @@
 use std::fs;
 
 use flexlog_testkit::nodes::{Nodes, Plan, Workload, name};
-use flexlog_testkit::turn;
+use flexlog_testkit::{outcome, turn};
 use serde_json::Value;
 
 /// The sorted ids of all replicas of the cluster.
@@ -89,6 +89,65 @@ fn a_node_with_an_older_folder_is_refilled() {
     nodes.restart(2);
     nodes.wait_until_settled();
     workload.finish();
+    nodes.stop_and_compare_stores();
+}
+
+#[test]
+fn a_wiped_node_is_refilled_although_it_names_no_peer() {
+    let _turn = turn();
+    let nodes = Plan::new(1).start(&["--shards", "1"]);
+    let lines = fill(&nodes);
+    let second = nodes.add(0);
+    nodes.wait_until_settled();
+
+    nodes.kill(second);
+    nodes.wipe(second);
+    nodes.set_peers(second, [second]);
+    nodes.restart(second);
+    nodes.wait_until_ready(second);
+    nodes.wait_until_settled();
+    assert_eq!(nodes.run(&["read", "orders"]), lines);
+    nodes.stop_and_compare_stores();
+}
+
+#[test]
+fn a_folder_from_before_the_cluster_grew_is_never_served() {
+    let _turn = turn();
+    let nodes = Plan::new(1).start(&["--shards", "1"]);
+    let mut lines = fill(&nodes);
+    nodes.stop(&[0]);
+    let of_sole_voter = nodes.snapshot(0);
+    nodes.restart(0);
+    nodes.add(0);
+    nodes.add(0);
+    nodes.wait_until("three nodes vote", || voter_count(&nodes.wait_until_settled()) == 3);
+    lines += &fill(&nodes);
+    let put_back = || {
+        nodes.kill(0);
+        nodes.restore(0, &of_sole_voter);
+        nodes.restart(0);
+    };
+    let read_at_first = || {
+        let read = || outcome(nodes.command_at(&nodes.address(0), &["read", "orders"]), "");
+        nodes.wait_until("the first node serves", read)
+    };
+
+    // It knows of no other node, but they reach it.
+    put_back();
+    assert_eq!(read_at_first(), lines);
+    nodes.wait_until_settled();
+
+    // They are down, but it names them.
+    nodes.kill(1);
+    nodes.kill(2);
+    nodes.set_peers(0, nodes.all());
+    put_back();
+    nodes.wait_for_log(0, "no peer confirms");
+    nodes.restart(1);
+    nodes.wait_for_log(0, "an earlier");
+    nodes.restart(2);
+    assert_eq!(read_at_first(), lines);
+    assert_eq!(voter_count(&nodes.wait_until_settled()), 3);
     nodes.stop_and_compare_stores();
 }
 

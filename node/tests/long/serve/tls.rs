@@ -119,11 +119,20 @@ fn a_cluster_uses_certificates_of_any_ca_and_admits_only_nodes() {
     assert!(as_client(&["colors"], &[]).unwrap_err().contains("this port is for TLS"));
     assert_refused_as_node(&nodes.address(0), &client_mount);
 
+    // A node that has lost its folder returns with the same certificate.
+    nodes.kill(2);
+    nodes.wipe(2);
+    nodes.restart(2);
+    nodes.wait_until_ready(2);
+
     let stranger = nodes.prepare_node(0);
     use_certificate(&nodes, stranger, &mount("stranger"));
     ca.issue(&mount("stranger"), EC_SEC1, CLIENT);
     let error = outcome(nodes.serve_command(stranger), "").unwrap_err();
     assert!(error.contains("this is a client's certificate"), "{error}");
+    ca.issue(&mount("stranger"), EC_SEC1, &NODE.replace("127.0.0.1", "127.0.0.9"));
+    let error = outcome(nodes.serve_command(stranger), "").unwrap_err();
+    assert!(error.contains("other nodes could not connect") && error.contains("127.0.0.9"), "{error}");
 
     // The stranger also trusts the cluster's CA, so it is the cluster that refuses.
     foreign.issue(&mount("stranger"), EC_SEC1, NODE);
