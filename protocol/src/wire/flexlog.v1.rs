@@ -1228,7 +1228,7 @@ pub struct LinkOpen {
     /// the addressee, "replica 3" or "position 0"
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
-    /// the first that is not known to be received; absent: nobody has welcomed the stream
+    /// the first that is not known to be received; absent: the stream is not accepted yet
     #[prost(uint64, optional, tag = "4")]
     pub first: ::core::option::Option<u64>,
 }

@@ -394,6 +394,13 @@ fn files_are_loaded_or_refused_by_name() {
     refused("a", "ca.pem", &["'a' is not a CA"]);
     Ca::valid("FlexLog old", (-9, -2)).write(folder.path(), "a", VALID_DAYS);
     refused("a", "ca.pem", &["'FlexLog old' has expired"]);
+
+    // In a bundle, an expired CA does no harm, and vouches for nothing.
+    let expired = fs::read_to_string(at("ca.pem")).unwrap();
+    ca.write(folder.path(), "b", VALID_DAYS);
+    fs::write(at("ca.pem"), expired + &fs::read_to_string(at("ca.pem")).unwrap()).unwrap();
+    Credentials::load(folder.path(), "b").unwrap();
+    refused("a", "a.pem", &["is not signed by the expected CA 'FlexLog one'"]);
 }
 
 #[test]

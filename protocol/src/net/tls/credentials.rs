@@ -254,9 +254,13 @@ fn read_certificates(path: &Path, next: &str) -> Result<Certificates, Credential
     ders.into_iter().map(parse).collect()
 }
 
-/// As [`read_certificates`], of CAs that are valid now.
+/// Reads a bundle of CAs. Bundles keep their old roots after a rotation, so expired ones are left out if others remain.
 pub(super) fn read_cas(path: &Path, next: &str) -> Result<Certificates, CredentialsError> {
-    let cas = read_certificates(path, next)?;
+    let mut cas = read_certificates(path, next)?;
+    let now = Moment::now();
+    if cas.iter().any(|(_, ca)| ca.until >= now) {
+        cas.retain(|(_, ca)| ca.until >= now);
+    }
     cas.iter().try_for_each(|(_, ca)| check_ca(path, ca))?;
     Ok(cas)
 }
