@@ -21,7 +21,7 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 10 }}
+      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 15 }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -97,6 +97,12 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
+          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+          # The Service must stop routing to the pod before its HTTP port closes.
+          lifecycle:
+            preStop:
+              sleep: {seconds: 5}
+          {{- end }}
           resources: {{ .Values.resources | default dict | toJson }}
           {{- include "flexlog.container" . | nindent 10 }}
             - {name: data, mountPath: /data}
