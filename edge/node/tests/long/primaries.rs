@@ -185,7 +185,7 @@ fn only_certificates_of_the_primarys_ca_reach_it() {
         let folder = fixture.folder.path().join(name).to_str().unwrap().to_owned();
         for args in ["init", "issue primary --host 127.0.0.1", "issue edge", "issue client"] {
             let made =
-                Command::new(&flexlog).arg("cert").args(args.split(' ')).args(["--dir", &folder]).output().unwrap();
+                Command::new(flexlog).arg("cert").args(args.split(' ')).args(["--dir", &folder]).output().unwrap();
             assert!(made.status.success(), "{made:?}");
         }
         folder
