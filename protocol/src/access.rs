@@ -50,7 +50,7 @@ impl AccessRefusal {
         [Self::Unauthenticated, Self::Denied, Self::OverLimit].into_iter().find(|it| text.starts_with(it.code()))
     }
 
-    /// Encodes it in the failure variant whose text clients of every release display unchanged.
+    /// Encodes the refusal in the failure variant whose text clients of every release display unchanged.
     #[must_use]
     pub fn failure(self, why: impl Display) -> Failure {
         Failure::Metadata(self.text(why))
@@ -79,7 +79,7 @@ impl AccessRequest {
     const AUTHENTICATE: SeqNum = SeqNum::from_raw(u64::MAX - 64);
     const ADMINISTER: SeqNum = SeqNum::from_raw(u64::MAX - 65);
 
-    /// The request that carries it.
+    /// Encodes this access request as a request with an auxiliary value.
     #[must_use]
     pub fn into_request(self, id: RequestId) -> Request {
         let (number, value) = match self {
@@ -89,7 +89,7 @@ impl AccessRequest {
         Request::Aux { id, color: Color(0), number, set: Some(value) }
     }
 
-    /// Decodes it from a request, with the request's id.
+    /// Decodes the access request that `request` carries, if any, with the request's id.
     #[must_use]
     pub fn of(request: &Request) -> Option<(RequestId, Self)> {
         let Request::Aux { id, color: Color(0), number, set: Some(value) } = request else { return None };
@@ -112,7 +112,7 @@ pub struct AppendNotice {
 }
 
 impl AppendNotice {
-    /// The id of its answer, which no request has.
+    /// The id of the answer that carries a notice. No request has this id.
     const ID: RequestId = RequestId::MAX - 64;
 
     /// The kind of the refusal. `None` for a kind of a later release.
@@ -121,7 +121,7 @@ impl AppendNotice {
         AccessRefusal::of_text(&self.why)
     }
 
-    /// The answer that carries it: the color, little-endian, then the text.
+    /// Encodes the notice as an answer, whose value is the color, little-endian, then the text.
     #[must_use]
     pub fn to_answer(&self) -> Answer {
         let mut value = Vec::new();
@@ -130,7 +130,7 @@ impl AppendNotice {
         Answer::Aux { id: Self::ID, value: Some(value.into()) }
     }
 
-    /// Decodes it from an answer.
+    /// Decodes the notice that `answer` carries, if any.
     #[must_use]
     pub fn of(answer: &Answer) -> Option<Self> {
         let Answer::Aux { id: Self::ID, value: Some(value) } = answer else { return None };

@@ -36,7 +36,7 @@ pub enum Request {
         name: String,
         /// If set, a missing color is created with this placement.
         create: Option<Placement>,
-        /// A change to its [`Retention`]. The answer has the retention after the change.
+        /// A change to the color's [`Retention`]. The answer has the retention after the change.
         retention: RetentionChange,
     },
     /// Lists the colors. Answered by [`Answer::Colors`], in pages.
@@ -75,7 +75,7 @@ pub enum Request {
     },
     /// Appends records. Answered by [`Answer::Appended`] and [`Answer::AppendRefused`].
     Append(Arc<AppendRequest>),
-    /// One number of a color. Answered by [`Answer::Record`], `Hole`, `Trimmed`, `NotYet` or `Elsewhere`.
+    /// Reads the record at one number. Answered by [`Answer::Record`], `Hole`, `Trimmed`, `NotYet` or `Elsewhere`.
     Read {
         /// The request's id.
         id: RequestId,
@@ -86,7 +86,7 @@ pub enum Request {
         /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
-    /// The first record at or after `from`. Answered by `Record`, `Trimmed` or `NotYet`.
+    /// Reads the first record at or after `from`. Answered by `Record`, `Trimmed` or `NotYet`.
     ReadNext {
         /// The request's id.
         id: RequestId,
@@ -94,12 +94,12 @@ pub enum Request {
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
-        /// Inclusive.
+        /// The lower bound, inclusive.
         from: SeqNum,
         /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
-    /// The last record at or before `upto`. Answered by `Record`, `Trimmed` or `NothingBefore`.
+    /// Reads the last record at or before `upto`. Answered by `Record`, `Trimmed` or `NothingBefore`.
     ReadPrev {
         /// The request's id.
         id: RequestId,
@@ -107,12 +107,12 @@ pub enum Request {
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
-        /// Inclusive.
+        /// The upper bound, inclusive.
         upto: SeqNum,
         /// How long to wait for a number that is assigned but not yet settled, in microseconds.
         wait_micros: u64,
     },
-    /// The next number of a color. Answered by [`Answer::Tail`].
+    /// Requests a color's tail, which is its next number. Answered by [`Answer::Tail`].
     Tail {
         /// The request's id.
         id: RequestId,
@@ -125,7 +125,7 @@ pub enum Request {
         id: RequestId,
         /// The color.
         color: Color,
-        /// Inclusive, below the color's tail.
+        /// The trim point, inclusive. It must be below the color's tail.
         upto: SeqNum,
     },
     /// Writes a [`Note`] to a shard's log. Answered by [`Answer::Noted`].
@@ -146,7 +146,7 @@ pub enum Request {
         color: Color,
         /// The record's number.
         number: SeqNum,
-        /// At most [`crate::limits::MAX_AUX_BYTES`]; `None` changes nothing.
+        /// The value to set, of at most [`crate::limits::MAX_AUX_BYTES`] bytes; `None` changes nothing.
         set: Option<Bytes>,
     },
     /// Finds a lower bound for the numbers appended after a time. Answered by [`Answer::Since`].
@@ -167,7 +167,7 @@ pub enum Request {
         color: Color,
         /// Only records of this sub-stream.
         tag: Option<Tag>,
-        /// Inclusive.
+        /// The lower bound, inclusive.
         from: SeqNum,
         /// The initial credit in bytes; see [`delivered_cost`].
         credit: u64,
@@ -299,7 +299,7 @@ pub struct StagedQuery {
     pub shard: ShardId,
     /// The session.
     pub session: SessionId,
-    /// The appends, [`StagedQuery::MAX_SEQS`] at most.
+    /// The seqs of the appends, at most [`StagedQuery::MAX_SEQS`].
     pub seqs: Vec<u64>,
 }
 
@@ -310,11 +310,11 @@ pub struct StagedReport {
     pub shard: ShardId,
     /// The session.
     pub session: SessionId,
-    /// The appends.
+    /// The seqs of the appends.
     pub seqs: Vec<u64>,
     /// The reporting members. Each counts as a separate report.
     pub members: Vec<ReplicaId>,
-    /// The newest view that they know. It is committed.
+    /// The newest view that the members know. It is committed.
     pub view: View,
 }
 
@@ -338,7 +338,7 @@ pub struct AppendRequest {
     pub low: u64,
     /// The target members, all on the receiving node, so that the bytes are sent once.
     pub members: Vec<ReplicaId>,
-    /// In ascending order of their seqs, all of this session.
+    /// The appends, all of this session, in ascending order of their seqs.
     pub appends: Vec<Arc<Append>>,
 }
 
@@ -401,7 +401,7 @@ pub enum Answer {
     Record {
         /// The request's id.
         id: RequestId,
-        /// Its number.
+        /// The record's number.
         number: SeqNum,
         /// The record.
         record: Record,
@@ -431,7 +431,7 @@ pub enum Answer {
         /// The request's id.
         id: RequestId,
     },
-    /// Not on this shard; the color has others.
+    /// The number is not on this shard, and the color has other shards.
     Elsewhere {
         /// The request's id.
         id: RequestId,
@@ -440,7 +440,7 @@ pub enum Answer {
     Tail {
         /// The request's id.
         id: RequestId,
-        /// Exclusive: no record has this number or one above it.
+        /// The tail, exclusive: no record has this number or a higher one.
         tail: SeqNum,
     },
     /// The color is trimmed up to at least the number asked for.
@@ -485,7 +485,7 @@ pub enum Answer {
     Delivered {
         /// The subscription.
         id: RequestId,
-        /// In order.
+        /// The records with their numbers, in ascending order.
         records: Vec<(SeqNum, Record)>,
         /// Exclusive: every record below this number was delivered, or was never there.
         upto: SeqNum,
@@ -523,10 +523,10 @@ pub struct Appended {
 /// The reason why a member refuses an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendRefusal {
-    /// The member's area is full. It holds nothing of the append.
+    /// The member's storage area is full. The member has stored nothing of the append.
     #[error("the replica's storage is full: trim colors, or give it a larger area")]
     Full,
-    /// The member's limit of staged appends is reached. It holds nothing of the append; try again.
+    /// The member's limit of staged appends is reached. The member has stored nothing of the append; try again.
     #[error("the replica has too many appends in flight: try again")]
     Busy,
     /// The session is unknown or closed.
@@ -541,7 +541,7 @@ pub enum AppendRefusal {
     /// The token was already used for different records.
     #[error("the token was used for other records")]
     Conflict,
-    /// A condition on a tag, or on a decision, in a color that is on several shards.
+    /// The append has a condition on a tag or a decision, but its color is on several shards.
     #[error("a condition on a tag or a decision needs a color that is on one shard: create it with width 1")]
     Unsupported,
     /// The member's storage failed, and accepts no more writes.
@@ -651,15 +651,15 @@ impl Failure {
 /// A color's metadata, as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ColorInfo {
-    /// Its id.
+    /// The color's id.
     pub color: Color,
-    /// Its name.
+    /// The color's name.
     pub name: String,
-    /// The shards that it may be appended to: as many as its width.
+    /// The shards that accept the color's appends. Their count is the color's width.
     pub shards: Vec<ShardInfo>,
-    /// The name of the position that owns it.
+    /// The name of the position that owns the color.
     pub owner: String,
-    /// Its retention bounds.
+    /// The color's retention bounds.
     pub retention: Retention,
 }
 
@@ -737,9 +737,9 @@ impl RetentionChange {
 /// A shard's metadata, as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardInfo {
-    /// Its id.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Its current view.
+    /// The shard's current view.
     pub view: View,
     /// Each member's `host:port`, in the order of the view. An empty address means the answering node.
     pub addresses: Vec<String>,

@@ -7,7 +7,8 @@
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// Up to this many bytes the instruction is faster. Measured: equal at 256 bytes, twice as fast at 64 and below.
+/// Below this many bytes the CRC32C instruction is faster than carry-less multiplication. Measured: equal at 256 bytes,
+/// twice as fast at 64 and below.
 #[cfg(target_arch = "x86_64")]
 const SHORT_INPUT_BYTES: usize = 256;
 
@@ -23,7 +24,7 @@ pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
             return unsafe { crc_with_instruction(crc, bytes) };
         }
         if has!("avx512f") && has!("vpclmulqdq") {
-            // SAFETY: the processor has both.
+            // SAFETY: the processor has AVX-512F and VPCLMULQDQ.
             return unsafe { crc_with_avx512(crc, bytes) };
         }
     }
@@ -74,8 +75,8 @@ const fn fold_factors(bytes: u32) -> [i64; 2] {
     [power(8 * bytes + 31), power(8 * bytes - 33)]
 }
 
-/// Folding: a block is multiplied so that it stands for the same remainder further ahead, and is added to the block
-/// there. What is left in the end is 16 bytes with the checksum of all.
+/// Computes the checksum by folding: a block is multiplied so that it stands for the same remainder further ahead, and
+/// is added to the block there. The final 16 bytes have the same checksum as the whole input.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx512f,vpclmulqdq")]
 fn crc_with_avx512(crc: u32, bytes: &[u8]) -> u32 {
@@ -107,7 +108,7 @@ fn crc_with_avx512(crc: u32, bytes: &[u8]) -> u32 {
     for block in blocks {
         sum = fold(sum, const { fold_factors(64) }, load(block));
     }
-    // The lower half onto the upper one, then the lower quarter of that onto the upper: only the lowest lanes count.
+    // Fold the lower half onto the upper one, then likewise the two remaining quarters. Only the lowest lanes matter.
     sum = fold(sum, const { fold_factors(32) }, _mm512_shuffle_i64x2::<0b1110>(sum, sum));
     sum = fold(sum, const { fold_factors(16) }, _mm512_shuffle_i64x2::<0b01>(sum, sum));
     let last = _mm512_castsi512_si128(sum);

@@ -22,7 +22,7 @@ const PART_HEADER_BYTES: usize = 10;
 /// The conditions that must hold when an append is numbered; otherwise it is void.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Guard {
-    /// This condition.
+    /// A single condition.
     One(Condition),
     /// Several conditions, or a chain. Needs version [`Extended::VERSION`] of the protocol.
     Extended(Extended),
@@ -31,7 +31,7 @@ pub enum Guard {
 /// A guard that is more than one [`Condition`]. Colors on one shard only.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Extended {
-    /// All of these: 2 to [`MAX_CONDITIONS`], none of them [`Condition::Decided`].
+    /// All of these conditions must hold: 2 to [`MAX_CONDITIONS`], none of them [`Condition::Decided`].
     All(Vec<Condition>),
     /// Holds if the session's previous append was numbered directly before this one, and its last record is the tag's
     /// last.
@@ -50,7 +50,7 @@ impl Guard {
         (conditions.len() <= MAX_CONDITIONS && !has_decision).then_some(Self::Extended(Extended::All(conditions)))
     }
 
-    /// The conditions that it is made of.
+    /// The guard's conditions.
     #[must_use]
     pub fn conditions(&self) -> &[Condition] {
         match self {
@@ -60,7 +60,7 @@ impl Guard {
         }
     }
 
-    /// Returns whether evaluating it requires all of the color's records, and therefore a narrow color.
+    /// Returns whether evaluating the guard requires all of the color's records, and therefore a narrow color.
     #[must_use]
     pub fn needs_one_shard(&self) -> bool {
         !matches!(self, Self::One(Condition::Tail(_)))
@@ -73,7 +73,7 @@ impl Extended {
     /// The most bytes that [`Extended::put`] writes.
     pub const MAX_BYTES: usize = MAX_CONDITIONS * (PART_HEADER_BYTES + MAX_TAG_BYTES);
 
-    /// Each part's kind, number and tag.
+    /// Calls `part` with each part's kind, number and tag.
     pub(crate) fn for_each_part(&self, mut part: impl FnMut(u8, SeqNum, &[u8])) {
         match self {
             Self::Chained(tag) => part(CHAINED, SeqNum::MAX, tag.as_bytes()),
@@ -94,7 +94,7 @@ impl Extended {
         len
     }
 
-    /// Appends its encoding to `into`.
+    /// Appends the guard's encoding to `into`.
     pub fn put(&self, into: &mut Vec<u8>) {
         self.for_each_part(|kind, number, tag| {
             into.push(kind);
@@ -104,7 +104,7 @@ impl Extended {
         });
     }
 
-    /// Returns its encoding.
+    /// Returns the guard's encoding.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.encoded_len());

@@ -16,7 +16,7 @@ const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 /// Whether a file is on a file system in memory.
 ///
 /// # Errors
-/// Those of the file system.
+/// File system errors.
 pub fn is_in_memory(file: &File) -> io::Result<bool> {
     Ok(MEMORY_FILE_SYSTEMS.contains(&(fstatfs(file)?.f_type as u64 & 0xffff_ffff)))
 }
@@ -94,7 +94,7 @@ pub fn advice(error: &io::Error) -> &'static str {
 /// Opens an earlier process's file so that reads return what is on disk; see [`drop_caches`].
 ///
 /// # Errors
-/// `NotFound`, and those of the file system.
+/// `NotFound` and other file system errors.
 pub fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     drop_caches(&file)?;
@@ -104,7 +104,7 @@ pub fn open(path: &Path) -> io::Result<File> {
 /// The bytes of a file that an earlier process wrote, see [`open`].
 ///
 /// # Errors
-/// As [`open`].
+/// `NotFound` and other file system errors, as for [`open`].
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?.read_to_end(&mut bytes)?;
@@ -114,7 +114,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Makes a folder's entries durable.
 ///
 /// # Errors
-/// Those of the file system.
+/// File system errors.
 pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path })?.sync_all()
 }
@@ -123,7 +123,7 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
 /// since its creator may have crashed before doing so.
 ///
 /// # Errors
-/// Those of the file system.
+/// File system errors.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
     if !path.is_dir() {

@@ -9,11 +9,11 @@ use crate::transfer::Command;
 /// One entry of a shard log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its log index: contiguous from 1, also across leader epochs.
+    /// The entry's log index: contiguous from 1, also across leader epochs.
     pub lsn: Lsn,
-    /// The leader incarnation that wrote it.
+    /// The epoch of the leader that wrote the entry.
     pub epoch: Epoch,
-    /// Its content.
+    /// The entry's content.
     pub body: Body,
 }
 
@@ -24,24 +24,24 @@ pub enum Body {
     Assign(Vec<Assign>),
     /// These `count` numbers from `first` on name no record.
     Hole {
-        /// The log that they belong to.
+        /// The color of the numbers.
         color: Color,
-        /// The first of them.
+        /// The first number of the hole.
         first: SeqNum,
-        /// How many, all of one epoch.
+        /// The count of numbers, all of one epoch.
         count: u32,
     },
     /// `color` has no number at or above `end` in the epoch of `end`, and none at all in the epochs between that and
     /// `next`.
     EpochEnd {
-        /// The log that the epoch belongs to.
+        /// The color whose epoch ends.
         color: Color,
         /// Exclusive end of the epoch.
         end: SeqNum,
         /// The color's next epoch.
         next: Epoch,
     },
-    /// From here on commit needs these members.
+    /// A membership change: from this entry on, a commit needs the members of this view.
     NewView(View),
     /// A client's session begins; its id is this entry's (epoch, lsn). The same nonce again names the first session.
     OpenSession {
@@ -50,11 +50,11 @@ pub enum Body {
     },
     /// Closes a session, and drops its staged appends that have no number.
     CloseSession(SessionId),
-    /// Everything of `color` at or below `upto` may be forgotten.
+    /// Trims `color`: its records at or below `upto` may be discarded.
     Trim {
-        /// The log that is trimmed.
+        /// The color to trim.
         color: Color,
-        /// Inclusive.
+        /// The upper bound, inclusive.
         upto: SeqNum,
     },
     /// A decision or a tag trim, which members apply on commit.
@@ -97,7 +97,7 @@ pub enum Note {
         color: Color,
         /// The sub-stream.
         tag: Tag,
-        /// Inclusive.
+        /// The upper bound, inclusive.
         upto: SeqNum,
         /// Also forgets the tag's last number, unless that is above `upto`. Conditions then treat the tag as unused.
         forget: bool,
@@ -109,13 +109,13 @@ pub enum Note {
 /// The token `token.plus(i)` gets the numbers from `first + i · records` on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Assign {
-    /// The first of the appends.
+    /// The token of the first append.
     pub token: Token,
     /// The number of appends.
     pub tokens: u32,
     /// The number of records in each append.
     pub records: u32,
-    /// The log they belong to.
+    /// The color of the appends.
     pub color: Color,
     /// The first number; `tokens · records` numbers from here are contiguous and of one epoch.
     pub first: SeqNum,
@@ -128,13 +128,13 @@ impl Assign {
         Self { token, tokens: 1, records, color, first }
     }
 
-    /// The count of numbers that it assigns.
+    /// The count of numbers that the run assigns.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.tokens * self.records
     }
 
-    /// The exclusive end of its numbers.
+    /// The exclusive end of the run's numbers.
     ///
     /// Saturates where the epoch has no such number; decoders refuse that with [`Assign::is_sound`].
     #[must_use]
@@ -151,7 +151,7 @@ impl Assign {
             && self.token.seq.checked_add(u64::from(self.tokens)).is_some()
     }
 
-    /// Each append with its first number.
+    /// Iterates over each append's token and first number.
     pub fn each(&self) -> impl Iterator<Item = (Token, SeqNum)> + use<> {
         let this = *self;
         (0..this.tokens).map(move |i| {
@@ -162,7 +162,7 @@ impl Assign {
 
     /// Merges `other` into this run, if it directly follows it.
     ///
-    /// Returns whether it did.
+    /// Returns whether the runs were merged.
     pub fn extend(&mut self, other: &Self) -> bool {
         let is_contiguous = other.color == self.color
             && other.records == self.records

@@ -58,11 +58,11 @@ id!(
     ViewNumber(u32)
 );
 id!(
-    /// A set of nodes that share one metadata store. Zero stands for "any" where a client does not know it yet.
+    /// A set of nodes that share one metadata store. Zero means "any", from a client that does not know the id yet.
     ClusterId(Uuid)
 );
 id!(
-    /// The identity of one replica's store, drawn when the store is formatted.
+    /// The identity of one replica's store, chosen at random when the store is formatted.
     StoreId(Uuid)
 );
 
@@ -91,20 +91,21 @@ impl Color {
         Some(Self(wide | (owner.0 as u64) << Self::SERIAL_BITS | serial))
     }
 
-    /// The position that grants its numbers.
+    /// The position that grants the color's numbers.
     #[must_use]
     pub const fn owner(self) -> Position {
         Position(((self.0 & !Self::WIDE) >> Self::SERIAL_BITS) as u32)
     }
 
-    /// Whether it is on several shards. One that is not has all its numbers in the log of one shard, in order and
+    /// Whether the color is on several shards. A narrow color has all its numbers in the log of one shard, in order and
     /// without gaps.
     #[must_use]
     pub const fn is_wide(self) -> bool {
         self.0 & Self::WIDE != 0
     }
 
-    /// Whether a deleted color may have had its name. Its owner then starts it above every number that it has granted.
+    /// Whether a deleted color may have had this color's name. The owner then starts this color above every number
+    /// granted so far.
     ///
     /// Earlier releases set this bit at random, which only makes such a color start at a higher number.
     #[must_use]
@@ -112,7 +113,7 @@ impl Color {
         self.0 & Self::SUCCESSOR != 0
     }
 
-    /// Its serial number, which is unique in the cluster.
+    /// The color's serial number, which is unique in the cluster.
     #[must_use]
     pub const fn serial(self) -> u64 {
         self.0 & Self::MAX_SERIAL
@@ -203,13 +204,13 @@ impl SeqNum {
         }
     }
 
-    /// As the u64 that orders it; for storage and wire.
+    /// Returns the u64 form, which has the same order; for storage and the wire.
     #[must_use]
     pub const fn to_raw(self) -> u64 {
         self.0
     }
 
-    /// From the u64 that orders it; for storage and wire.
+    /// Creates a number from its u64 form; for storage and the wire.
     #[must_use]
     pub const fn from_raw(raw: u64) -> Self {
         Self(raw)
@@ -276,14 +277,14 @@ impl fmt::Debug for SessionId {
 pub struct Token {
     /// The shard that the append was sent to.
     pub shard: ShardId,
-    /// The session it belongs to.
+    /// The session that the append belongs to.
     pub session: SessionId,
-    /// Its index in the session, from 1 up.
+    /// The append's index in the session, from 1 up.
     pub seq: u64,
 }
 
 impl Token {
-    /// Its parts in order, little-endian: shard and epoch, 4 bytes each, lsn and seq, 8 each.
+    /// Encodes the token, little-endian: shard and epoch, 4 bytes each, then lsn and seq, 8 bytes each.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 24] {
         let mut bytes = [0; 24];
@@ -329,7 +330,7 @@ impl fmt::Debug for Token {
 pub struct Incarnation {
     /// The place in the tree.
     pub position: Position,
-    /// Fresh for each claim.
+    /// The epoch, which is new for each claim of the position.
     pub epoch: Epoch,
     /// Chosen at random by the claiming process, so that two claims are never confused.
     pub uuid: Uuid,
@@ -339,9 +340,9 @@ pub struct Incarnation {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct View {
-    /// Which of the shard's views this is.
+    /// The view's number within its shard.
     pub number: ViewNumber,
-    /// Its members, in ascending order, none twice.
+    /// The members, in ascending order, without duplicates.
     pub members: Vec<ReplicaId>,
 }
 
@@ -360,7 +361,7 @@ impl View {
 pub struct Time(pub u64);
 
 impl Time {
-    /// This moment moved by `micros` microseconds.
+    /// The time `micros` microseconds later.
     #[must_use]
     pub fn after(self, micros: u64) -> Self {
         Self(self.0.saturating_add(micros))

@@ -36,7 +36,7 @@ pub const MAX_VIEW_MEMBERS: usize = 15;
 pub const MAX_LOCAL_SHARDS: u32 = 64;
 /// The largest frame on the wire, header excluded: 8 MiB.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
-/// W: the most tokens that a session may have open at once.
+/// The token window (W): the most tokens that a session may have open at once.
 pub const TOKEN_WINDOW: u64 = 4096;
 /// The most sessions of a shard.
 pub const MAX_SESSIONS: usize = 1024;

@@ -28,7 +28,7 @@ pub use crate::wire::{LinkFrame, Parcel};
 
 /// The most unacknowledged bytes in a stream, excluding bulk messages: 64 MiB.
 pub const MAX_UNACKED_BYTES: usize = 64 << 20;
-/// A message above this is bulk, such as the report of a recovery: 8 MiB.
+/// A message above this size is a bulk message, such as the report of a recovery: 8 MiB.
 pub const BULK_BYTES: usize = 8 << 20;
 /// The largest message, and the most unacknowledged bytes of bulk messages in a stream: 1 GiB.
 pub const MAX_BULK_BYTES: usize = 1 << 30;
@@ -85,7 +85,7 @@ pub enum LinkError {
 pub enum Welcomed {
     /// The stream resumes.
     Resumed,
-    /// It is lost. [`Outgoing::restart`] and [`Outgoing::open`] begin another one.
+    /// The stream is lost. [`Outgoing::restart`] and [`Outgoing::open`] begin another one.
     Restarted,
 }
 
@@ -115,7 +115,7 @@ enum Phase {
     /// Not connected, or not welcomed yet.
     Waiting,
     Welcomed,
-    /// Nothing goes in or out until [`Outgoing::restart`].
+    /// The stream is lost: nothing is queued or sent until [`Outgoing::restart`].
     Lost,
 }
 
@@ -250,13 +250,13 @@ impl Outgoing {
         }
     }
 
-    /// The other side has every parcel below `upto`. Returns whether that acknowledges more than before.
+    /// Handles an acknowledgement of every parcel below `upto`. Returns whether it acknowledges more than before.
     ///
     /// # Errors
-    /// `NeverSent`.
+    /// `NeverSent` if `upto` is beyond the parcels that were sent.
     pub fn acked(&mut self, upto: u64) -> Result<bool, LinkError> {
         if self.phase != Phase::Welcomed {
-            // From before the stream was lost.
+            // The acknowledgement is from before the stream was lost.
             return Ok(false);
         }
         let sent = self.first + self.written as u64;
@@ -353,7 +353,7 @@ impl Incoming {
     /// previous connection if that is still open. The previous connection is superseded.
     ///
     /// # Errors
-    /// `TooManyStreams`.
+    /// `TooManyStreams` if the limit of open streams is reached.
     pub fn open(
         &mut self,
         sender: Uuid,

@@ -28,7 +28,7 @@ pub trait Device: Send + Sync {
     /// A description of the device and its durability: `mmap on tmpfs (does not outlive the machine)`.
     fn describe(&self) -> String;
 
-    /// Bytes that can be used now. All of them can be read and written without a signal.
+    /// The usable length in bytes. All of these bytes can be read and written without raising a signal.
     fn len(&self) -> u64;
 
     /// Returns whether the length is 0.
@@ -47,28 +47,28 @@ pub trait Device: Send + Sync {
     /// Written bytes are readable immediately, and durable once a later fence completes.
     ///
     /// # Errors
-    /// Those of the medium. After an error the device must not be written again.
+    /// Errors of the medium. After an error the device must not be written again.
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()>;
 
     /// Starts a memory fence over everything written so far, and returns its id.
     ///
-    /// Memory devices are done when this returns. A file device is done later; it takes one fence at a time, and
-    /// callers start none while [`Device::fenced`] is below the last.
+    /// On a memory device the fence is complete when this returns. A file device completes it later and takes one fence
+    /// at a time: callers start none while [`Device::fenced`] is below the last id.
     ///
     /// # Errors
-    /// Those of the medium. An error is final: nothing written since the last fence that is done may be relied on.
+    /// Errors of the medium. An error is final: nothing written since the last completed fence may be relied on.
     fn fence(&mut self) -> io::Result<FenceId>;
 
-    /// The newest fence that is done.
+    /// Returns the id of the newest completed fence.
     ///
     /// # Errors
-    /// As [`Device::fence`].
+    /// Errors of the medium, which are final; see [`Device::fence`].
     fn fenced(&mut self) -> io::Result<FenceId>;
 
     /// Blocks until `fence` completes.
     ///
     /// # Errors
-    /// As [`Device::fence`].
+    /// Errors of the medium, which are final; see [`Device::fence`].
     fn wait(&mut self, fence: FenceId) -> io::Result<()>;
 
     /// Makes later reads return only the durable part of what an earlier process wrote. Call it before the first read.
@@ -98,10 +98,10 @@ pub trait Device: Send + Sync {
     /// Copies bytes from `at` into `into`.
     ///
     /// # Errors
-    /// Those of the medium, and `UnexpectedEof` beyond [`Device::len`].
+    /// Errors of the medium, and `UnexpectedEof` beyond [`Device::len`].
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
 
-    /// The bytes at `at`, where the device is memory; `None` where it must be [`Device::read`].
+    /// Borrows the bytes at `at` if the device is memory. Otherwise returns `None`: use [`Device::read`].
     fn slice(&self, _at: u64, _len: usize) -> Option<&[u8]> {
         None
     }
@@ -117,7 +117,7 @@ pub trait Device: Send + Sync {
     /// Returns a reader of the same medium that any thread can use while the device is in use.
     ///
     /// # Errors
-    /// Those of the medium.
+    /// Errors of the medium.
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>>;
 }
 
@@ -127,7 +127,7 @@ pub trait AreaReader: Send + Sync {
     /// concurrently.
     ///
     /// # Errors
-    /// As [`Device::read`].
+    /// Errors of the medium, and `UnexpectedEof` beyond its end, as for [`Device::read`].
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
 }
 
@@ -141,7 +141,7 @@ pub enum StoreError {
         what: String,
         /// Bytes in use.
         used: u64,
-        /// Bytes that it may use.
+        /// The store's size limit in bytes.
         limit: u64,
     },
     /// The medium failed. The store accepts no more writes.
@@ -204,11 +204,11 @@ pub enum ReadError {
 pub struct Query<'a> {
     /// The color.
     pub color: Color,
-    /// Only records that carry it.
+    /// If set, only records with this tag are read.
     pub tag: Option<&'a Tag>,
-    /// Inclusive.
+    /// The lower bound, inclusive.
     pub from: SeqNum,
-    /// Exclusive.
+    /// The upper bound, exclusive.
     pub upto: SeqNum,
     /// The most records to return.
     pub max_records: usize,
@@ -249,7 +249,7 @@ impl Query<'_> {
 pub enum Reading {
     /// The read completed synchronously.
     Done {
-        /// As [`Late::covered`].
+        /// The exclusive end of the range that was read; see [`Late::covered`].
         covered: SeqNum,
     },
     /// The first record is on a slow tier, and nothing was read. Run the closure on another thread.
@@ -260,7 +260,7 @@ impl Reading {
     /// Completes the read on this thread, and returns [`Late::covered`].
     ///
     /// # Errors
-    /// [`Late::error`]; what came before it is in `into`.
+    /// The read's [`Late::error`]. The records before the error are in `into`.
     pub fn wait(self, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, ReadError> {
         match self {
             Self::Done { covered } => Ok(covered),
@@ -279,7 +279,7 @@ pub type LaterRead = Box<dyn FnOnce() -> Late + Send>;
 /// The result of a [`LaterRead`].
 #[derive(Debug)]
 pub struct Late {
-    /// In order, without any missing in between.
+    /// The records with their numbers, in order and with none left out.
     pub records: Vec<(SeqNum, Record)>,
     /// The exclusive end of the range that `records` covers, where a further read resumes. [`SeqNum::MAX`] if nothing
     /// follows, which is always the case for [`LogStore::prev`].
@@ -288,7 +288,7 @@ pub struct Late {
     pub error: Option<ReadError>,
 }
 
-/// Work that a store has for another thread.
+/// A store's background job, to be run on another thread.
 pub type Background = Box<dyn FnOnce() + Send>;
 
 /// The state recovered from a store, from which its replica starts.
@@ -331,9 +331,9 @@ pub struct Usage {
     pub cache_bytes: u64,
     /// SSD files.
     pub ssd_files: u64,
-    /// Bytes that they take on their medium.
+    /// The total size of the SSD files on their medium, in bytes.
     pub ssd_bytes: u64,
-    /// Records in them, trimmed ones whose file is still there included.
+    /// Records in the SSD files, including trimmed ones whose file still exists.
     pub ssd_records: u64,
     /// The free and total bytes of the SSD files' file system. `None` if SSD files are disabled or the sizes are
     /// unknown.
@@ -355,7 +355,7 @@ pub enum Room {
     None,
     /// Almost no space, but a move to SSD files or a checkpoint is about to free some.
     Soon,
-    /// Enough.
+    /// Enough space for appends.
     #[default]
     Enough,
 }
@@ -381,13 +381,13 @@ pub trait LogStore {
     /// `Assign` moves its tokens, which must all be staged here, into the index.
     ///
     /// # Errors
-    /// `Full` and `Failed`, both final for a shard log: the entry is not there.
+    /// `Full` and `Failed`, both final for a shard log. The entry was not written.
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError>;
 
     /// Writes a `Fence` for this incarnation, after all earlier writes.
     ///
     /// # Errors
-    /// As [`LogStore::append`].
+    /// `Full` and `Failed`, both final, as for [`LogStore::append`].
     fn seal(&mut self, incarnation: Incarnation) -> Result<(), StoreError>;
 
     /// Writes records that are settled elsewhere, with the numbers from `first` on: 1 to
@@ -399,14 +399,14 @@ pub trait LogStore {
     /// truncate before copying. Those records stay unchanged, so a copy can restart after a crash.
     ///
     /// # Errors
-    /// As [`LogStore::stage`].
+    /// `Full` (nothing was written) and `Failed` (final), as for [`LogStore::stage`].
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError>;
 
     /// Replaces the damaged record at a committed number with another member's copy, which reads return from then on,
     /// also after a restart. Returns `false` without writing if the number is trimmed or its record is readable.
     ///
     /// # Errors
-    /// As [`LogStore::stage`].
+    /// `Full` (nothing was written) and `Failed` (final), as for [`LogStore::stage`].
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError>;
 
     /// Removes the entries above `upto`. `entries` MUST be all of them in order, and none may be committed or covered
@@ -416,7 +416,7 @@ pub trait LogStore {
     /// Trims and sessions need no undo, since the store only learns of committed ones.
     ///
     /// # Errors
-    /// As [`LogStore::append`]. Nothing was truncated then.
+    /// `Full` and `Failed`, both final, as for [`LogStore::append`]. Nothing was truncated then.
     fn truncate(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError>;
 
     /// Writes the replica's state as of `upto`, which is committed; entries up to there need not be kept for it.
@@ -425,13 +425,13 @@ pub trait LogStore {
     /// at or below it are never recovered. Staged appends stay staged until they are dropped.
     ///
     /// # Errors
-    /// As [`LogStore::append`].
+    /// `Full` and `Failed`, both final, as for [`LogStore::append`].
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError>;
 
     /// Records that everything up to `upto` is committed, for the next opening.
     ///
     /// # Errors
-    /// As [`LogStore::append`].
+    /// `Full` and `Failed`, both final, as for [`LogStore::append`].
     fn commit(&mut self, upto: Lsn) -> Result<(), StoreError>;
 
     /// Returns whether a checkpoint would now free space or shorten recovery substantially.
@@ -459,7 +459,7 @@ pub trait LogStore {
     /// Checks that the store's media still exist; see [`Device::check_medium`]. Call it periodically.
     ///
     /// # Errors
-    /// `Failed`, final.
+    /// `Failed`, which is final.
     fn check_medium(&mut self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -467,13 +467,13 @@ pub trait LogStore {
     /// Starts a memory fence over everything written so far; see [`Device::fence`].
     ///
     /// # Errors
-    /// `Failed`, final.
+    /// `Failed`, which is final.
     fn fence(&mut self) -> Result<FenceId, StoreError>;
 
-    /// The newest fence that is done.
+    /// Returns the id of the newest completed fence.
     ///
     /// # Errors
-    /// `Failed`, final.
+    /// `Failed`, which is final.
     fn fenced(&mut self) -> Result<FenceId, StoreError>;
 
     /// Applies the result of the last [`Background`] job, and returns the next one. Jobs move records to SSD files when
@@ -523,7 +523,7 @@ pub trait LogStore {
     /// Like [`LogStore::read`], to check for damage. It bypasses the caches and skips archived records.
     ///
     /// # Errors
-    /// As [`LogStore::read`].
+    /// The error of the first unreadable record, as for [`LogStore::read`].
     fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
 
     /// Reads the last record of `color` at or before `upto`, if there is one; with a `tag`, the last that carries it.
@@ -538,10 +538,10 @@ pub trait LogStore {
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError>;
 
-    /// As [`LogStore::read`] over all tiers, for callers that can wait for a disk: checks and measurements.
+    /// Like [`LogStore::read`], but reads all tiers, for callers that can wait for a disk: checks and measurements.
     ///
     /// # Errors
-    /// As [`LogStore::read`].
+    /// The error of the first unreadable record, as for [`LogStore::read`].
     fn read_through(&self, mut query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<(), ReadError> {
         let before = into.len();
         while query.from < query.upto && query.max_records > 0 && (query.max_bytes > 0 || into.len() == before) {
@@ -556,7 +556,7 @@ pub trait LogStore {
     /// Reads the append that is staged under `token`, if there is one.
     ///
     /// # Errors
-    /// As [`LogStore::read`].
+    /// The error of an unreadable record, as for [`LogStore::read`].
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError>;
 
     /// Returns the space and memory usage.
@@ -566,9 +566,9 @@ pub trait LogStore {
 /// A store's identity, on which its superblock and the metadata must agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreIdentity {
-    /// Drawn when the store was formatted.
+    /// Chosen at random when the store was formatted.
     pub id: StoreId,
-    /// The number of times that it was opened.
+    /// The number of times that the store was opened.
     pub opened: u64,
 }
 

@@ -128,13 +128,13 @@ impl ConnectError {
 pub struct Shown<'a> {
     /// Sent by a node that checks rights: its cluster's node key, or an empty slice.
     pub node_key: Option<&'a [u8]>,
-    /// The name in its verified certificate: the common name, or else the first host.
+    /// The name in the dialer's verified certificate: the common name, or else the first host.
     pub certificate: Option<&'a str>,
     /// Whether that certificate is a node's: it may act as a server, and names a host. Loopback hosts count only if the
     /// accepting side's own certificate has no others.
     pub has_node_certificate: bool,
-    /// The server's name in the [address] that it dialed; empty for a plain `HOST:PORT`. `None` for a program of a
-    /// release without server addresses.
+    /// The server's name in the dialed [address]; empty for a plain `HOST:PORT`. `None` from a release without server
+    /// addresses.
     pub server: Option<&'a str>,
 }
 
@@ -153,7 +153,7 @@ pub trait Sender<M>: Send {
     /// Flushes pending messages and signals the end of the stream. The peer's `recv` then returns `false`.
     ///
     /// # Errors
-    /// As [`Sender::send`].
+    /// Every error is final for the connection, as for [`Sender::send`].
     async fn finish(&mut self) -> Result<(), NetError>;
 }
 

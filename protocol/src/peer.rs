@@ -22,11 +22,11 @@ use crate::transfer::{Command, PhaseChange, Placement};
 pub struct Staged {
     /// The append.
     pub token: Token,
-    /// The log that it goes to.
+    /// The color of the append.
     pub color: Color,
     /// The number of records.
     pub records: u32,
-    /// [`Append::digest`].
+    /// The append's [`Append::digest`], which detects a reused token.
     pub digest: u64,
 }
 
@@ -51,9 +51,9 @@ pub enum ToLeader {
     },
     /// A client wants `color` trimmed up to and including `upto`, which is below stable.
     Trim {
-        /// The log to trim.
+        /// The color to trim.
         color: Color,
-        /// Inclusive.
+        /// The upper bound, inclusive.
         upto: SeqNum,
     },
     /// A client requests a [`Note`].
@@ -64,7 +64,7 @@ pub enum ToLeader {
     Placed {
         /// The append.
         token: Token,
-        /// Its color.
+        /// The append's color.
         color: Color,
         /// The placement from its guard.
         placement: Placement,
@@ -73,19 +73,19 @@ pub enum ToLeader {
     TailAsk {
         /// The member's id for this query.
         ask: u64,
-        /// The log that is asked about.
+        /// The color whose tail is requested.
         color: Color,
     },
     /// The member still follows the leader that sent this round.
     Confirmed {
-        /// As in [`ToMember::Confirm`].
+        /// The round of the [`ToMember::Confirm`] that this answers.
         round: u64,
     },
     /// The learner is still copying.
     Learning,
     /// The learner has persisted the shard log up to this lsn, and can follow from there.
     Learned {
-        /// The last lsn that it has.
+        /// The learner's last lsn.
         upto: Lsn,
     },
 }
@@ -93,13 +93,13 @@ pub enum ToLeader {
 /// A sealed member's report. Its commit point may lag, so entries above it may already be settled.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealReport {
-    /// The leader epoch and lsn of its last entry.
+    /// The leader epoch and lsn of the member's last entry.
     pub last: (Epoch, Lsn),
-    /// The highest lsn that it knows to be committed.
+    /// The highest lsn that the member knows to be committed.
     pub commit: Lsn,
     /// The view in force at commit; `None` before the first.
     pub view: Option<View>,
-    /// Its entries above commit, in order.
+    /// The member's entries above its commit, in order.
     pub entries: Vec<Arc<Entry>>,
     /// The persisted appends that none of its entries assigns.
     pub staged: Vec<Staged>,
@@ -114,14 +114,14 @@ pub struct SealReport {
 /// Numbers of one epoch, from `first` on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Range {
-    /// The first of them.
+    /// The first number.
     pub first: SeqNum,
     /// The count of numbers. The whole range fits into the epoch.
     pub count: u32,
 }
 
 impl Range {
-    /// Its exclusive end. Saturates where the epoch has no such number; decoders refuse that.
+    /// The range's exclusive end. Saturates where the epoch has no such number; decoders refuse that.
     #[must_use]
     pub fn end(&self) -> SeqNum {
         self.first.plus(self.count).unwrap_or(SeqNum::new(self.first.epoch(), u32::MAX))
@@ -133,7 +133,7 @@ impl Range {
 pub struct ColorEnd {
     /// The color.
     pub color: Color,
-    /// The exclusive end of its last epoch with a number or an end.
+    /// The exclusive end of the color's last epoch that has a number or an `EpochEnd`.
     pub end: SeqNum,
     /// Whether an `EpochEnd` closed that epoch.
     pub closed: bool,
@@ -169,7 +169,7 @@ pub enum ToMember {
     Complete {
         /// The append.
         token: Token,
-        /// A member that has it.
+        /// A member that has the append.
         from: ReplicaId,
     },
     /// Asks the member to confirm that it still follows this leader.
@@ -194,9 +194,9 @@ pub enum ToMember {
     },
     /// Tells a learner to copy from a member at least up to `behind`, and then to send [`ToLeader::Learned`].
     Learn {
-        /// A member.
+        /// The member to copy from.
         from: ReplicaId,
-        /// Everything up to here is committed.
+        /// The lsn that the copy must reach. Every entry up to it is committed.
         behind: Lsn,
     },
     /// The command that the member asked for does not fit the state of the shard.
@@ -232,7 +232,7 @@ pub enum PeerMessage {
         /// The append.
         token: Token,
     },
-    /// The records asked for.
+    /// The append that was requested.
     Pulled(Arc<Append>),
     /// This member does not have the append staged.
     NotHere {
@@ -248,7 +248,7 @@ pub enum PeerMessage {
         /// The last lsn of each leader epoch in the learner's log, ascending.
         runs: Vec<LogEnd>,
     },
-    /// The answer: the learner's log is the member's up to `same`.
+    /// The answer to `CopyFrom`: the learner's log matches the member's up to `same`.
     CopyState {
         /// Copied from the request.
         copy: u64,
@@ -256,20 +256,20 @@ pub enum PeerMessage {
         same: Lsn,
         /// The lsn that the state covers.
         upto: Lsn,
-        /// The next piece of the member's state there, as in its checkpoints.
+        /// The next piece of the member's state at `upto`, encoded as in its checkpoints.
         piece: Bytes,
         /// Set on the last piece.
         whole: bool,
     },
     /// Requests the records of `color` in `from..upto`.
     CopyRead {
-        /// As in [`PeerMessage::CopyFrom`].
+        /// The learner's id for this copy, as in [`PeerMessage::CopyFrom`].
         copy: u64,
         /// The color.
         color: Color,
-        /// Inclusive.
+        /// The lower bound, inclusive.
         from: SeqNum,
-        /// Exclusive.
+        /// The upper bound, exclusive.
         upto: SeqNum,
     },
     /// All records of `color` from the requested start up to `covered`, exclusive.
@@ -278,9 +278,9 @@ pub enum PeerMessage {
         copy: u64,
         /// The color.
         color: Color,
-        /// In order.
+        /// The records with their numbers, in ascending order.
         records: Vec<(SeqNum, Record)>,
-        /// Exclusive.
+        /// The end of the copied range, exclusive.
         covered: SeqNum,
         /// Set if the request was for exactly one append's numbers: that append's condition. For an append that settled
         /// long ago, only a decision that it still waits for.
@@ -352,7 +352,7 @@ pub enum ToParent {
     Tails {
         /// The child's id for this query.
         round: u64,
-        /// The logs asked about.
+        /// The colors whose tails are requested.
         colors: Vec<Color>,
     },
     /// For each wide color, every number below the given one that the child was granted is settled or permanently lost.

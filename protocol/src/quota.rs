@@ -67,7 +67,7 @@ pub enum QuotaRequest {
 impl QuotaRequest {
     pub(crate) const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 66);
 
-    /// The request that carries it.
+    /// Encodes this quota request as a request with an auxiliary value.
     #[must_use]
     pub fn to_request(self, id: RequestId, color: Color) -> Request {
         let mut value = Vec::new();

@@ -31,7 +31,7 @@ impl Tag {
         Ok(Self(bytes))
     }
 
-    /// Its bytes.
+    /// The tag's bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
@@ -184,13 +184,13 @@ impl Record {
         &self.tags
     }
 
-    /// Whether it belongs to this sub-stream.
+    /// Whether the record has this tag.
     #[must_use]
     pub fn has_tag(&self, tag: &Tag) -> bool {
         self.tags.contains(tag)
     }
 
-    /// The span that appended it, if its writer gave one.
+    /// The trace context of the span that appended the record, if the writer set one.
     #[must_use]
     pub fn trace_context(&self) -> Option<TraceContext> {
         self.attributes.trace.as_deref().copied()
@@ -239,7 +239,7 @@ impl Record {
     }
 }
 
-/// For the client, the wire and stores.
+/// Access to attributes for the client, the wire format and stores.
 #[doc(hidden)]
 impl Record {
     #[must_use]
@@ -261,7 +261,7 @@ impl Record {
         self
     }
 
-    /// With attributes that came with a full checksum, from the wire or from the media.
+    /// Adds attributes that came with a full checksum, from the wire or from the media.
     ///
     /// # Errors
     /// `Damaged` if `full_crc` does not match the record and its attributes.
@@ -278,7 +278,7 @@ impl Record {
         self.full_crc
     }
 
-    /// Bytes of the encoded forms of its attributes and itself.
+    /// The encoded size of the record and its attributes, in bytes.
     #[must_use]
     #[inline]
     pub fn stored_len(&self) -> usize {
@@ -293,10 +293,10 @@ pub enum Condition {
     Tag {
         /// The tag to check.
         tag: Tag,
-        /// Its last number as the client knows it; `None` for a tag never used.
+        /// The tag's last number as the client knows it; `None` for a tag never used.
         last: Option<SeqNum>,
     },
-    /// The append's first number is this: nothing was appended since the client has read the color's tail.
+    /// The append's first number must be this one: nothing was appended since the client read the color's tail.
     Tail(SeqNum),
     /// The append is part of an atomic append, and waits for this decision. Its records become visible once the
     /// decision commits. Colors on one shard only.
@@ -327,7 +327,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Whether there are none.
+    /// Whether the append has neither a condition nor tags.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.condition.is_none() && self.tags.is_empty()
@@ -345,7 +345,7 @@ pub struct Append {
 }
 
 impl Append {
-    /// The records of one token.
+    /// Creates an append of these records under one token.
     ///
     /// # Errors
     /// `RecordCount` or `AppendTooLarge` outside [`limits::MAX_RECORDS_PER_TOKEN`] and [`limits::MAX_TOKEN_BYTES`].
@@ -359,10 +359,10 @@ impl Append {
         Self::guarded(token, color, condition.map(Guard::One), records)
     }
 
-    /// As [`Append::new`], with any guard.
+    /// Like [`Append::new`], with any guard.
     ///
     /// # Errors
-    /// As [`Append::new`].
+    /// `RecordCount` or `AppendTooLarge`, as for [`Append::new`].
     #[inline(always)]
     pub fn guarded(
         token: Token,
@@ -390,25 +390,25 @@ impl Append {
         self.token
     }
 
-    /// The log it goes to.
+    /// The color that the records are appended to.
     #[must_use]
     pub fn color(&self) -> Color {
         self.color
     }
 
-    /// The conditions that must hold for it to commit.
+    /// The conditions that must hold for the append to commit.
     #[must_use]
     pub fn guard(&self) -> Option<&Guard> {
         self.guard.as_ref()
     }
 
-    /// Its guard, where that is one condition.
+    /// The append's guard, if that is a single condition.
     #[must_use]
     pub fn condition(&self) -> Option<&Condition> {
         if let Some(Guard::One(condition)) = &self.guard { Some(condition) } else { None }
     }
 
-    /// Copies its condition and tags, which are kept for longer than the records.
+    /// Copies the append's condition and tags, which are kept for longer than the records.
     #[must_use]
     pub fn marks(&self) -> Marks {
         let tags =
@@ -422,7 +422,7 @@ impl Append {
         Marks { condition, tags: tags.collect() }
     }
 
-    /// Its records, 1 to [`limits::MAX_RECORDS_PER_TOKEN`].
+    /// The append's records, 1 to [`limits::MAX_RECORDS_PER_TOKEN`].
     #[must_use]
     pub fn records(&self) -> &[Record] {
         &self.records
@@ -441,14 +441,14 @@ impl Append {
         self.digest
     }
 
-    /// Bytes of all its records in encoded form.
+    /// The encoded size of all records, in bytes.
     #[must_use]
     #[inline]
     pub fn encoded_len(&self) -> usize {
         self.records.iter().map(Record::encoded_len).sum()
     }
 
-    /// The encoded size of all its records, including their attributes.
+    /// The encoded size of all records and their attributes, in bytes.
     #[must_use]
     #[inline]
     pub fn stored_len(&self) -> usize {

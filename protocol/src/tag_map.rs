@@ -103,7 +103,7 @@ impl<V: Default> TagMap<V> {
         self.slots.0.last().map_or(0, |last| (self.slots.0.len() - 1) * Chunks::<Slot<V>>::LEN + last.len())
     }
 
-    /// Whether there is none.
+    /// Whether the map has no tags.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -20,11 +20,11 @@ use crate::record::{Condition, Tag};
 
 /// The protocol version that introduced transfers.
 pub const WIRE_VERSION: u32 = 7;
-/// The version of a store that has had a command.
+/// The format version of a store once a command has been written to it.
 pub const STORE_VERSION: u32 = 8;
 /// The longest that a shard numbers nothing for a [`Command::Hold`], in microseconds.
 pub const HOLD_MICROS: u64 = 250_000;
-/// A snapshot that is not read from for so long is released, in microseconds.
+/// The idle time after which an unread snapshot is released, in microseconds.
 pub const SNAPSHOT_IDLE_MICROS: u64 = 300_000_000;
 
 /// A color's phase at a shard. The default is open.
@@ -78,7 +78,7 @@ impl PhaseChange {
 pub struct TagState {
     /// The tag.
     pub tag: Tag,
-    /// The number of its last record.
+    /// The number of the tag's last record.
     pub last: Option<SeqNum>,
     /// The tag's trim point.
     pub trim: Option<SeqNum>,
@@ -89,18 +89,18 @@ pub struct TagState {
 pub struct Finish {
     /// The color.
     pub color: Color,
-    /// As in [`PhaseChange`].
+    /// The number of the attempt, as in [`PhaseChange`].
     pub attempt: u64,
     /// The exclusive end of what this shard has imported.
     pub own_end: SeqNum,
-    /// The same over all of the color's shards. For a wide color it may be higher, and MUST be the same in every
-    /// attempt.
+    /// The exclusive end of the import over all of the color's shards. For a wide color it may be above `own_end`, and
+    /// MUST be the same in every attempt.
     pub end: SeqNum,
     /// The color continues in this epoch or a later one. Its owner MUST already serve in such an epoch. In a move it
     /// MUST be above the epoch that the source's owner had once the source was closed, since a tail leaves no trace in
     /// an image.
     pub next: Epoch,
-    /// Its trim point.
+    /// The color's trim point.
     pub trim: Option<SeqNum>,
 }
 
@@ -124,9 +124,9 @@ pub enum Command {
     SetTags {
         /// The color.
         color: Color,
-        /// As in [`PhaseChange`].
+        /// The number of the attempt, as in [`PhaseChange`].
         attempt: u64,
-        /// At most [`Command::MAX_TAGS`].
+        /// The tags' states, at most [`Command::MAX_TAGS`].
         tags: Vec<TagState>,
     },
     /// Ends an import, and opens the color.
@@ -146,10 +146,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// The most tags of a [`Command::SetTags`]: so many fit into a request.
+    /// The most tags of a [`Command::SetTags`], so that the command fits into a request.
     pub const MAX_TAGS: usize = 40;
 
-    /// The phase that it leaves a color in.
+    /// The phase change that the command causes, if any.
     #[must_use]
     pub fn phase_change(&self) -> Option<PhaseChange> {
         match *self {
@@ -166,14 +166,14 @@ impl Command {
 /// It travels as two conditions on the tail. In a color that is not being imported, such an append is void.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The exclusive end of the append before it; the least number for the first.
+    /// The exclusive end of the previous append; the minimum number for the first append.
     pub after: SeqNum,
-    /// Its first number.
+    /// The append's first number.
     pub first: SeqNum,
 }
 
 impl Placement {
-    /// The guard that carries it.
+    /// Encodes the placement as a guard.
     #[must_use]
     pub fn to_guard(self) -> Guard {
         Guard::Extended(Extended::All(vec![Condition::Tail(self.after), Condition::Tail(self.first)]))
@@ -199,7 +199,7 @@ pub struct ShardRequest {
 /// The operation of a [`ShardRequest`]. A snapshot is visible only to the connection that requested it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ask {
-    /// Answered by `Noted`: `true` once it is committed, `false` if the leader refuses it.
+    /// Runs a command. Answered by `Noted`: `true` once it is committed, `false` if the leader refuses it.
     Command(Command),
     /// The next bytes of a snapshot's image. Answered by `Aux`, with none at the end.
     Image {
@@ -214,21 +214,21 @@ pub enum Ask {
         id: u64,
         /// The color.
         color: Color,
-        /// Inclusive.
+        /// The lower bound, inclusive.
         from: SeqNum,
-        /// Exclusive.
+        /// The upper bound, exclusive.
         upto: SeqNum,
     },
-    /// The snapshot of this id is not needed any more. Answered by `Noted`.
+    /// Releases the snapshot with this id. Answered by `Noted`.
     Release(u64),
 }
 
 /// A shard's committed state at one entry, without records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Image {
-    /// Ascending.
+    /// The colors, in ascending order.
     pub colors: Vec<ColorImage>,
-    /// The decisions that were commits, and are not forgotten.
+    /// The decisions that committed and are not forgotten yet.
     pub commits: Vec<Token>,
 }
 
@@ -237,19 +237,19 @@ pub struct Image {
 pub struct ColorImage {
     /// The color.
     pub color: Color,
-    /// Its phase at the shard.
+    /// The color's phase at the shard.
     pub phase: Phase,
-    /// No number of this shard is at or above this one.
+    /// The exclusive end of the color's numbers on this shard.
     pub end: SeqNum,
-    /// Everything below is settled on all of its shards.
+    /// The stable mark: every number below it is settled on all of the color's shards.
     pub stable: SeqNum,
-    /// Its trim point.
+    /// The color's trim point.
     pub trim: Option<SeqNum>,
     /// Of a narrow color: the exclusive end of each epoch that has numbers.
     pub epochs: Vec<SeqNum>,
     /// Numbers that name no record, ascending.
     pub holes: Vec<Range>,
-    /// Ascending.
+    /// The tags' states, in ascending order.
     pub tags: Vec<TagState>,
     /// Records that wait for a decision, ascending.
     pub undecided: Vec<(Range, Token)>,

@@ -37,7 +37,7 @@ impl Versions {
         Self { oldest, newest }
     }
 
-    /// Whether `version` is one of them.
+    /// Whether `version` is in the range.
     #[must_use]
     pub const fn has(self, version: u32) -> bool {
         self.oldest <= version && version <= self.newest
@@ -46,12 +46,12 @@ impl Versions {
     /// Checks that `found` is in the range.
     ///
     /// # Errors
-    /// `UnknownVersion` for any other.
+    /// `UnknownVersion` if `found` is outside the range.
     pub const fn check(self, found: u32) -> Result<(), UnknownVersion> {
         if self.has(found) { Ok(()) } else { Err(UnknownVersion { found, known: self }) }
     }
 
-    /// The newest version that both know.
+    /// The newest version that is in both ranges, if any.
     #[must_use]
     pub fn common(self, other: Self) -> Option<u32> {
         let newest = self.newest.min(other.newest);

@@ -44,7 +44,7 @@ pub use node::{decode_node_messages, encode_node_messages};
 /// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that
 /// version has it.
 pub const VERSIONS: Versions = Versions::new(5, crate::transfer::WIRE_VERSION);
-/// The newest of them.
+/// The newest supported protocol version.
 pub const VERSION: u32 = VERSIONS.newest;
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 4;

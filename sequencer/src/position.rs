@@ -150,7 +150,7 @@ pub struct Sequencer {
     rounds: Rounds<Vec<Color>>,
     wide: WideColors,
     missing: Missing,
-    /// The neighbours' epochs when this incarnation began: older ones were replaced, though they may not know it.
+    /// The neighbours' epochs when this incarnation began. Older incarnations were replaced, perhaps unknowingly.
     min_epochs: BTreeMap<Position, Epoch>,
     /// Whether [`Output::EpochFull`] was sent.
     reclaim_requested: bool,
@@ -388,14 +388,14 @@ impl Sequencer {
         }
     }
 
-    /// Tells a stale parent which incarnation of it is current. If it did replace that one, but with a reused epoch, it
-    /// then claims a later epoch.
+    /// Tells a stale parent which incarnation of its position is current. If the sender is in fact the newer one, but
+    /// has a reused epoch, it then claims a later epoch.
     fn reject_parent(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
         self.ignored.stale += 1;
         out.push(Output::Parent(PositionEnvelope { from: self.me, to: Some(newer), message: ToParent::RequestSeal }));
     }
 
-    /// As [`Sequencer::reject_parent`], for a position below.
+    /// Like [`Sequencer::reject_parent`], but tells a stale child position.
     fn reject_child(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
         self.ignored.stale += 1;
         let message = PositionEnvelope { from: self.me, to: Some(newer), message: FromParent::Stable(Vec::new()) };

@@ -23,7 +23,7 @@ pub(crate) struct Requests<P> {
 #[derive(Debug)]
 struct Queue<P> {
     waiting: Vec<(P, u32)>,
-    /// Oldest first.
+    /// Unanswered requests, oldest first.
     in_flight: VecDeque<Request<P>>,
 }
 

@@ -5,7 +5,7 @@
 
 use flexlog_protocol::Color;
 
-/// The most postponed queries. The oldest are dropped: their readers are the first to time out.
+/// The limit of postponed queries. Beyond it the oldest are dropped: their readers are the first to time out.
 const MAX_POSTPONED: usize = 1 << 14;
 
 /// A query for the tails of some colors.

@@ -89,12 +89,12 @@ pub enum Output {
     },
     /// Send this to the parent.
     Parent(ToParent),
-    /// Change the shard's view in metadata, if it is `from` and this incarnation still holds the position; read it back
-    /// until the outcome is known. [`Input::View`] answers.
+    /// Change the shard's view in the metadata, if the view is `from` and this incarnation still holds the position.
+    /// Read the view back until the outcome is known, and report that as [`Input::View`].
     ChangeView {
         /// The current view.
         from: View,
-        /// The proposed one.
+        /// The proposed view.
         to: View,
     },
     /// The shard's log is recovered and on all members; the leader serves from here on.
@@ -110,13 +110,13 @@ pub enum Output {
 /// The phase of a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderPhase {
-    /// It waits for its members' reports.
+    /// The leader waits for its members' seal reports.
     Sealing,
-    /// It has chosen the log, and its first entry is not committed yet.
+    /// The leader has chosen the log to recover, and its own first entry is not committed yet.
     Recovering,
-    /// It numbers appends.
+    /// The leader assigns numbers to appends.
     Serving,
-    /// It has stopped and ignores all input.
+    /// The leader has stopped and ignores all input.
     Stopped,
 }
 
@@ -138,9 +138,9 @@ pub struct Status {
     pub epoch: Epoch,
     /// The leader's phase.
     pub phase: LeaderPhase,
-    /// The last entry written.
+    /// The LSN of the last entry written.
     pub last: Lsn,
-    /// The last entry that every member has.
+    /// The commit index: the LSN of the last entry that every member has.
     pub commit: Lsn,
     /// Open sessions.
     pub sessions: usize,
@@ -233,7 +233,7 @@ impl ShardLeader {
         self.cx.now = now;
         self.cx.detector.enable();
         self.cx.detector.arm(now);
-        // Once the log is recovered, the failure detector finds it.
+        // Once the log is recovered, the failure detector finds the failed member instead.
         if let Role::Sealing(sealing) = &mut self.role {
             sealing.mark_unfit(slot);
             self.try_recover();

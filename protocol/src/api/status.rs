@@ -10,9 +10,9 @@ pub struct Status {
     pub cluster: ClusterId,
     /// The node's version.
     pub version: String,
-    /// Its data folder.
+    /// The path of the process's data folder.
     pub directory: String,
-    /// Time since it started, in microseconds.
+    /// Time since the process started, in microseconds.
     pub uptime_micros: u64,
     /// Client connections.
     pub connections: u64,
@@ -20,13 +20,13 @@ pub struct Status {
     pub colors: u64,
     /// Appends that were numbered here since the start.
     pub appends: u64,
-    /// The shards that it leads or has members of.
+    /// The shards that the process leads or has members of.
     pub shards: Vec<ShardStatus>,
-    /// The name of the process in the topology; that of the only position where there is one process.
+    /// The process's name in the topology. In a single-process cluster, the name of the only position.
     pub process: String,
-    /// The position that it holds or is about to hold.
+    /// The position that the process holds or is about to hold.
     pub position: Option<PositionStatus>,
-    /// Its links to other processes that it has sent anything to.
+    /// The links to the other processes that this process has sent anything to.
     pub links: Vec<LinkStatus>,
     /// The cluster's topology.
     pub tree: TreeInfo,
@@ -39,19 +39,19 @@ pub struct Status {
 pub struct PositionStatus {
     /// The position.
     pub position: Position,
-    /// Its name.
+    /// The position's name.
     pub name: String,
-    /// The epoch in which it is held; 0 before the first claim of this process.
+    /// The epoch in which the position is held; 0 before this process's first claim.
     pub epoch: Epoch,
-    /// Set if it grants numbers and all of its shards accept appends.
+    /// Set if the position grants numbers and all of its shards accept appends.
     pub serving: bool,
     /// The children that have not reported yet.
     pub awaited: Vec<Child>,
     /// The epoch of the position above, once that has sealed this one; the root has none.
     pub parent_epoch: Option<Epoch>,
-    /// The colors that it owns and that have numbers.
+    /// The number of owned colors that have numbers.
     pub colors: u64,
-    /// Numbers of these colors granted since the process started.
+    /// The count of numbers granted for the owned colors since the process started.
     pub granted: u64,
     /// Requests that the position above has not answered yet.
     pub under_way: u64,
@@ -91,7 +91,7 @@ pub struct TreeInfo {
 pub struct PositionInfo {
     /// The position.
     pub position: Position,
-    /// Its name, which is that of its first process too.
+    /// The name of the position, and of its first process.
     pub name: String,
     /// The position above; `None` at the root.
     pub parent: Option<Position>,
@@ -111,13 +111,13 @@ pub struct PositionInfo {
 pub struct ShardPlace {
     /// The shard.
     pub shard: ShardId,
-    /// The position that leads it.
+    /// The position that leads the shard.
     pub leaf: Position,
     /// The view decided last.
     pub view: View,
     /// The fewest members that a view may have.
     pub min_view: u32,
-    /// Its replicas, in the view or not.
+    /// The shard's replicas, including those outside the view.
     pub replicas: Vec<ReplicaInfo>,
 }
 
@@ -135,21 +135,21 @@ pub struct ReplicaInfo {
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch of its leader.
+    /// The epoch of the shard's leader.
     pub epoch: Epoch,
     /// The number of the current view.
     pub view: u32,
     /// `recovering`, `serving` or `stopped: why`.
     pub state: String,
-    /// The last entry of its log.
+    /// The LSN of the last entry in the shard log.
     pub last: Lsn,
-    /// The last committed entry.
+    /// The LSN of the last committed entry.
     pub commit: Lsn,
     /// Open sessions.
     pub sessions: u64,
     /// The tag slots in use, out of [`MAX_TAG_TAILS`](crate::limits::MAX_TAG_TAILS), according to a member.
     pub tags: u64,
-    /// Its members.
+    /// The status of each member.
     pub replicas: Vec<ReplicaStatus>,
 }
 
@@ -160,7 +160,7 @@ pub struct ReplicaStatus {
     pub replica: ReplicaId,
     /// `ok`, or the reason why it refuses writes.
     pub state: String,
-    /// Its folder.
+    /// The path of the replica's folder.
     pub path: String,
     /// A description of its device and that device's durability.
     pub device: String,
@@ -172,13 +172,13 @@ pub struct ReplicaStatus {
     pub records: u64,
     /// Tokens staged.
     pub staged: u64,
-    /// Bytes of memory that its indexes take.
+    /// Bytes of memory that the replica's indexes use.
     pub index_bytes: u64,
-    /// The number of times that its store was opened.
+    /// The number of times that the replica's store was opened.
     pub opened: u64,
     /// SSD files that older records moved to.
     pub ssd_files: u64,
-    /// Bytes that they take.
+    /// The total size of the SSD files, in bytes.
     pub ssd_bytes: u64,
     /// Records in these files, including trimmed ones whose space is not yet reclaimed.
     pub ssd_records: u64,
@@ -196,14 +196,14 @@ pub struct ReplicaStatus {
     pub scrub_ended_secs: u64,
     /// The approximate space left for appends in bytes, SSD files included.
     pub left_bytes: u64,
-    /// Set if it refuses appends for lack of space.
+    /// Set if the replica refuses appends for lack of space.
     pub full: bool,
-    /// If it is full or nearly so: the cause and a next step.
+    /// If the replica is full or nearly full: the cause and a next step.
     pub shortage: String,
 }
 
 impl ShardStatus {
-    /// Whether its state is `serving`.
+    /// Whether the shard's state is `serving`.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.state == "serving"
@@ -211,7 +211,7 @@ impl ShardStatus {
 }
 
 impl ReplicaStatus {
-    /// Whether its store is open and has not failed. Otherwise [`ReplicaStatus::state`] is the error.
+    /// Whether the replica's store is open and has not failed. Otherwise [`ReplicaStatus::state`] is the error.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         self.state == "ok"

@@ -47,19 +47,20 @@ impl Accepted {
         }
     }
 
-    /// See [`Shown::certificate`](super::Shown::certificate).
+    /// The name in the peer's verified certificate; see [`Shown::certificate`](super::Shown::certificate).
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         self.greeting.certificate.as_ref().map(|certificate| certificate.name.as_str())
     }
 
-    /// See [`Shown::has_node_certificate`](super::Shown::has_node_certificate).
+    /// Whether the peer's certificate is a node's; see
+    /// [`Shown::has_node_certificate`](super::Shown::has_node_certificate).
     #[must_use]
     pub fn has_node_certificate(&self) -> bool {
         self.greeting.certificate.as_ref().is_some_and(|certificate| certificate.is_node)
     }
 
-    /// See [`Shown::server`](super::Shown::server).
+    /// The server's name in the dialed address; see [`Shown::server`](super::Shown::server).
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         self.greeting.server.as_deref()

@@ -15,7 +15,8 @@ const READ_BYTES: usize = 64 << 10;
 const MAX_RETAINED_BYTES: usize = 1 << 20;
 /// A buffer that has held more than this is large.
 const LARGE_BYTES: usize = 128 << 10;
-/// The large buffers that a process keeps for reuse. Otherwise every idle connection would keep its largest batch.
+/// Permits for the large buffers that a process keeps for reuse. Without a limit, every idle connection would keep its
+/// largest batch.
 static LARGE_BUFFERS: Semaphore = Semaphore::const_new(32);
 
 /// Decides whether an empty buffer is kept. Its capacity does not tell, since that excludes the consumed bytes.
@@ -79,7 +80,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Returns the next frame without its header, or `None` if the stream ended between two frames. Cancellation safe.
     ///
     /// # Errors
-    /// Those of the stream, `FrameTooLarge`, and `Truncated` when the stream ended inside a frame.
+    /// I/O errors of the stream, `FrameTooLarge`, and `Truncated` when the stream ended inside a frame.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(frame) = self.ready()? {
@@ -196,7 +197,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// first.
     ///
     /// # Errors
-    /// Those of the stream, and `MessageTooLarge`.
+    /// I/O errors of the stream, and `MessageTooLarge`.
     pub async fn send<M: Message>(&mut self, batch: &mut Vec<M>) -> Result<(), FrameError> {
         M::encode(batch, &mut self.buffer)?;
         batch.clear();
@@ -206,7 +207,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes the buffered bytes.
     ///
     /// # Errors
-    /// Those of the stream.
+    /// I/O errors of the stream.
     pub async fn flush(&mut self) -> Result<(), FrameError> {
         self.reuse.on_filled(&self.buffer);
         while self.buffer.has_remaining() {
@@ -228,7 +229,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Flushes the buffer, then shuts the stream down.
     ///
     /// # Errors
-    /// Those of the stream.
+    /// I/O errors of the stream.
     pub async fn finish(&mut self) -> Result<(), FrameError> {
         self.flush().await?;
         Ok(self.stream.shutdown().await?)

@@ -103,7 +103,7 @@ impl Connector {
         Self { address: address.into(), identity: Identity::Certificate(credentials), patience }
     }
 
-    /// As [`Connector::new`] for a client that has no certificate. Only a node that checks rights lets it in.
+    /// Like [`Connector::new`], for a client without a certificate. Only a node that checks rights accepts it.
     pub fn without_certificate(address: impl Into<String>, authority: Authority, patience: Duration) -> Self {
         Self { address: address.into(), identity: Identity::Anonymous(authority), patience }
     }
@@ -138,7 +138,7 @@ pub async fn connect_as<Out: Message, In: Message>(
 /// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
 ///
 /// # Errors
-/// As those of [`connect_as`].
+/// A `ConnectError`, as for [`connect_as`].
 pub async fn connect_with_key<Out: Message, In: Message>(
     address: &str,
     credentials: &Credentials,
@@ -153,7 +153,7 @@ pub async fn connect_with_key<Out: Message, In: Message>(
 /// `address`.
 ///
 /// # Errors
-/// As those of [`connect_as`].
+/// A `ConnectError`, as for [`connect_as`].
 pub async fn connect_via<Out: Message, In: Message>(
     address: &str,
     via: &str,
@@ -299,7 +299,7 @@ impl Listener {
     /// Listens at `address`, `host:port`; port 0 takes a free one.
     ///
     /// # Errors
-    /// Those of the system, with the address.
+    /// Operating system errors, with the address in the message.
     pub async fn bind(address: &str, credentials: Credentials) -> io::Result<Self> {
         let bind_error =
             |error: io::Error| io::Error::new(error.kind(), format!("cannot listen by QUIC at {address}: {error}"));
@@ -368,10 +368,10 @@ pub async fn accept(incoming: Incoming, hello: &Hello, patience: Duration) -> Re
     accept_if(incoming, hello, patience, |_| None).await
 }
 
-/// As [`accept`], and also refuses a peer for which `judge` gives a reason.
+/// Like [`accept`], but also refuses a peer for which `judge` gives a reason.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_if(
     incoming: Incoming,
     hello: &Hello,
@@ -384,7 +384,7 @@ pub async fn accept_if(
 /// Like [`accept_if`], but `judge` also receives the peer's credentials.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_shown(
     incoming: Incoming,
     hello: &Hello,
@@ -418,7 +418,7 @@ pub async fn accept_shown(
 /// Like [`accept`], but refuses every peer that is not a client.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_client(
     incoming: Incoming,
     hello: &Hello,
@@ -510,7 +510,7 @@ impl AsyncWrite for Lingering {
 
 impl Drop for Lingering {
     fn drop(&mut self) {
-        // It may have been finished before, and the connection may be gone.
+        // The stream may already be finished, and the connection may be gone.
         let _ = self.0.finish();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let acknowledged = self.0.stopped();

@@ -56,7 +56,7 @@ pub fn listen(address: SocketAddr) -> io::Result<UnixListener> {
     UnixListener::bind(socket_name(address))
 }
 
-/// As [`tcp::accept_shown`], for a socket that came from [`listen`].
+/// Like [`tcp::accept_shown`], for a socket that came from [`listen`].
 ///
 /// # Errors
 /// A [`ConnectError`], which affects only this connection.
@@ -119,7 +119,7 @@ async fn offer(socket: UnixStream) -> io::Result<(Half, Half)> {
     Ok((Half::new(Ring::map(&inbound)?, Side::Reader, socket), Half::new(Ring::map(&outbound)?, Side::Writer, near)))
 }
 
-/// The other side of [`offer`].
+/// Receives the rings that [`offer`] passes, on the dialer's side.
 async fn take_offer(socket: UnixStream) -> io::Result<(Half, Half)> {
     check_user(&socket)?;
     let receive = || {

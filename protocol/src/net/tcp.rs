@@ -67,7 +67,7 @@ pub async fn connect_as<Out: Message, In: Message>(
 /// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
 ///
 /// # Errors
-/// As those of [`connect_as`].
+/// A `ConnectError`, as for [`connect_as`].
 pub async fn connect_with_key<Out: Message, In: Message>(
     address: &str,
     hello: &Hello,
@@ -80,7 +80,7 @@ pub async fn connect_with_key<Out: Message, In: Message>(
 /// Like [`connect_with_key`], but connects to the socket address `via` instead of the `HOST:PORT` of `address`.
 ///
 /// # Errors
-/// As those of [`connect_as`].
+/// A `ConnectError`, as for [`connect_as`].
 pub async fn connect_via<Out: Message, In: Message>(
     address: &str,
     via: &str,
@@ -113,10 +113,10 @@ pub async fn accept(stream: TcpStream, hello: &Hello, patience: Duration) -> Res
     accept_if(stream, hello, patience, |_| None).await
 }
 
-/// As [`accept`], and also refuses a peer for which `judge` gives a reason.
+/// Like [`accept`], but also refuses a peer for which `judge` gives a reason.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_if(
     stream: TcpStream,
     hello: &Hello,
@@ -129,7 +129,7 @@ pub async fn accept_if(
 /// Like [`accept_if`], but `judge` also receives the peer's credentials.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_shown(
     stream: TcpStream,
     hello: &Hello,
@@ -148,7 +148,7 @@ pub async fn accept_shown(
 /// Like [`accept`], but refuses every peer that is not a client.
 ///
 /// # Errors
-/// As those of [`accept`].
+/// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_client(
     stream: TcpStream,
     hello: &Hello,

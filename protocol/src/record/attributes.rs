@@ -44,9 +44,9 @@ impl UnixNanos {
 /// The optional timestamp and trace context of a record. They are not part of its identity.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Attributes {
-    /// See [`Record::time`](super::Record::time).
+    /// The record's timestamp; see [`Record::time`](super::Record::time).
     pub time: Option<UnixNanos>,
-    /// Boxed, as few records have one.
+    /// The trace context. Boxed, since few records have one.
     pub trace: Option<Box<TraceContext>>,
 }
 
@@ -63,7 +63,7 @@ impl Attributes {
     /// The most bytes of the encoded form.
     pub const MAX_BYTES: usize = len_of(PRESENT | TIME | TRACE);
 
-    /// Whether there are none.
+    /// Whether there is neither a time nor a trace context.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -82,7 +82,7 @@ impl Attributes {
         len_of(self.flags())
     }
 
-    /// Gives `put` the encoded form, in pieces.
+    /// Passes the encoded form to `put`, in pieces.
     #[inline]
     pub fn encode(&self, mut put: impl FnMut(&[u8])) {
         let mut head = [self.flags(); 9];

@@ -23,7 +23,7 @@ impl Record {
     /// The submission time by the writer's clock, or the time that the writer set. Times imply no order: a later record
     /// may have an earlier time.
     ///
-    /// `None` before it is appended, and where its writer or the replica that kept it was of a release without times.
+    /// `None` before the record is appended, or if its writer or replica ran a release without times.
     #[must_use]
     pub fn time(&self) -> Option<SystemTime> {
         self.attributes().time.map(SystemTime::from)

@@ -29,10 +29,10 @@ pub struct TraceContext {
 pub struct ParseTraceContextError;
 
 impl TraceContext {
-    /// Bytes of its binary form.
+    /// The size of the binary form, in bytes.
     pub(crate) const BYTES: usize = 25;
 
-    /// From its parts. `None` where an id is all zeros, which stands for no trace.
+    /// Creates a trace context. Returns `None` if an id is all zeros, which means no trace.
     #[must_use]
     pub fn new(trace_id: [u8; 16], parent_id: [u8; 8], flags: u8) -> Option<Self> {
         (trace_id != [0; 16] && parent_id != [0; 8]).then_some(Self { trace_id, parent_id, flags })
@@ -62,7 +62,7 @@ impl TraceContext {
         self.flags & 1 != 0
     }
 
-    /// Its parts, in order.
+    /// Encodes the trace id, the parent id and the flags, in that order.
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [self.flags; Self::BYTES];
         bytes[..16].copy_from_slice(&self.trace_id);

@@ -283,7 +283,7 @@ fn session(message: &[u8]) -> Result<SessionId, WireError> {
 
 /// Decodes the `Append` in `message`, which is a slice of `frame`.
 pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, WireError> {
-    // The head may come after the appends: protobuf leaves the order of fields to the sender.
+    // The header fields may come after the appends: protobuf leaves the order of fields to the sender.
     let mut fields = Fields::new(message);
     let (mut shard, mut session_id, mut low) = (ShardId(0), None, 0);
     let (mut members, mut count) = (Vec::new(), 0);

@@ -13,7 +13,7 @@ use crate::record::Tag;
 wire! { SpentTags { point, tags } }
 
 impl SpentTags {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub(crate) const NUMBER: SeqNum = SeqNum::MAX;
 
     /// The request for the spent tags of `color`.
@@ -22,7 +22,7 @@ impl SpentTags {
         Request::Aux { id, color, number: Self::NUMBER, set: None }
     }
 
-    /// Encodes it as an auxiliary value.
+    /// Encodes the spent tags as an auxiliary value.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.to_wire().encode_to_vec().into()
@@ -38,12 +38,12 @@ impl SpentTags {
 }
 
 impl PayloadFilter {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 1);
     /// The most tags in a filter.
     pub const MAX_TAGS: usize = 32;
 
-    /// The request that carries it. No answer is awaited.
+    /// Encodes the filter as a request. No answer is awaited.
     #[must_use]
     pub fn to_request(&self, color: Color) -> Request {
         let tags = self.tags.iter().take(Self::MAX_TAGS).map(|tag| tag.as_bytes().clone()).collect();
@@ -64,12 +64,12 @@ impl PayloadFilter {
 wire! { StagedQuery { shard, session, seqs } }
 
 impl StagedQuery {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 2);
     /// The most seqs in a query, so that it fits into an auxiliary value.
     pub const MAX_SEQS: usize = 400;
 
-    /// The request that carries it, with the color of one of the appends. No answer is awaited.
+    /// Encodes the query as a request, with the color of one of the appends. No answer is awaited.
     #[must_use]
     pub fn to_request(&self, color: Color) -> Request {
         Request::Aux { id: 0, color, number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
@@ -86,10 +86,10 @@ impl StagedQuery {
 wire! { StagedReport { shard, session, seqs, members, view } }
 
 impl StagedReport {
-    /// The id of its answer. It differs from the query's id, because an older node echoes the query.
+    /// The id of the answer that carries a report. It differs from the query's id, which an older node echoes.
     const ID: RequestId = RequestId::MAX;
 
-    /// The answer that carries it.
+    /// Encodes the report as an answer.
     #[must_use]
     pub fn to_answer(&self) -> Answer {
         Answer::Aux { id: Self::ID, value: Some(self.to_wire().encode_to_vec().into()) }

@@ -9,10 +9,10 @@ use crate::ids::SeqNum;
 use crate::record::UnixNanos;
 
 impl StatsQuery {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 3);
 
-    /// The request that carries it.
+    /// Encodes the query as a request.
     #[must_use]
     pub fn to_request(self, id: RequestId) -> Request {
         let query = proto::StatsQuery { upto: self.upto.to_raw() };
@@ -28,7 +28,7 @@ impl StatsQuery {
 }
 
 impl StatsReport {
-    /// The answer that carries it.
+    /// Encodes the report as an answer.
     #[must_use]
     pub fn to_answer(self, id: RequestId) -> Answer {
         let end =
@@ -57,12 +57,12 @@ impl StatsReport {
 }
 
 impl DeleteColor {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 4);
     /// The required value, so that setting any other auxiliary value deletes nothing.
     const VALUE: &[u8] = b"delete this color";
 
-    /// The request that carries it.
+    /// Encodes the deletion as a request.
     #[must_use]
     pub fn to_request(self, id: RequestId) -> Request {
         Request::Aux { id, color: self.color, number: Self::NUMBER, set: Some(Bytes::from_static(Self::VALUE)) }

@@ -13,7 +13,7 @@ pub(super) const TOO_MANY: &str = "a list in a message exceeds its limit";
 
 /// A value that travels as a `P`.
 pub(super) trait Wire<P>: Sized {
-    /// Shares payloads, and copies none.
+    /// Converts the value to its wire form. Payloads are shared, not copied.
     fn to_wire(&self) -> P;
 
     /// MUST invert [`Wire::to_wire`], and refuse a value that violates a bound.

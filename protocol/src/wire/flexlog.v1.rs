@@ -7,7 +7,7 @@ pub struct Hello {
     /// the newest supported version; absent: `version`
     #[prost(uint32, tag = "4")]
     pub newest: u32,
-    /// empty: any
+    /// the cluster's UUID; empty for any cluster
     #[prost(bytes = "bytes", tag = "2")]
     pub cluster: ::prost::bytes::Bytes,
     #[prost(enumeration = "Role", tag = "3")]
@@ -122,7 +122,7 @@ pub struct Record {
     #[prost(bytes = "bytes", tag = "5")]
     pub trace_context: ::prost::bytes::Bytes,
     /// With attributes: `crc`, continued over a byte (0x80, + 1 with a time, + 2 with a trace context), the time (little-endian) and
-    /// the trace context, as far as there are any.
+    /// the trace context, each only if present.
     #[prost(fixed32, tag = "6")]
     pub full_crc: u32,
 }
@@ -165,7 +165,7 @@ pub struct Decision {
     pub seq: u64,
     #[prost(bool, tag = "4")]
     pub commit: bool,
-    /// of a resolve
+    /// the color to resolve; set only in a resolve note
     #[prost(uint64, tag = "5")]
     pub color: u64,
 }
@@ -177,11 +177,11 @@ pub struct TagTrim {
     pub tag: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "3")]
     pub upto: u64,
-    /// the tag's last number too
+    /// also forget the tag's last number
     #[prost(bool, tag = "4")]
     pub forget: bool,
 }
-/// With the text "delete this color" at the number 2^64 - 5 it deletes the color, and is answered by `noted`.
+/// Setting the value "delete this color" at the number 2^64 - 5 deletes the color, and is answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuxAsk {
     #[prost(uint64, tag = "1")]
@@ -214,7 +214,7 @@ pub struct Append {
     /// smallest seq the client still wants an answer for
     #[prost(uint64, tag = "3")]
     pub low: u64,
-    /// replicas on the node addressed
+    /// the target replicas, all on the receiving node
     #[prost(uint32, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "5")]
@@ -235,23 +235,23 @@ pub struct OneAppend {
 pub struct Lookup {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// made before the answer
+    /// applied first, so the answer has the new retention
     #[prost(message, optional, tag = "3")]
     pub retention: ::core::option::Option<RetentionChange>,
-    /// absent: it is not created
+    /// where to create a missing color; if absent, the color is not created
     #[prost(message, optional, tag = "4")]
     pub create: ::core::option::Option<Placement>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Placement {
-    /// the name of a position; absent: where the node puts it
+    /// the name of the owning position; if absent, the node chooses
     #[prost(string, optional, tag = "1")]
     pub owner: ::core::option::Option<::prost::alloc::string::String>,
-    /// in shards; 0: 1
+    /// the number of shards; 0 means 1
     #[prost(uint32, tag = "2")]
     pub width: u32,
 }
-/// absent: as it is; 0: none from now on
+/// An absent field leaves its bound unchanged, and 0 removes the bound.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetentionChange {
     #[prost(uint64, optional, tag = "1")]
@@ -334,7 +334,7 @@ pub struct Credit {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unsubscribe {}
-/// not answered
+/// The node does not answer this request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseSession {
     #[prost(uint32, tag = "1")]
@@ -393,7 +393,7 @@ pub mod answer {
         Closing(::prost::alloc::string::String),
         #[prost(message, tag = "19")]
         Pong(super::Pong),
-        /// of a decision: true if it committed
+        /// the note is committed; for a decision, true if its outcome is commit
         #[prost(bool, tag = "20")]
         Noted(bool),
         #[prost(message, tag = "21")]
@@ -421,7 +421,7 @@ pub struct Appended {
     pub settled: bool,
     #[prost(message, repeated, tag = "4")]
     pub runs: ::prost::alloc::vec::Vec<Run>,
-    /// ascending; each of a token of some run
+    /// in ascending order; each names a token of one of the runs
     #[prost(message, repeated, tag = "5")]
     pub voids: ::prost::alloc::vec::Vec<Void>,
 }
@@ -434,7 +434,7 @@ pub struct Void {
     pub session: ::core::option::Option<Session>,
     #[prost(uint64, tag = "3")]
     pub seq: u64,
-    /// the value found: the tag's last number, or the color's next
+    /// the value that the condition found: the tag's last number, or the color's tail
     #[prost(fixed64, optional, tag = "4")]
     pub last: ::core::option::Option<u64>,
 }
@@ -489,16 +489,16 @@ pub struct ColorInfo {
     pub shards: ::prost::alloc::vec::Vec<ShardInfo>,
     #[prost(message, optional, tag = "4")]
     pub retention: ::core::option::Option<Retention>,
-    /// the name of a position
+    /// the name of the position that owns the color
     #[prost(string, tag = "5")]
     pub owner: ::prost::alloc::string::String,
 }
-/// absent: no bound; never 0
+/// An absent field means no bound. A bound is never 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retention {
     #[prost(uint64, optional, tag = "1")]
     pub max_age_secs: ::core::option::Option<u64>,
-    /// of payload
+    /// counts payload bytes only
     #[prost(uint64, optional, tag = "2")]
     pub max_bytes: ::core::option::Option<u64>,
 }
@@ -634,14 +634,14 @@ pub struct StagedReport {
     pub seqs: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<u32>,
-    /// the newest that they know
+    /// the newest view that the members know
     #[prost(message, optional, tag = "5")]
     pub view: ::core::option::Option<View>,
 }
 /// Set at the number 2^64 - 4: requests the color's statistics. The value of the answer is a StatsReport.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatsQuery {
-    /// records from here on need not be counted
+    /// records at or above this number need not be counted
     #[prost(fixed64, tag = "1")]
     pub upto: u64,
 }
@@ -656,7 +656,7 @@ pub mod stats_report {
     pub enum Kind {
         #[prost(message, tag = "2")]
         Counted(super::Tally),
-        /// not done yet: ask again, up to here
+        /// counting is incomplete; repeat the query with this bound
         #[prost(fixed64, tag = "3")]
         Counting(u64),
     }
@@ -665,7 +665,7 @@ pub mod stats_report {
 pub struct Tally {
     #[prost(uint64, tag = "1")]
     pub records: u64,
-    /// of payload
+    /// counts payload bytes only
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
     #[prost(message, optional, tag = "3")]
@@ -677,7 +677,7 @@ pub struct Tally {
 pub struct TimedNumber {
     #[prost(fixed64, tag = "1")]
     pub number: u64,
-    /// as in its record
+    /// the record's time in nanoseconds since 1970; 0 if it has none
     #[prost(fixed64, tag = "2")]
     pub time: u64,
 }
@@ -699,10 +699,10 @@ pub struct Status {
     pub appends: u64,
     #[prost(message, repeated, tag = "8")]
     pub shards: ::prost::alloc::vec::Vec<ShardStatus>,
-    /// its name in the topology
+    /// the process's name in the topology
     #[prost(string, tag = "9")]
     pub process: ::prost::alloc::string::String,
-    /// absent: it holds none
+    /// absent if the process holds no position
     #[prost(message, optional, tag = "10")]
     pub position: ::core::option::Option<PositionStatus>,
     #[prost(message, repeated, tag = "11")]
@@ -740,7 +740,7 @@ pub struct PositionStatus {
     pub under_way: u64,
     #[prost(uint64, tag = "11")]
     pub ignored: u64,
-    /// it waits for another process that holds the position
+    /// the process waits while another process holds the position
     #[prost(bool, tag = "12")]
     pub standby: bool,
 }
@@ -748,7 +748,7 @@ pub struct PositionStatus {
 pub struct LinkStatus {
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// absent: connected
+    /// why the link is down; absent while it is connected
     #[prost(string, optional, tag = "4")]
     pub down: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, tag = "5")]
@@ -786,16 +786,16 @@ pub struct PositionInfo {
     /// absent at the root
     #[prost(uint32, optional, tag = "3")]
     pub parent: ::core::option::Option<u32>,
-    /// empty: all in one process
+    /// the address of the position's first process; empty in a single-process cluster
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
-    /// of the last claim; 0: none
+    /// the epoch of the last claim; 0 before the first
     #[prost(uint32, tag = "5")]
     pub epoch: u32,
-    /// where the process of that claim listens; empty: there is none, or all in one process
+    /// the last claimant's address; empty before the first claim or in a single-process cluster
     #[prost(string, tag = "6")]
     pub holder: ::prost::alloc::string::String,
-    /// where further processes listen that may claim it
+    /// the addresses of the standby processes that may claim the position
     #[prost(string, repeated, tag = "7")]
     pub standbys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -863,14 +863,14 @@ pub struct ReplicaStatus {
     pub index_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub opened: u64,
-    /// SSD files that older records moved to, their bytes, and the records in them.
+    /// The number of SSD files that older records moved to, their size in bytes, and their record count.
     #[prost(uint64, tag = "11")]
     pub ssd_files: u64,
     #[prost(uint64, tag = "12")]
     pub ssd_bytes: u64,
     #[prost(uint64, tag = "13")]
     pub ssd_records: u64,
-    /// Records found damaged since the process started, written again, and lost; bytes read to find damage, how often
+    /// Records found damaged since the process started, repaired, and lost; bytes read by the scrubber, how often
     /// a scrub pass completed, and seconds since the last one.
     #[prost(uint64, tag = "14")]
     pub damaged: u64,
@@ -899,7 +899,7 @@ pub enum Role {
     Unspecified = 0,
     Client = 1,
     Node = 2,
-    /// a node that wants the metadata that the other one keeps
+    /// a node that connects to access the other node's metadata
     Metadata = 3,
 }
 impl Role {
@@ -1209,7 +1209,7 @@ pub mod link_frame {
         Welcome(super::LinkWelcome),
         #[prost(message, tag = "3")]
         Data(super::LinkData),
-        /// everything below is received
+        /// every piece below this seq is received
         #[prost(uint64, tag = "4")]
         Ack(u64),
         /// the receiver's last frame
@@ -1219,16 +1219,16 @@ pub mod link_frame {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkOpen {
-    /// the dialing process; random, chosen at its start
+    /// the dialing process's id, chosen at random when it starts
     #[prost(bytes = "bytes", tag = "1")]
     pub process: ::prost::bytes::Bytes,
-    /// random, chosen when the stream began
+    /// the stream's id, chosen at random when the stream begins
     #[prost(bytes = "bytes", tag = "2")]
     pub stream: ::prost::bytes::Bytes,
     /// the addressee, "replica 3" or "position 0"
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
-    /// the first that is not known to be received; absent: the stream is not accepted yet
+    /// the seq of the first unacknowledged piece; absent until the stream is accepted
     #[prost(uint64, optional, tag = "4")]
     pub first: ::core::option::Option<u64>,
 }
@@ -1237,7 +1237,7 @@ pub struct LinkWelcome {
     /// the receiving process
     #[prost(bytes = "bytes", tag = "1")]
     pub process: ::prost::bytes::Bytes,
-    /// everything below is received; absent: the stream had begun and is not known here
+    /// the next seq expected; absent if the stream had begun but is unknown to the receiver
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
 }
@@ -1360,7 +1360,7 @@ pub struct Learn {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Entries {
-    /// of consecutive lsns
+    /// entries with consecutive lsns
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
     #[prost(uint64, tag = "2")]
@@ -1454,7 +1454,7 @@ pub mod member_to_leader {
     pub enum Kind {
         #[prost(message, tag = "4")]
         Sealed(super::SealReport),
-        /// as SealReport.staged
+        /// same layout as SealReport.staged
         #[prost(message, tag = "5")]
         Persisted(super::Numbers),
         #[prost(uint64, tag = "6")]
@@ -1603,7 +1603,7 @@ pub struct Copied {
     pub records: ::prost::alloc::vec::Vec<Record>,
     #[prost(fixed64, tag = "5")]
     pub covered: u64,
-    /// of an append requested by its numbers: its remaining condition
+    /// the remaining condition of an append that was requested by its numbers
     #[prost(message, optional, tag = "6")]
     pub condition: ::core::option::Option<Condition>,
 }
@@ -1632,7 +1632,7 @@ pub struct ToParent {
     pub to: u32,
     #[prost(message, optional, tag = "2")]
     pub from: ::core::option::Option<Incarnation>,
-    /// absent with `here` alone
+    /// the addressee; may be absent only if the kind is `here`
     #[prost(message, optional, tag = "3")]
     pub addressed: ::core::option::Option<Incarnation>,
     #[prost(oneof = "to_parent::Kind", tags = "4, 5, 6, 7, 8")]
@@ -1660,10 +1660,10 @@ pub mod to_parent {
 pub struct SealedBelow {
     #[prost(message, optional, tag = "1")]
     pub by: ::core::option::Option<Incarnation>,
-    /// as SealReport.colors
+    /// same layout as SealReport.colors
     #[prost(uint64, repeated, tag = "2")]
     pub colors: ::prost::alloc::vec::Vec<u64>,
-    /// as in the seal
+    /// copied from the seal that this answers
     #[prost(uint32, tag = "3")]
     pub nth: u32,
 }
@@ -1680,7 +1680,7 @@ pub struct FromParent {
     pub to: u32,
     #[prost(message, optional, tag = "2")]
     pub from: ::core::option::Option<Incarnation>,
-    /// absent with `seal` alone
+    /// the addressee; may be absent only if the kind is `seal`
     #[prost(message, optional, tag = "3")]
     pub addressed: ::core::option::Option<Incarnation>,
     #[prost(oneof = "from_parent::Kind", tags = "4, 5, 6, 8")]

@@ -38,7 +38,7 @@ fn to_proto(hello: &Hello, offered: Versions) -> proto::Hello {
     }
 }
 
-/// The peer's hello. Its version is the newest that both know; if there is none, the one that is closest.
+/// Decodes the peer's hello. Its version is the newest that both sides support, or else the closest one.
 fn from_proto(hello: &proto::Hello, known: Versions) -> Result<Hello, WireError> {
     let role = Role::from_wire(hello.role())?;
     let theirs = Versions::new(hello.version, hello.newest.max(hello.version));
@@ -116,7 +116,7 @@ pub fn mismatch(mine: &Hello, theirs: &Hello) -> Option<String> {
     mismatch_among(VERSIONS, mine, theirs)
 }
 
-/// As [`mismatch`], in a program that knows these versions.
+/// Like [`mismatch`], for a program that supports the versions `known`.
 fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<String> {
     let (me, them) = match (mine.role, theirs.role) {
         (Role::Client, _) => ("this client", "the node"),

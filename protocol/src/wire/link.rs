@@ -15,7 +15,7 @@ const MAX_PARCEL_SEQ: u64 = super::MAX_SEQ;
 /// A numbered piece of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Parcel {
-    /// Its index in the stream, from 0 up.
+    /// The parcel's index in the stream, from 0 up.
     pub seq: u64,
     /// Set if the content continues in the next parcel. Otherwise a message ends here.
     pub more: bool,
@@ -41,14 +41,14 @@ pub enum LinkFrame {
     Welcome {
         /// The receiving process.
         process: Uuid,
-        /// Every parcel below is received. `None`: the stream had begun and is not known here.
+        /// The next parcel expected: all earlier ones are received. `None` if the stream had begun but is unknown here.
         next: Option<u64>,
     },
     /// A piece of the stream.
     Data(Parcel),
-    /// From the receiver: every parcel below is received.
+    /// From the receiver: acknowledges every parcel below `upto`.
     Ack {
-        /// Exclusive.
+        /// The exclusive end of the received parcels.
         upto: u64,
     },
     /// The receiver's last frame.

@@ -15,7 +15,7 @@ wire! {
     }
 }
 
-// The generated answer has it in a box.
+// The generated answer type boxes the status.
 impl Wire<Box<proto::Status>> for Status {
     fn to_wire(&self) -> Box<proto::Status> {
         Box::new(self.to_wire())
@@ -49,7 +49,7 @@ wire! {
         split awaited into (awaited_positions, awaited_shards);
 }
 
-/// The positions, and the shards.
+/// Children are encoded as two lists: the positions and the shards.
 impl Wire<(Vec<u32>, Vec<u32>)> for Vec<Child> {
     fn to_wire(&self) -> (Vec<u32>, Vec<u32>) {
         let (mut positions, mut shards) = (Vec::new(), Vec::new());

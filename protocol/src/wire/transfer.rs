@@ -63,7 +63,7 @@ impl Wire<proto::Command> for Command {
 }
 
 impl Command {
-    /// Returns its encoding.
+    /// Returns the command's encoding.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         Wire::<proto::Command>::to_wire(self).encode_to_vec()
@@ -88,16 +88,16 @@ wire! {
 wire! { ShardRequest { shard, ask } }
 
 impl ShardRequest {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 5);
 
-    /// The request that carries it.
+    /// Encodes the shard request as a request with an auxiliary value.
     #[must_use]
     pub fn to_request(&self, id: RequestId) -> Request {
         Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
     }
 
-    /// Decodes it from a request, if that carries one.
+    /// Decodes the shard request that `request` carries, if any.
     #[must_use]
     pub fn of(request: &Request) -> Option<Self> {
         let Request::Aux { color: Color(0), number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
@@ -106,10 +106,10 @@ impl ShardRequest {
 }
 
 impl Locate {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 6);
 
-    /// The request that carries it. A node that does not know it answers with an empty `Aux`, or fails.
+    /// Encodes the lookup as a request. A node that does not support it answers with an empty `Aux`, or fails.
     #[must_use]
     pub fn to_request(self, id: RequestId) -> Request {
         Request::Aux { id, color: self.color, number: Self::NUMBER, set: None }
@@ -124,10 +124,10 @@ impl Locate {
 }
 
 impl Operation {
-    /// The reserved number of its request.
+    /// The reserved number that identifies this request.
     pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 7);
 
-    /// The request that carries it.
+    /// Encodes the operation as a request.
     #[must_use]
     pub fn to_request(&self, id: RequestId) -> Request {
         Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.0.clone()) }
@@ -148,7 +148,7 @@ wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undec
 wire! { Image { colors, commits } }
 
 impl Image {
-    /// Returns its encoding.
+    /// Returns the image's encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.to_wire().encode_to_vec().into()

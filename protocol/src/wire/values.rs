@@ -47,8 +47,8 @@ scalars! {
     ViewNumber as u32: |id| id.0, |raw| Ok(Self(raw));
     SeqNum as u64: |number| number.to_raw(), |raw| Ok(Self::from_raw(raw));
     Tag as Bytes: |tag| tag.as_bytes().clone(), |bytes| Ok(Self::new(bytes)?);
-    // The bound ensures that it has a successor. A table takes an lsn that is only compared or shown as `Lsn(lsn)`,
-    // without this bound.
+    // The bound ensures that the lsn has a successor. A table takes an lsn that is only compared or shown as
+    // `Lsn(lsn)`, without this bound.
     Lsn as u64:
         |lsn| lsn.0,
         |raw| ensure(raw <= MAX_SEQ, "an LSN must be at most 2^63 - 1").map(|()| Self(raw));

@@ -71,7 +71,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 /// refused, since it was probably not meant as bytes.
 ///
 /// # Errors
-/// As those of [`bytes()`].
+/// A message that names the problem, as for [`bytes()`].
 pub fn memory(text: &str) -> Result<u64, String> {
     let bytes = if is_none(text) { 0 } else { bytes(text)? };
     if (1..MIN_MEMORY_BYTES).contains(&bytes) && text.trim().ends_with(|c: char| c.is_ascii_digit()) {

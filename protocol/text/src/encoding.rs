@@ -23,7 +23,7 @@ pub fn read_file(path: &Path) -> io::Result<String> {
 /// the file has nothing else.
 ///
 /// # Errors
-/// As [`read_file`], or the file has several values.
+/// The errors of [`read_file`], or the file has several values.
 pub fn read_secret(path: &Path) -> io::Result<String> {
     let text = read_file(path)?;
     let mut values = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));

@@ -25,7 +25,7 @@ struct Peer {
 /// A child's progress through the seal. A shard leader has the position's own incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// Its report is awaited. Holds the latest known incarnation.
+    /// The child's report is awaited. Holds its latest known incarnation.
     Sealing(Option<Incarnation>),
     /// A shard that has not reported, and is not waited for.
     Skipped,

@@ -18,7 +18,7 @@ pub(super) struct Granted {
     settled: Vec<SeqNum>,
     /// The exclusive end of all grants.
     upto: SeqNum,
-    /// Every number below is settled or lost. It never decreases.
+    /// Every number below this one is settled or lost. The floor never decreases.
     floor: SeqNum,
 }
 
@@ -29,7 +29,7 @@ impl Granted {
         self.upto = self.upto.max(range.end());
     }
 
-    /// The numbers below `upto` that no child has are holes.
+    /// Marks the numbers below `upto` that were granted to no child as holes.
     pub(super) fn skip(&mut self, upto: SeqNum) {
         self.upto = self.upto.max(upto);
     }

@@ -27,7 +27,7 @@ pub(super) struct Numbers {
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) epoch: Epoch,
-    /// The most numbers of a color in this epoch. Beyond `threshold` of them, a new epoch is requested.
+    /// The most numbers of a color in this epoch. Once a color exceeds `threshold`, a new epoch is requested.
     limit: u32,
     threshold: u32,
     colors: FxHashMap<Color, State>,
@@ -64,7 +64,7 @@ impl Owner {
         owner
     }
 
-    /// Adds colors with the ends of their earlier epochs. A color that it has already keeps its state.
+    /// Adds colors with the ends of their earlier epochs. A color that is already known keeps its state.
     pub(super) fn add(&mut self, ends: impl IntoIterator<Item = (Color, SeqNum)>) {
         for (color, end) in ends {
             self.colors.entry(color).or_insert(State { ends: (end > SeqNum::MIN).then_some(end), ..State::default() });

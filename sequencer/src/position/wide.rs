@@ -27,7 +27,7 @@ struct Wide {
     granted: Granted,
     /// The children that follow the color, each with the last stable mark sent to it.
     followers: BTreeMap<usize, SeqNum>,
-    /// Everything below is settled on all its shards.
+    /// The stable mark: every number below it is settled on all of the color's shards.
     stable: SeqNum,
     /// The last settlement sent to the parent.
     sent_settled: SeqNum,
@@ -135,7 +135,7 @@ impl WideColors {
         self.dirty.extend(self.colors.keys());
     }
 
-    /// Excludes the other colors from the next flush.
+    /// Excludes the colors that `keep` rejects from the next flush.
     pub(super) fn retain_dirty(&mut self, mut keep: impl FnMut(Color) -> bool) {
         self.dirty.retain(|color| keep(*color));
     }

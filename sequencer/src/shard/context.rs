@@ -50,8 +50,8 @@ impl Context {
         self.views.recipients().iter().for_each(|slot| self.send(slot, message.clone()));
     }
 
-    /// Chooses a learner; see [`Views::start_learner`]. Slots are never reused, so once they run out it requests a new
-    /// incarnation, which starts with only those of the members.
+    /// Chooses a learner; see [`Views::start_learner`]. Slots are never reused, so once they run out the leader
+    /// requests a new incarnation, which starts with only the members' slots in use.
     pub(super) fn start_learner(&mut self, unfit: MemberSet) -> Option<usize> {
         let was_out_of_slots = self.views.is_out_of_slots;
         let slot = self.views.start_learner(self.now, unfit);

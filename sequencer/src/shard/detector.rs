@@ -15,7 +15,7 @@ const DISABLED: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Detector {
-    /// In microseconds.
+    /// The time without progress after which a member is stalled, in microseconds.
     pub(super) timeout: u64,
     /// By slot: one timer for writes and one for confirmations. A member whose store has failed still confirms, so a
     /// confirmation does not count as write progress.

@@ -50,9 +50,10 @@ pub(super) struct Leading {
 enum Stage {
     /// The longest log is completed on all members, until the `NewView` entry at this LSN commits. Nothing is numbered.
     Recovering(Lsn),
-    /// It serves its members, but sends nothing to the parent, which ignores messages before the answer to a seal.
+    /// The leader serves its members, but sends nothing to the parent, which ignores messages until its seal is
+    /// answered.
     Recovered,
-    /// It has answered a seal, and requests numbers and tails.
+    /// The leader has answered a seal, and requests numbers and tails.
     Attached,
 }
 
@@ -154,7 +155,7 @@ impl Leading {
         if !cx.views.writes_paused() {
             self.write_trims_and_notes();
             self.write_commands(cx);
-            // A hold may have ended.
+            // A snapshot's hold, which defers these writes, may have ended.
             self.write_trims_and_notes();
         }
         if let Some((entries, commit)) = self.log.take_unsent() {
@@ -228,7 +229,7 @@ impl Leading {
             ToLeader::Learning => cx.note_progress(slot),
             ToLeader::Learned { upto } if is_learner => self.on_learned(cx, slot, upto),
             ToLeader::Learned { .. } => cx.ignored.out_of_turn += 1,
-            // Its tokens may be committed and forgotten here: it reports them again once it has joined.
+            // The learner's tokens may be committed and forgotten here. It reports them again once it has joined.
             ToLeader::Persisted(_) if is_learner => cx.note_progress(slot),
             ToLeader::Persisted(reports) => self.on_persisted(cx, slot, &reports),
             ToLeader::Acked(lsn) => match self.log.ack(slot, lsn) {
@@ -261,7 +262,7 @@ impl Leading {
             }
             ToLeader::Command(command) => self.commands.push(slot, command),
             ToLeader::Placed { token, color, placement } => self.commands.place(token, color, placement),
-            // The owner must not learn of such a color.
+            // The owner must not learn of a color that is being imported or was dropped.
             ToLeader::TailAsk { color, .. }
                 if matches!(self.commands.phase(color), Phase::Importing | Phase::Dropped) => {}
             // From the member's previous process: the current one asks only after its report.

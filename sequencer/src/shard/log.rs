@@ -17,12 +17,12 @@ use crate::checks::ensure;
 
 /// The most runs of numbers in one `Assign` entry.
 const MAX_RUNS_PER_ENTRY: usize = 4096;
-/// The most committed entries that are retained for a learner; with more it copies again.
+/// The most committed entries that are retained for a learner. Beyond that, the learner copies again.
 const MAX_RETAINED_ENTRIES: usize = 1 << 16;
 /// The most entries that wait for their commit before the leader stops requesting numbers.
 pub const MAX_UNCOMMITTED_ENTRIES: usize = 1024;
 
-/// The last entry that each replica has, by slot.
+/// The LSN of each replica's last entry, by slot.
 pub(super) type Acked = [Lsn; MAX_MEMBERS];
 
 #[derive(Debug, Default)]

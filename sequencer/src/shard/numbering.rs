@@ -68,8 +68,8 @@ impl Numbering {
         granted: Range,
         ends: Option<SeqNum>,
     ) -> bool {
-        // Only an owner from before the import grants in such an epoch, and no client should know the color while it
-        // lives.
+        // Only an owner from before the color's import grants in an epoch below the color's end, and no client should
+        // know the color while that owner lives.
         if granted.first.epoch() < self.end(color).epoch() {
             return false;
         }
@@ -146,7 +146,7 @@ impl Numbering {
         after == self.end(color) && first >= after && self.colors.get(&color).is_none_or(|state| is_free(&state.known))
     }
 
-    /// Gives a token numbers that it [may import](Self::may_import).
+    /// Assigns imported numbers to a token. They must have passed [the import check](Self::may_import).
     pub(super) fn import(&mut self, log: &mut ShardLog, token: Token, color: Color, numbers: Range) {
         let state = self.color(color);
         let end = state.known.end;

@@ -32,19 +32,19 @@ pub enum StopReason {
          its log"
     )]
     Lost {
-        /// The member that lacks them.
+        /// The member that lacks the entries.
         member: ReplicaId,
         /// The LSN of its last entry.
         last: Lsn,
         /// The highest commit that another member knows.
         commit: Lsn,
     },
-    /// The entries that a member reported are not its log above its commit, without gaps.
+    /// The entries that a member reported do not cover its log above its commit without gaps.
     #[error("the shard log of replica {member} has no entry at {at} where one must be: its store is damaged")]
     Gap {
         /// The member with the longest log.
         member: ReplicaId,
-        /// The first LSN where something else was expected.
+        /// The first LSN at which the expected entry is missing.
         at: Lsn,
     },
     /// Two members have different entries at one LSN.
@@ -55,7 +55,7 @@ pub enum StopReason {
     Diverged {
         /// The member whose log is not a prefix of the longest.
         member: ReplicaId,
-        /// The LSN of its last entry.
+        /// The LSN of that member's last entry.
         at: Lsn,
     },
     /// The log has entries of this leader's epoch or a later one.
@@ -67,7 +67,7 @@ pub enum StopReason {
         /// The latest epoch in the log.
         log: Epoch,
     },
-    /// The log is under a later view than the one in the metadata, or another one of the same number.
+    /// The log has a later view than the metadata, or a different view with the same number.
     #[error(
         "the shard log is under view {log}, which is not the metadata's view: the metadata is older than the log; \
          restore the metadata"
@@ -157,7 +157,7 @@ fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> 
     let longest = loop {
         let is_fit = |index: &usize| unfit.iter().all(|(other, _)| other != index);
         let Some(longest) = (0..reports.len()).filter(is_fit).max_by_key(|index| reports[*index].last) else {
-            // All are unfit.
+            // All members are unfit.
             return Err(unfit.first().map_or(StopReason::ViewSize(0), |(_, reason)| *reason).into());
         };
         let (_, last) = reports[longest].last;
@@ -179,7 +179,7 @@ fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> 
             unfit.push((index, StopReason::Lost { member: id(index), last, commit }));
             continue;
         }
-        // Nothing above the longest commit is missing in `entries`, so `last` is at it or among them.
+        // `entries` has no gaps above the longest log's commit, so `last` is that commit or the LSN of one of them.
         let same = entries.iter().find(|entry| entry.lsn == last);
         if last > *end || same.is_some_and(|entry| entry.epoch != last_epoch) {
             let diverged = StopReason::Diverged { member: id(index), at: last };
@@ -240,7 +240,7 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
             let known = colors.entry(color).or_insert(unnumbered(color));
             known.end = end;
             known.closed = true;
-            // No owner keeps an import out of the epochs that this entry skips.
+            // No owner prevents an import into the epochs that this entry skips, so the stable mark does.
             if !color.is_wide() && phases.iter().any(|change| change.color == color) {
                 known.stable = known.stable.max(SeqNum::first_of(next));
             }
@@ -381,7 +381,7 @@ mod tests {
         let log = [entry(11, assign(1, 0))];
         let stop = StopReason::Diverged { member: ReplicaId(12), at: Lsn(12) };
         assert_eq!(run(vec![report(&log, vec![]), inconsistent.clone(), report(&log, vec![])]), without(1, stop));
-        // If it knows that its entry is committed, the others may be the faulty ones.
+        // If the inconsistent member knows that its entry is committed, the other members may be the faulty ones.
         inconsistent.commit = Lsn(12);
         let lost = StopReason::Lost { member: ReplicaId(13), last: Lsn(11), commit: Lsn(12) };
         assert_eq!(run(vec![report(&log, vec![]), inconsistent, report(&log, vec![])]), Err(lost.into()));
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn the_only_log_that_reaches_the_commit_is_not_dropped() {
         let log = [entry(11, assign(1, 0)), entry(12, assign(2, 1))];
-        // Its commit is 12, but it lacks the later entries; the others do not reach that commit.
+        // This member's commit is 12, but it lacks the later entries; the others do not reach that commit.
         let mut needed = report(&log, vec![]);
         needed.commit = Lsn(12);
         needed.entries = vec![];

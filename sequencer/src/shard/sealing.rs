@@ -201,7 +201,8 @@ impl Sealing {
     /// meanwhile, or the others have lost more.
     fn on_learner_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) -> bool {
         if cx.views.step() != Some(LearnerStep::Sealing) {
-            // It was restarted, or lacks records that its donor has dropped. An immediate retry would fail repeatedly.
+            // The learner was restarted, or lacks records that its donor has dropped. An immediate retry would fail
+            // repeatedly.
             cx.views.abort_learner(cx.now);
             return false;
         }
@@ -216,7 +217,7 @@ impl Sealing {
         // A former member may know of a later commit than its donor.
         let commit = self.reports.values().map(|report| report.commit).fold(report.commit, Lsn::max);
         if last < commit {
-            // Only a silent member can have the whole log: no learner can copy before that one is back.
+            // Only a silent member can have the whole log, so no learner can copy until that member returns.
             cx.views.abort_learner(cx.now);
             cx.report_fault(StopReason::Lost { member: cx.views.id(donor), last, commit });
         } else {
@@ -254,7 +255,7 @@ impl Sealing {
             cx.views.abort_learner(cx.now);
             return self.seal(cx, slot);
         }
-        // As many silent members stay as `min_view` needs.
+        // Keep as many silent members as `min_view` requires.
         let sealed = (cx.views.members() & self.reported()).len();
         let gone: MemberSet = self.awaited(cx).iter().skip(cx.views.min_view.saturating_sub(sealed + 1)).collect();
         if sealed > 0 && !gone.is_empty() && cx.propose(cx.views.with_learner(gone)) {

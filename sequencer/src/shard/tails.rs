@@ -13,7 +13,7 @@ use crate::rounds::{Query, Rounds};
 /// Delay before a color that the owner left out is asked for again, in microseconds.
 const RETRY_MICROS: u64 = 250_000;
 
-/// Each color's tail, and the LSN that a member needs before it may use that.
+/// Each color's tail, and the LSN that a member needs before it may use that tail.
 type Answers = FxHashMap<Color, (SeqNum, Lsn)>;
 
 #[derive(Debug, Default)]

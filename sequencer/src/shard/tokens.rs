@@ -36,7 +36,7 @@ const MIN_QUEUES_TO_PRUNE: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
     shard: ShardId,
-    /// The members that a token needs.
+    /// The members that must report a token for it to be complete.
     needed: MemberSet,
     sessions: FxHashMap<SessionId, Session>,
     /// Tokens numbered by uncommitted entries of earlier incarnations. A member that lacks those may report them as
@@ -48,7 +48,7 @@ pub(super) struct Tokens {
     nonces: FxHashSet<Uuid>,
     /// Tokens in the order of their first report, each with the time at which it is late.
     incomplete: VecDeque<(Time, Token)>,
-    /// No session expires before this.
+    /// No session expires before this time.
     next_expiry: Option<Time>,
 }
 
@@ -87,7 +87,7 @@ struct Pending {
     color: Color,
     records: u32,
     digest: u64,
-    /// The members that have it.
+    /// The members that have staged the append.
     holders: MemberSet,
     /// The members that have a different append under this token, and were sent `Conflict`.
     conflicting: MemberSet,
@@ -102,7 +102,7 @@ impl Pending {
         if self.complete { MemberSet::default() } else { needed - self.holders - self.conflicting }
     }
 
-    /// Whether it may still become complete without its client: a member has it, and no other has another append.
+    /// Whether the token can complete without its client: a member has it, and none has a conflicting append.
     fn may_complete(&self, needed: MemberSet) -> bool {
         (self.conflicting & needed).is_empty() && !(self.holders & needed).is_empty()
     }
@@ -123,7 +123,7 @@ impl Queues {
 }
 
 impl Queue {
-    /// Adds a seq that is not there yet.
+    /// Adds a seq that is not queued yet.
     fn insert(&mut self, seq: u64) {
         let is_last = self.waiting.back().is_none_or(|last| *last < seq);
         let at = if is_last { self.waiting.len() } else { self.waiting.partition_point(|other| *other < seq) };
@@ -300,14 +300,14 @@ impl Tokens {
 
     // ---- view changes ----
 
-    /// Sets the members that a token needs. Returns the tokens that this releases.
+    /// Sets the members that must report a token. Returns the tokens that this releases.
     pub(super) fn set_needed(&mut self, now: Time, needed: MemberSet) -> Vec<Staged> {
         self.needed = needed;
         self.recount(now, |_, _| {})
     }
 
-    /// Applies a member's repeated report: of the unreleased tokens it has only `staged`. Returns the tokens that this
-    /// releases, since a token that no member has is not waited for.
+    /// Applies a member's repeated report: of the unreleased tokens, the member has only `staged`. Returns the tokens
+    /// that this releases, since a token that no member has is not waited for.
     pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
         let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
         self.recount(now, |token, holders| {
@@ -488,7 +488,7 @@ impl Tokens {
     fn remove(&mut self, id: SessionId) {
         match self.sessions.remove(&id).and_then(|session| session.nonce) {
             Some(nonce) => _ = self.nonces.remove(&nonce),
-            None => self.nonces.clear(), // Any of them may have named it.
+            None => self.nonces.clear(), // Any nonce may have named this session.
         }
     }
 

@@ -28,13 +28,13 @@ pub enum ViewOutcome {
 /// A learner's progress towards joining the view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LearnerStep {
-    /// Its report is awaited.
+    /// The learner's seal report is awaited.
     Sealing,
-    /// It copies what it lacks from a donor.
+    /// The learner copies the state that it lacks from a donor.
     Copying,
-    /// It is sent every entry.
+    /// The learner is sent every new entry.
     Following,
-    /// Writes are paused until it has every entry, or until this time.
+    /// Writes are paused until the learner has every entry, or until this deadline.
     CatchingUp(Time),
 }
 
@@ -243,7 +243,7 @@ impl Views {
         }
     }
 
-    /// Chooses a learner, which is to be sealed. `unfit` members come before the candidates: they lack less.
+    /// Chooses a learner, which is to be sealed. `unfit` members come before the candidates: they have less to copy.
     pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet) -> Option<usize> {
         let is_full = self.view.members.len() >= MAX_MEMBERS && unfit.is_empty();
         if self.learner.is_some() || self.is_changing() || is_full {
@@ -311,7 +311,8 @@ impl Views {
         }
     }
 
-    /// Whether the learner was silent for too long, or did not catch up in time. `timeout` is that of members.
+    /// Whether the learner was silent for too long, or did not catch up in time. `timeout` is the members' timeout, in
+    /// microseconds.
     pub(super) fn learner_is_late(&self, now: Time, timeout: u64) -> bool {
         let deadline = |learner: Learner| match learner.step {
             LearnerStep::CatchingUp(until) => until,

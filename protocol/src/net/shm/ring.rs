@@ -12,7 +12,7 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, fstat,
 
 /// The capacity of a ring in bytes.
 pub(super) const CAPACITY: usize = 256 << 10;
-/// The first page has the four words, each in a pair of cache lines of its own.
+/// The size of the header page. It holds both positions and both sleep flags, each in its own pair of cache lines.
 const HEADER_BYTES: usize = 4096;
 const WORD_STRIDE: usize = 128;
 const FILE_BYTES: usize = HEADER_BYTES + CAPACITY;

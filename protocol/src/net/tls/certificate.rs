@@ -33,10 +33,10 @@ impl fmt::Display for Moment {
 /// Why a certificate cannot be used in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateFault {
-    /// It is not X.509.
+    /// The certificate is not valid X.509.
     #[error("it is not a valid X.509 certificate")]
     Encoding,
-    /// Its subject has several common names, or it has neither a common name nor a host.
+    /// The subject has several common names, or the certificate has neither a common name nor a host.
     #[error("its subject has {0} common names, and must have one")]
     Names(usize),
 }
@@ -54,7 +54,7 @@ pub struct Certificate {
     pub from: Moment,
     /// The end of the validity period, inclusive.
     pub until: Moment,
-    /// Whether it may sign others.
+    /// Whether the certificate may sign other certificates.
     pub is_ca: bool,
     /// The first 8 bytes of its SHA-256 hash, in hex. Distinguishes certificates with the same name.
     pub fingerprint: String,
@@ -112,7 +112,7 @@ impl Certificate {
         })
     }
 
-    /// Whether it names a host that other machines can reach.
+    /// Whether the certificate names a host that other machines can reach.
     pub(super) fn has_remote_host(&self) -> bool {
         let is_loopback = |host: &String| {
             host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())

@@ -68,7 +68,7 @@ pub enum CredentialsError {
     Ca {
         /// The file.
         path: PathBuf,
-        /// Its certificate.
+        /// The CA's certificate.
         ca: Box<Certificate>,
         /// A description of the defect.
         what: String,
@@ -276,7 +276,7 @@ fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
 /// The file is unreadable or holds no parsable certificate.
 pub fn read_certificate(directory: &Path, name: &str) -> Result<Certificate, CredentialsError> {
     let mut all = Files::in_folder(directory, name).certificates()?;
-    // There is at least one, and the first is the file's own.
+    // The file has at least one certificate, and the first is that of `name`.
     Ok(all.swap_remove(0).1)
 }
 

@@ -124,7 +124,7 @@ impl Connector {
         };
         let by_quic = async {
             match quic::dial(address, node, side).await {
-                // This machine cannot send UDP there, so TCP decides.
+                // This machine cannot send UDP to the node, so the TCP attempt decides.
                 Err(ConnectError::Unreachable { .. }) => std::future::pending().await,
                 outcome => outcome.map(Session::Quic),
             }

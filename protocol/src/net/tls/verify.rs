@@ -233,7 +233,7 @@ impl ClientCertVerifier for Trust {
 
 /// The number of the TLS alert in an error code of QUIC, if it is one.
 fn alert(code: TransportErrorCode) -> Option<u8> {
-    // RFC 9001, section 4.8: 0x100 and the alert.
+    // RFC 9001, section 4.8: the error code is 0x100 plus the alert.
     u64::from(code).checked_sub(0x100).and_then(|alert| u8::try_from(alert).ok())
 }
 

@@ -14,13 +14,13 @@ const ENDS_EARLY: &str = "a list of numbers ends inside an item";
 
 /// A value that is encoded as consecutive numbers of a list.
 pub(super) trait Flat: Sized {
-    /// The fewest numbers that it takes.
+    /// The fewest numbers in a value's encoding.
     const LEN: usize;
 
-    /// Appends its encoding to `numbers`.
+    /// Appends the value's encoding to `numbers`.
     fn put(&self, numbers: &mut Vec<u64>);
 
-    /// Takes it from the front of `numbers`, and checks its bounds.
+    /// Decodes a value from the front of `numbers`, and checks its bounds.
     fn take(numbers: &mut &[u64]) -> Result<Self, WireError>;
 }
 
@@ -168,7 +168,7 @@ impl Flat for bool {
     }
 }
 
-/// A flag, and the number only where there is one.
+/// Encoded as a flag, followed by the number only if there is one.
 impl Flat for Option<SeqNum> {
     const LEN: usize = 1;
 

@@ -99,8 +99,8 @@ impl Leading {
         if !self.log.covers(epoch, last) {
             return self.expel(cx, slot, last);
         }
-        // It has lost recovered entries, perhaps with the only copy of their records: the next leader recovers without
-        // them.
+        // The member has lost recovered entries, perhaps with the only copy of their records. The next leader recovers
+        // without those entries.
         if !self.serves() && last < self.log.acked(slot) {
             self.request_reclaim(cx);
         }
@@ -155,12 +155,12 @@ impl Leading {
 
     /// Has the learner copy the committed state. Later entries are retained for it.
     fn start_copy(&mut self, cx: &mut Context, slot: usize) {
-        // The member with the longest log is least likely to keep it waiting.
+        // The member with the longest log is least likely to keep the learner waiting.
         let mut donors: Vec<usize> = cx.views.members().iter().collect();
         donors.sort_by_key(|donor| (cx.views.unsynced.contains(*donor), Reverse(self.log.acked(*donor))));
         let Some(donor) = cx.views.choose_donor(&donors) else { return };
-        // State from its time as a member is obsolete: the copy replaces lost messages, and it may have dropped staged
-        // records.
+        // State from the learner's time as a member is obsolete: the copy replaces lost messages, and the learner may
+        // have dropped staged records.
         cx.views.unsynced.remove(slot);
         self.tokens.forget_member(slot);
         self.tails.rounds.forget(slot);
@@ -176,7 +176,7 @@ impl Leading {
             return;
         }
         cx.note_progress(slot);
-        // If the copy took so long that the entries are gone, it copies again, with less to copy.
+        // If the copy took so long that the entries are gone, the learner copies again, with less to copy.
         let Some(entries) = self.log.entries_after(upto) else { return self.start_copy(cx, slot) };
         self.log.set_acked(slot, upto);
         cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
@@ -184,7 +184,8 @@ impl Leading {
         cx.views.set_step(LearnerStep::Following);
     }
 
-    /// Pauses writes for a learner that lacks little, and proposes the view with it once it has every entry.
+    /// Pauses writes for a learner that has nearly caught up, and proposes adding it to the view once it has every
+    /// entry.
     pub(super) fn promote_learner(&mut self, cx: &mut Context) {
         let Some(slot) = cx.views.learner().filter(|_| !cx.views.is_changing()) else { return };
         let acked = self.log.acked(slot);

@@ -101,7 +101,7 @@ impl Leading {
             match self.commands.phase(run[0].color) {
                 Phase::Open | Phase::Closing => self.numbering.enqueue(run),
                 Phase::Importing => self.commands.imports.extend(run),
-                // Only a replica that was outside of the view can have brought them.
+                // Appends to a closed color can only come from a replica that was outside the view.
                 Phase::Closed => self.commands.parked.extend(run),
                 Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
             }
@@ -125,7 +125,7 @@ impl Leading {
 
     fn write_imports(&mut self, cx: &mut Context) {
         let mut imports = std::mem::take(&mut self.commands.imports).into_iter().peekable();
-        // A member's placements follow its report.
+        // A member sends an append's placement after reporting the append, so the placement may be missing.
         while let Some(Staged { token, color, records, .. }) = imports.next_if(|staged| {
             self.commands.placements.contains_key(&staged.token)
                 || self.commands.phase(staged.color) != Phase::Importing
@@ -164,7 +164,7 @@ impl Leading {
             Command::Hold(id) => self.commands.hold.is_none_or(|(held, _)| held == *id),
             Command::Snapshot { is_held: false, .. } => true,
             Command::Snapshot { id, .. } if self.commands.hold.is_none_or(|(held, _)| held != *id) => false,
-            // Another shard may have a later number of such a color already.
+            // Another shard may already have a later number of a wide color whose request is in flight.
             Command::Snapshot { .. } if self.numbering.requests.is_any_in_flight(Color::is_wide) => {
                 return Verdict::Wait;
             }
