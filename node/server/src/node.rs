@@ -100,7 +100,7 @@ pub struct Stop<'a> {
 /// # Errors
 /// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
 pub fn run<'a>(
-    mut options: Options,
+    options: Options,
     on_event: impl Fn(Event) + 'static,
     mut stop: Stop<'a>,
 ) -> LocalBoxFuture<'a, Result<(), StartError>> {
@@ -111,8 +111,9 @@ pub fn run<'a>(
         let listener = Rc::new(options.transport.listen(&options.listen).await?);
         let bound = listener.local_addr().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = options.advertised(bound);
-        // From here on, the option means that this process has converted the folder.
-        options.convert = options.convert && convert::convert(&options, &address).await?;
+        if options.convert {
+            convert::convert(&options, &address).await?;
+        }
         let folder = Rc::new(Folder::open(&options, &address)?);
         loop {
             let name = folder.identity().name;

@@ -31,12 +31,12 @@ use crate::stores::{self, replica_folder};
 /// The next step for a replica that cannot be used.
 const REPLACE: &str = "Move its folder away, and run `flexlog up` until `flexlog status` shows its replacement as ok";
 
-/// Converts the folder in `options` for the node at `address`. Returns `false` if it is a node's already.
-pub(super) async fn convert(options: &Options, address: &str) -> Result<bool, StartError> {
+/// Converts the folder in `options` for the node at `address`. Does nothing if it is a node's folder already.
+pub(super) async fn convert(options: &Options, address: &str) -> Result<(), StartError> {
     let storage = &options.storage;
     let directory = &storage.directory;
     if Identity::read(directory)?.is_some() {
-        return Ok(false);
+        return Ok(());
     }
     let refused = |why: String| {
         StartError::Topology(format!("{} was not converted, and nothing was changed: {why}", directory.display()))
@@ -73,7 +73,7 @@ pub(super) async fn convert(options: &Options, address: &str) -> Result<bool, St
         let _ = fs::remove_file(file);
     }
     logging::warn!("{} was converted: it is now the folder of node '{}'", directory.display(), identity.name);
-    Ok(true)
+    Ok(())
 }
 
 /// Checks that every replica would open with these settings. Otherwise the node would start without it, or not at all,

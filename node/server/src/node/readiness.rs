@@ -42,7 +42,7 @@ fn findings(node: &LocalNode) -> Vec<Finding> {
         return vec![Finding::unready("starting", detail)];
     }
     if node.gateway().is_none() {
-        return vec![Finding::unready("starting", "it waits for the metadata: start most of the nodes that vote")];
+        return vec![Finding::unready("starting", node.awaited.borrow().clone())];
     }
     let tree = node.tree();
     if let Membership::Excluded(why) = Membership::of(node, &tree) {

@@ -141,6 +141,7 @@ fn a_single_node_needs_its_secret_for_init_and_keeps_its_name_and_its_cluster() 
     assert_fails(outcome(nodes.serve_command(renamed), ""), "belongs to node 'node-1'");
 
     nodes.change_address(0);
+    nodes.set_peers(0, [0]);
     nodes.restart(0);
     nodes.wait_until_ready(0);
     assert_records(&nodes, &token, &["one"]);
