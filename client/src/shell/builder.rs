@@ -1,6 +1,8 @@
 //! [`ClientBuilder`]: the settings of a client, and its first connection.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
@@ -9,11 +11,15 @@ use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
 #[cfg(feature = "quic")]
 use flexlog_protocol::net::tls::{self, Authority, Credentials};
 use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, address, tcp};
+use tokio::time::timeout;
 
 use super::shared::{Config, Settings};
 use super::{Client, Dialer, Handle};
 use crate::access::Secret;
 use crate::core::{MIN_PART_WINDOW, NodeId};
+
+/// How long one address is tried alone. A frozen node accepts connections, and would cost the whole connect timeout.
+const NEXT_ATTEMPT_AFTER: Duration = Duration::from_secs(1);
 
 /// The settings of a client; see [`Client::builder`].
 #[derive(Debug, Clone)]
@@ -164,8 +170,8 @@ impl ClientBuilder {
         self.connect_any(addresses).await
     }
 
-    /// Connects to the cluster of the nodes at `addresses`, each `host:port` or `host`. They are tried in order, and
-    /// the client fails over to the next if one becomes unreachable later.
+    /// Connects to the cluster of the nodes at `addresses`, each `host:port` or `host`. They are tried in order,
+    /// each with a head start of one second, and the client fails over to the next if one becomes unreachable later.
     ///
     /// # Errors
     /// The [`ConnectError`] of the last address, after one attempt at each.
@@ -197,23 +203,38 @@ impl ClientBuilder {
         seed_nodes: Vec<Arc<dyn Connect>>,
         dialer: Arc<dyn Dialer>,
     ) -> Result<Client, ConnectError> {
+        let (node, first) = self.connect_fastest(&seed_nodes).await?;
+        let hello = Hello::client(first.hello.cluster);
+        let config = Config { seed_nodes, dialer, hello, settings: self.settings, token: self.token };
+        Ok(Client { handle: Handle::start(config, Some((node, first))) })
+    }
+
+    /// Tries the nodes in order. The next attempt starts when one fails, or has taken [`NEXT_ATTEMPT_AFTER`].
+    async fn connect_fastest(&self, nodes: &[Arc<dyn Connect>]) -> Result<(NodeId, ClientConnection), ConnectError> {
         let mut error = ConnectError::Refused { address: String::new(), reason: "no address was given".into() };
-        for (index, node) in seed_nodes.iter().enumerate() {
-            match self.connect_first(&**node).await {
-                Ok(first) => {
-                    let config = Config {
-                        seed_nodes,
-                        dialer,
-                        hello: Hello::client(first.hello.cluster),
-                        settings: self.settings,
-                        token: self.token,
-                    };
-                    return Ok(Client { handle: Handle::start(config, Some((NodeId(index as u32), first))) });
+        let mut untried = nodes.iter().enumerate();
+        let mut attempts = Vec::new();
+        loop {
+            attempts.extend(untried.next().map(|(index, node)| (index, Box::pin(self.connect_first(&**node)))));
+            if attempts.is_empty() {
+                return Err(error);
+            }
+            let ended = poll_fn(|context| {
+                for (at, (_, attempt)) in attempts.iter_mut().enumerate() {
+                    if let Poll::Ready(outcome) = attempt.as_mut().poll(context) {
+                        return Poll::Ready((at, outcome));
+                    }
                 }
-                Err(last) => error = last,
+                Poll::Pending
+            });
+            let Ok((at, outcome)) = timeout(NEXT_ATTEMPT_AFTER, ended).await else { continue };
+            let (index, _) = attempts.remove(at);
+            match outcome {
+                Ok(connection) => return Ok((NodeId(index as u32), connection)),
+                Err(last) if index + 1 == nodes.len() => error = last,
+                Err(_) => {}
             }
         }
-        Err(error)
     }
 
     async fn connect_first(&self, node: &dyn Connect) -> Result<ClientConnection, ConnectError> {

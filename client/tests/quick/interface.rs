@@ -62,6 +62,16 @@ async fn addresses_are_given_as_a_list() {
 }
 
 #[tokio::test]
+async fn an_address_that_never_answers_does_not_hold_up_the_next() {
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = Node::new();
+    let addresses = [frozen.local_addr().unwrap().to_string(), node.serve_tcp().await];
+    let connect = Client::builder().connect_timeout(Duration::from_secs(3600)).connect_any(&addresses);
+    let client = tokio::time::timeout(Duration::from_secs(120), connect).await.unwrap().unwrap();
+    assert_eq!(client.address(), addresses[1]);
+}
+
+#[tokio::test]
 #[allow(deprecated)]
 async fn old_names_do_what_the_new_ones_do() {
     use flexlog_client::TogetherError::Nothing;

@@ -306,7 +306,9 @@ impl LocalNode {
     /// Binds this process to a cluster. From now on, handshakes keep it apart from all others.
     fn set_cluster(&self, cluster: ClusterId) {
         if self.connector.known.set(cluster).is_ok() {
-            self.awaited.replace("it waits for the metadata: start most of the nodes that vote".to_owned());
+            let awaited = "it waits for the metadata: start most of the nodes that vote. If most have lost their \
+                           folders, see \"When most voters are lost\" in docs/operate/recovery.md";
+            self.awaited.replace(awaited.to_owned());
             self.phase.send_replace(Phase::Joining);
         }
     }

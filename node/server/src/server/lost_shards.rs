@@ -9,7 +9,7 @@ use flexlog_protocol::{Color, ShardId};
 use flexlog_sequencer::Sequencer;
 use flexlog_tree_config::nodes::{self, Node};
 use flexlog_tree_config::operations::{self, Tree};
-use flexlog_tree_config::record::{ReplicaRecord, StoreState};
+use flexlog_tree_config::record::ReplicaRecord;
 use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -37,21 +37,15 @@ impl Server {
         if holder.missing_shards.replace(missing.clone()) != missing
             && let Some(shards) = missing
         {
-            if self.node.is_some() && shards.iter().all(|shard| self.is_new(*shard)) {
-                logging::info!(?shards, "these new shards wait for their replicas to start");
+            // Among nodes this is routine while shards start, and the health checks report it if it lasts.
+            if self.node.is_some() {
+                logging::info!(?shards, "these shards wait for their replicas to start");
             } else {
                 logging::warn!(?shards, "these shards cannot be sealed: their colors wait, and all others are served");
             }
             self.check_position();
             self.rebalancer.wake();
         }
-    }
-
-    /// Whether a member of the shard's view has never opened its store, so the shard has never served.
-    fn is_new(&self, shard: ShardId) -> bool {
-        let tree = self.catalog.tree();
-        let members = tree.shard(shard).into_iter().flat_map(|record| &record.view.members);
-        members.filter_map(|member| tree.replica(*member)).any(|record| record.store == StoreState::Fresh)
     }
 
     async fn look_up_shards(self: Rc<Self>, colors: Vec<Color>) {

@@ -188,7 +188,12 @@ impl Server {
                     spawn_local(Rc::clone(self).lead(epoch));
                 }
                 Output::Depose => {
-                    logging::warn!(%position, "another process has claimed the position: this one stands by for it");
+                    // Placement moves the leaders of nodes routinely.
+                    if self.node.is_some() {
+                        logging::info!(%position, "another node has taken over the position");
+                    } else {
+                        logging::warn!(%position, "another process has claimed the position: this one stands by for it");
+                    }
                     holder.is_successor.set(true);
                     holder.drained.take();
                     self.step(Engine::depose);
