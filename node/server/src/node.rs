@@ -156,11 +156,13 @@ pub(crate) struct LocalNode {
     phase: watch::Sender<Phase>,
     /// What a node without a gateway waits for.
     awaited: RefCell<String>,
-    /// A member of the cluster that has found this node empty, until discovery has asked it.
+    /// A member of the cluster that has found this node empty or alone with its metadata.
     introducer: RefCell<Option<String>>,
     /// The gateway, and a connector to it with a node's rights.
     gateway: OnceCell<(Rc<Server>, in_process::Connector)>,
     supervisor: Supervisor,
+    /// Whether a sole voter's copy may be reached; see [`sole_voter`].
+    may_serve_metadata: Cell<bool>,
     is_stopping: Cell<bool>,
     on_event: Rc<dyn Fn(Event)>,
 }
@@ -217,6 +219,7 @@ impl LocalNode {
             introducer: RefCell::default(),
             gateway: OnceCell::new(),
             supervisor: Supervisor::default(),
+            may_serve_metadata: Cell::new(false),
             is_stopping: Cell::new(false),
             on_event,
         });

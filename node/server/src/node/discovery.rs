@@ -102,7 +102,7 @@ impl Discovery<'_> {
         let mut addresses: BTreeSet<String> = node.peers().into_iter().collect();
         addresses.extend(node.folder.identity().nodes);
         addresses.extend(self.voters.values().cloned());
-        addresses.extend(node.introducer.take());
+        addresses.extend(node.introducer.borrow().clone());
         let answers = ask(node, addresses).await;
         if node.cluster_id().is_none() {
             self.adopt_cluster(&answers).await;

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::{LocalNode, Phase, gateway};
+use super::{LocalNode, Phase, gateway, sole_voter};
 use crate::clustered::EarlyVoter;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, next_connection};
 use crate::transport::{Incoming, Listener};
@@ -59,6 +59,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
             Role::Metadata if node.connector.transport.has_certificates() && !shown.has_node_certificate => {
                 Some("its certificate is not that of one of the cluster's processes".to_owned())
             }
+            Role::Metadata if sole_voter::withholds_metadata(node) => Some(String::new()),
             Role::Metadata => voter.refusal(shown, shown.has_node_certificate),
             // So that `cluster init` creates no cluster of nodes that would refuse each other.
             Role::Client if wants_gateway && is_node.get() && node.options.needs_proof() => {

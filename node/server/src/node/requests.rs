@@ -34,12 +34,14 @@ impl Channel {
         Self { connector: node.dialer().dial(address), hello, own_address: node.address.clone(), connection: None }
     }
 
-    /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster. In the last
-    /// case it is told where its cluster is.
+    /// Asks for the state of the node `name`. Fails if another node has its address, or it has no cluster. A node
+    /// that is empty, or waits as a sole voter, is told where its cluster is.
     pub(super) async fn describe(&mut self, name: &str) -> Result<NodeState, String> {
         let state: NodeState = self.ask(&NodeOperation::Describe).await?;
+        let is_held_back = state.has_metadata && state.voters.len() == 1 && state.running.is_empty();
         // A node without `--name` has lost its name with its folder.
-        if state.cluster.is_none() && (state.node.name == name || state.node.name == state.node.address) {
+        let is_same_node = state.node.name == name || state.node.name == state.node.address;
+        if is_same_node && (state.cluster.is_none() || is_held_back) {
             self.ask::<()>(&NodeOperation::Introduce(self.own_address.clone())).await?;
         }
         if state.node.name != name {

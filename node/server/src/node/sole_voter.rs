@@ -1,10 +1,11 @@
 //! Keeps a node from serving a folder that was copied while it was the cluster's only voter.
 //!
 //! Such a copy needs no other voter to elect itself, and its stores need no other replica, so only another node can
-//! tell that the cluster has grown since. The node therefore asks its peers, and gives the other voters time to reach
-//! it. They refuse its copy of the metadata, and [`LocalVoter::heal`](super::voter::LocalVoter::heal) replaces it.
+//! tell that the cluster has grown since. Until it has asked, the node starts no server and refuses metadata
+//! connections. If it finds the grown cluster running, it admits the other voters. They refuse its copy, and
+//! [`LocalVoter::heal`](super::voter::LocalVoter::heal) replaces it.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flexlog_tree_config::nodes::NodeState;
 use tokio::time::sleep;
@@ -14,23 +15,38 @@ use super::discovery::{self, Answers};
 use crate::clustered::RETRY_AFTER;
 use crate::logging;
 
-/// How long the node waits for other voters, in multiples of `--detect`. They may have to elect a leader first.
-const GRACE_DETECTS: u32 = 4;
+/// How long other voters may need to elect a leader, in multiples of `--detect`.
+const ELECTION_DETECTS: u32 = 4;
+/// How long a new leader may need to poll this node.
+const FIRST_POLL: Duration = Duration::from_secs(1);
+
+/// Whether the node must refuse metadata connections now.
+pub(super) fn withholds_metadata(node: &LocalNode) -> bool {
+    !node.may_serve_metadata.get() && is_restarted_sole_voter(node)
+}
+
+fn is_restarted_sole_voter(node: &LocalNode) -> bool {
+    let identity = node.folder.identity();
+    // Until a leader is elected, the copy shows only its last snapshot, which may be older than the identity.
+    let is_alone = matches!(&node.host().status().wanted[..], [only] if only.name == node.name);
+    // The identity names no cluster yet if this process has created it.
+    is_alone && identity.voters.len() <= 1 && identity.cluster.is_some()
+}
 
 /// Returns once the node has other voters, or nothing suggests that its folder is an earlier copy.
 pub(super) async fn confirm(node: &LocalNode) {
-    // A cluster that this process has created cannot have grown.
-    if node.folder.identity().cluster.is_none() {
-        return;
-    }
     let started = Instant::now();
-    let grace = node.options.detect * GRACE_DETECTS;
+    let grace = node.options.detect * ELECTION_DETECTS + FIRST_POLL;
     let mut logged = None;
-    while matches!(&node.host().status().wanted[..], [only] if only.name == node.name) {
-        let answers = discovery::ask(node, node.peers().into_iter().chain(node.folder.identity().nodes)).await;
-        let doubt = doubt(&node.state(), &answers);
+    while is_restarted_sole_voter(node) {
+        let mut addresses = node.peers();
+        addresses.extend(node.folder.identity().nodes);
+        addresses.extend(node.introducer.borrow().clone());
+        let answers = discovery::ask(node, addresses).await;
+        let own = node.state();
+        node.may_serve_metadata.set(others(&own, &answers).any(|(_, state)| runs_with_more_voters(state)));
         if started.elapsed() >= grace {
-            let Some(doubt) = doubt else { return };
+            let Some(doubt) = doubt(&own, &answers) else { break };
             node.awaited.replace(doubt.clone());
             if logged.as_ref() != Some(&doubt) {
                 logging::warn!("the node does not start yet: {doubt}");
@@ -39,27 +55,34 @@ pub(super) async fn confirm(node: &LocalNode) {
         }
         sleep(RETRY_AFTER).await;
     }
+    node.may_serve_metadata.set(true);
+}
+
+/// The other nodes that have answered and belong to no other cluster, each with its address.
+fn others<'a>(own: &'a NodeState, answers: &'a Answers) -> impl Iterator<Item = (&'a String, &'a NodeState)> {
+    let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
+    answered
+        .filter(|(_, state)| state.process != own.process && (state.cluster.is_none() || state.cluster == own.cluster))
+}
+
+/// A node that runs no servers may merely remember the voters from before a recovery.
+fn runs_with_more_voters(state: &NodeState) -> bool {
+    state.voters.len() > 1 && !state.running.is_empty()
 }
 
 /// The reason why a sole voter in the state `own` must wait, with the next step; `None` if it may serve.
 fn doubt(own: &NodeState, answers: &Answers) -> Option<String> {
-    let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
-    let is_other =
-        |state: &NodeState| state.process != own.process && (state.cluster.is_none() || state.cluster == own.cluster);
-    let others: Vec<_> = answered.filter(|(_, state)| is_other(state)).collect();
-    // An idle node without a copy may merely remember the voters from before a recovery.
-    let knows_more_voters = |state: &NodeState| {
-        state.cluster == own.cluster && state.voters.len() > 1 && (state.has_metadata || !state.running.is_empty())
-    };
-    if let Some((address, _)) = others.iter().find(|(_, state)| knows_more_voters(state)) {
+    if let Some((address, _)) =
+        others(own, answers).find(|(_, state)| state.has_metadata || runs_with_more_voters(state))
+    {
         return Some(format!(
-            "its metadata names no other voter, but {address} knows of more. If it does not become ready, its folder \
-             is an earlier copy: start it with an empty folder"
+            "its metadata names no other voter, but {address} knows of more, so its folder is an earlier copy. Start \
+             the other voters; if that does not help, start this node with an empty folder"
         ));
     }
     let silent = answers.iter().filter(|(address, answer)| answer.is_err() && own.peers.contains(address));
     let silent: Vec<&str> = silent.map(|(address, _)| address.as_str()).collect();
-    (others.is_empty() && !silent.is_empty()).then(|| {
+    (others(own, answers).next().is_none() && !silent.is_empty()).then(|| {
         format!(
             "it is the only voter, and no peer confirms that its folder is current ({} did not answer). Start one of \
              them; if they are gone for good, take them out of --peers",

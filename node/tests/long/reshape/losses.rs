@@ -116,6 +116,8 @@ fn a_drain_keeps_a_majority_of_voters() {
     rig.sequencers.insert("root", (None, 1));
     rig.head = "[metadata]\nvoters = [\"root\", \"root-standby-1\", \"replica-1\"]\n";
     rig.start_all();
+    // A leader forgets a drain when the replica first connects.
+    until(|| if rig.members(1).contains(&1) { Ok(()) } else { Err("replica 1 is not in the view".to_owned()) });
     until(|| rig.run(&["drain", "replica-1"]));
     assert!(rig.run(&["drain", "root-standby-1"]).unwrap_err().contains("replica-1 is drained"));
     rig.kill("replica-1");

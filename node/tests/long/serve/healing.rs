@@ -122,6 +122,19 @@ fn a_folder_from_before_the_cluster_grew_is_never_served() {
     nodes.add(0);
     nodes.wait_until("three nodes vote", || voter_count(&nodes.wait_until_settled()) == 3);
     lines += &fill(&nodes);
+
+    // Its current folder is trusted, with only a majority running.
+    nodes.wait_until("the folder records the voters", || {
+        let identity: Value = serde_json::from_slice(&fs::read(nodes.dir(0).join("node.json")).unwrap()).unwrap();
+        identity["voters"].as_array().unwrap().len() == 3
+    });
+    nodes.all().for_each(|node| nodes.kill(node));
+    nodes.restart(0);
+    nodes.restart(1);
+    assert_eq!(nodes.wait_until("two nodes serve", || nodes.try_run(&["read", "orders"])), lines);
+    nodes.restart(2);
+    nodes.wait_until_settled();
+
     let put_back = || {
         nodes.kill(0);
         nodes.restore(0, &of_sole_voter);
@@ -144,7 +157,11 @@ fn a_folder_from_before_the_cluster_grew_is_never_served() {
     put_back();
     nodes.wait_for_log(0, "no peer confirms");
     nodes.restart(1);
-    nodes.wait_for_log(0, "an earlier");
+    nodes.wait_for_log(0, "is an earlier copy");
+    nodes.try_run(&["color", "create", "lost"]).unwrap_err();
+    nodes.kill(0);
+    nodes.wipe(0);
+    nodes.restart(0);
     nodes.restart(2);
     assert_eq!(read_at_first(), lines);
     assert_eq!(voter_count(&nodes.wait_until_settled()), 3);
