@@ -384,9 +384,13 @@ impl<S: LogStore> Engine<S> {
                 self.broadcast(|| Input::PeerReplaced(replica));
             }
             (Peer::Position(position), Some(cores)) if cores.config.position == position => {
-                // While the leader is here, the members do not use the link to it.
-                if cores.incarnation().is_none() {
-                    self.broadcast(|| Input::LeaderReplaced(position));
+                // A member that follows the leader here does not use the link. But it may be sealed by a newer one
+                // before this process learns that it is deposed.
+                let held = cores.incarnation().map(|me| me.epoch);
+                for (index, member) in self.members.iter().enumerate() {
+                    if held < Some(member.replica.summary().epoch) {
+                        self.queue.push_back(Message::Member(index, Input::LeaderReplaced(position)));
+                    }
                 }
             }
             (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
