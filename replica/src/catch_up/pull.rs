@@ -124,11 +124,13 @@ impl Puller {
     }
 
     /// The other members of the newest known view. A member that joined later has the records too, and an earlier
-    /// member may have left.
+    /// member may have left. The donor follows if it is not among them: it may have joined under a leader that wrote
+    /// nothing, and be the only member left.
     fn peers(&self, state: &State, me: ReplicaId) -> Vec<ReplicaId> {
         let view = self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view());
         let mut peers: Vec<_> = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != me).collect();
         peers.sort_by_key(|id| self.last_donor != Some(*id));
+        peers.extend(self.last_donor.filter(|donor| !peers.contains(donor)));
         peers
     }
 

@@ -632,3 +632,15 @@ fn a_replica_with_nothing_to_copy_still_pulls_from_its_donor() {
     let message = PeerMessage::Pull { token: Token { shard: SHARD, session, seq: 1 } };
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), [Output::ToPeer { to: donor, message }]);
 }
+
+#[test]
+fn a_donor_outside_the_logged_view_is_asked_after_its_members() {
+    let (mut bench, session) = Bench::serving();
+    let donor = ReplicaId(3);
+    bench.commit(Body::NewView(View { members: vec![OTHER, ME], ..view(2) }));
+    bench.leader(ToMember::Learn { from: donor, behind: Lsn(bench.lsn) });
+    let token = Token { shard: SHARD, session, seq: 1 };
+    let pull = |to| Output::ToPeer { to, message: PeerMessage::Pull { token } };
+    assert_eq!(bench.write(assign(session, 1, n(1, 0))), [pull(OTHER)]);
+    assert_eq!(bench.step(Input::PeerReplaced(OTHER)), [pull(donor)]);
+}
