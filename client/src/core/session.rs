@@ -448,6 +448,7 @@ impl<A> ShardSession<A> {
         }
         if let Some(window) = self.state.window_mut().filter(|window| window.open() > 0 && self.probe_at <= now) {
             self.probe_at = now.after(PROBE_MICROS);
+            window.fail_unanswered_stopped(&mut self.ledger);
             self.probe = window.take_probe().map(|append| (append, vec![true; self.lanes.len()]));
         }
         self.fail_queued(&AppendFailure::NotSent, |queued| queued.job.deadline <= now);

@@ -269,6 +269,15 @@ impl<A> Window<A> {
         Some(Arc::clone(&open.append))
     }
 
+    /// Fails the stopped appends whose missing answers may never come: a member that rejoins the view drops its staged
+    /// appends in silence, and these are not resent.
+    pub(super) fn fail_unanswered_stopped(&mut self, ledger: &mut Ledger<A>) {
+        self.fail_where(ledger, |_, open| {
+            let is_in_doubt = open.sent_earlier || !open.refused.is_empty();
+            (open.stopped.is_some() && is_in_doubt).then_some(AppendFailure::Deadline)
+        });
+    }
+
     /// Whether a token is in the window, and was sent over the lane's current connection.
     pub(super) fn is_in_flight(&self, lane: usize, token: Token) -> bool {
         let is_sent = |unsent: &u64| (self.base..*unsent).contains(&token.seq);

@@ -59,6 +59,24 @@ fn nothing_after_a_failure_is_resent() {
 }
 
 #[test]
+fn a_stopped_append_that_a_member_never_answers_ends_before_its_deadline() {
+    let mut bench = Bench::with_appends(2);
+    bench.refuse(&[1, 2, 3], 1, Full);
+    bench.refuse(&[1, 2], 2, AppendRefusal::TooOld);
+    assert_eq!(bench.done(), [(1, Err(AppendFailure::Full))]);
+    for expected in [vec![], vec![(2, Err(AppendFailure::Deadline))]] {
+        for _ in 0..6 {
+            bench.pass(500_000);
+            for request in bench.send() {
+                let Request::Ping { id } = request else { panic!("{request:?} was sent") };
+                bench.core.answer(bench.now, HOME, Answer::Pong { id, holder: false });
+            }
+        }
+        assert_eq!(bench.done(), expected);
+    }
+}
+
+#[test]
 fn an_append_refused_for_its_content_fails_alone() {
     for why in [Conflict, Unsupported, AppendRefusal::TagsFull, AppendRefusal::HolesFull] {
         let mut bench = Bench::with_appends(2);
