@@ -150,13 +150,17 @@ impl World {
         }
         let before = self.metadata.views[shard].number;
         let always = self.is_bug(Bug::ViewWithoutCondition);
-        let outcome = self.metadata.change_view(by, shard, &from, &to, always);
+        let outcome = if self.config.nodes {
+            self.change_view_in_records(by, shard, &from, &to)?
+        } else {
+            self.metadata.change_view(by, shard, &from, &to, always)
+        };
         if self.metadata.views[shard].number != before {
             self.counts.views += 1;
             self.counts.added += u64::from(to.members.len() > from.members.len());
             self.history.set_view(shard, to.members.iter().map(|id| member_of(*id)).collect())?;
             if self.config.nodes {
-                self.change_view_in_records(by, shard, &from, &to)?;
+                self.mirror_records()?;
             }
         }
         if asks && self.chooser.one_in(4) {

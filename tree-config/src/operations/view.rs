@@ -2,10 +2,10 @@
 
 use flexlog_protocol::{Incarnation, ShardId, View};
 
-use super::{OperationError, read, try_commit};
+use super::{OperationError, find, read, try_commit};
 use crate::key::Key;
 use crate::metadata::Metadata;
-use crate::record::{PositionRecord, ShardRecord};
+use crate::record::{PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
 /// The outcome of a view change.
@@ -13,7 +13,7 @@ use crate::transaction::Transaction;
 pub enum ViewChange {
     /// The shard has the new view.
     Applied,
-    /// The shard's view is not the expected one.
+    /// The shard's view is not the expected one, or a replica that was to join has been removed.
     Refused,
     /// Another incarnation holds the position that leads the shard.
     Deposed,
@@ -33,6 +33,17 @@ pub async fn change_view(
 ) -> Result<ViewChange, OperationError> {
     let (place_key, shard_key) = (Key::Position(by.position), Key::Shard(shard));
     loop {
+        // A removed replica's store is deleted, so it must not count as a copy. The replicas are read before the shard:
+        // if one is gone and the view is still the old one, no earlier commit in doubt can take effect either.
+        let mut transaction = Transaction::new();
+        let mut is_registered = true;
+        for joining in to.members.iter().filter(|member| !from.members.contains(member)) {
+            let key = Key::Replica(*joining);
+            match find::<ReplicaRecord>(store, &key).await? {
+                Some((version, _)) => transaction = transaction.when(key, version),
+                None => is_registered = false,
+            }
+        }
         let (shard_version, record): (_, ShardRecord) = read(store, &shard_key).await?;
         if record.view == *to {
             return Ok(ViewChange::Applied);
@@ -42,10 +53,10 @@ pub async fn change_view(
         if !holds || record.leaf != by.position {
             return Ok(ViewChange::Deposed);
         }
-        if record.view != *from {
+        if record.view != *from || !is_registered {
             return Ok(ViewChange::Refused);
         }
-        let transaction = Transaction::new().when(place_key.clone(), place_version).replace(
+        let transaction = transaction.when(place_key.clone(), place_version).replace(
             shard_key.clone(),
             shard_version,
             ShardRecord { view: to.clone(), ..record },

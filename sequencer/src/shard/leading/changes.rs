@@ -67,7 +67,7 @@ impl Leading {
             if !self.serves() {
                 self.stage = Stage::Recovering(new_view);
             }
-        } else if outcome == ViewOutcome::Away {
+        } else {
             // Otherwise the shard would stall each time the learner has caught up.
             self.abort_learner(cx);
         }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use flexlog_protocol::{Epoch, Incarnation, Position, View};
+use flexlog_sequencer::ViewOutcome;
 use flexlog_tree_config::StoreState;
 use flexlog_tree_config::nodes::{self, Settings};
 use flexlog_tree_config::operations::{self, Tree, ViewChange};
@@ -68,15 +69,26 @@ impl World {
         Ok(epoch)
     }
 
-    /// Writes a view change that the model has accepted.
-    pub(crate) fn change_view_in_records(&mut self, by: Incarnation, shard: usize, from: &View, to: &View) -> Checked {
-        let outcome = done(operations::change_view(&self.nodes.store, by, shard_id(shard), from, to))?;
-        assert_eq!(outcome, ViewChange::Applied, "the model and the records accept the same view changes");
-        self.mirror_records()
+    /// Changes a view in the records, which also know whether a joining replica is registered, and in the model.
+    pub(crate) fn change_view_in_records(
+        &mut self,
+        by: Incarnation,
+        shard: usize,
+        from: &View,
+        to: &View,
+    ) -> Checked<ViewOutcome> {
+        let expected = match done(operations::change_view(&self.nodes.store, by, shard_id(shard), from, to))? {
+            ViewChange::Refused => return Ok(ViewOutcome::Refused),
+            ViewChange::Applied => ViewOutcome::Applied,
+            ViewChange::Deposed => ViewOutcome::Deposed,
+        };
+        let outcome = self.metadata.change_view(by, shard, from, to, false);
+        assert_eq!(outcome, expected, "the model and the records accept the same view changes");
+        Ok(outcome)
     }
 
     /// Brings the world up to date with the records. It must follow every change, so that no new id is skipped.
-    pub(super) fn mirror_records(&mut self) -> Checked {
+    pub(crate) fn mirror_records(&mut self) -> Checked {
         let tree = Rc::new(done(operations::tree(&self.nodes.store))?);
         if tree == self.nodes.tree {
             return Ok(());

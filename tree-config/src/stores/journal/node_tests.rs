@@ -1,6 +1,6 @@
 //! The operations on nodes and the planner's actions, on a real store.
 
-use flexlog_protocol::{ClusterId, Epoch, Position, ReplicaId, ShardId, ViewNumber};
+use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, ShardId, View, ViewNumber};
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -245,4 +245,19 @@ async fn more_replicas_than_a_transaction_holds_are_converted_and_a_repeat_may_r
         let cluster = ops::cluster(&store).await.unwrap().unwrap();
         assert_eq!((cluster.format, cluster.voters().len()), (NODES_FORMAT, 1));
     }
+}
+
+#[tokio::test]
+async fn a_removed_replica_does_not_join_the_view() {
+    let (_folder, store) = cluster(1).await;
+    set_view(&store, &[1, 2]).await;
+    let shard = ops::shard(&store, ShardId(1)).await.unwrap();
+    let uuid = Uuid::from_u128(2);
+    let epoch = ops::take_over(&store, shard.leaf, None, uuid, "a:7481").await.unwrap().unwrap();
+    let by = Incarnation { position: shard.leaf, epoch, uuid };
+    let next = View { number: ViewNumber(shard.view.number.0 + 1), members: vec![ReplicaId(2), ReplicaId(3)] };
+    apply_once(&store, Action::RemoveReplica { replica: ReplicaId(3), view: shard.view.number }).await;
+    let refused = ops::change_view(&store, by, ShardId(1), &shard.view, &next).await;
+    assert_eq!(refused, Ok(ops::ViewChange::Refused));
+    assert_eq!(ops::shard(&store, ShardId(1)).await.unwrap().view, shard.view);
 }
