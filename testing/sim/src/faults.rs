@@ -159,6 +159,8 @@ impl Kind {
         let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
         let of_space = is_any(&[Bug::FullWhileFreeingSpace, Bug::StagedAppendsPinSegments]);
         let small_areas = of_space || config.small_areas || is_plain && !transfers && chooser.fork().below(16) == 1;
+        // Nodes have areas of the usual size, whose segments are too small for a bulk load.
+        let small_areas = small_areas && !config.nodes;
         // A move or a cut takes many round trips, with every member there.
         let stretch = if transfers || small_areas { 3 } else { 1 };
         let members = config.members as u32;
@@ -209,7 +211,6 @@ impl Kind {
             standbys: true,
             numbers_per_epoch: SeqNum::MAX_COUNT,
             transfers: false,
-            small_areas: false,
             scrubs: 0,
             events: config.events.saturating_mul(3),
             fault_every: chooser.pick(&[150, 300, 600]) * (config.events / 3000).max(1),

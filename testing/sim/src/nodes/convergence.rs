@@ -10,9 +10,10 @@ use crate::shape::place_of;
 use crate::world::World;
 
 /// The most rounds of waiting. Together they outlast the longest backoffs of leaders and of the planner.
-const MAX_ROUNDS: usize = 640;
-/// Every round with this period is long. The others are short enough for leaders to detect failures.
-const LONG_ROUND_EVERY: usize = 8;
+const MAX_ROUNDS: usize = 960;
+/// Every round with this period is long, which a leader takes for a pause of its own. The others last a quarter of the
+/// members' timeout, and together exceed the two timeouts after which a blocked leader claims its position again.
+const LONG_ROUND_EVERY: usize = 12;
 /// The consecutive rounds in which the cluster must be balanced and the planner silent.
 const QUIET_ROUNDS: usize = 2 * LONG_ROUND_EVERY;
 
