@@ -62,7 +62,7 @@ fn nothing_after_a_failure_is_resent() {
 fn a_stopped_append_that_a_member_never_answers_ends_before_its_deadline() {
     let mut bench = Bench::with_appends(2);
     bench.refuse(&[1, 2, 3], 1, Full);
-    bench.refuse(&[1, 2], 2, AppendRefusal::TooOld);
+    bench.refuse(&[1, 2], 2, TooOld);
     assert_eq!(bench.done(), [(1, Err(AppendFailure::Full))]);
     for expected in [vec![], vec![(2, Err(AppendFailure::Deadline))]] {
         for _ in 0..6 {
