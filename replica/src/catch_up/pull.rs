@@ -97,6 +97,12 @@ impl Puller {
             Ok(false) => return,
             Err(why) => return io.stop(why),
         }
+        // Only the current leader's view is known to be newer than the donor's membership.
+        if let Some(view) = view_of(entry)
+            && io.seal.leader().is_some_and(|leader| leader.epoch == entry.epoch)
+        {
+            self.last_donor.take_if(|donor| !view.members.contains(donor));
+        }
         if !self.requested.is_empty() {
             runs_of(entry).iter().flat_map(Assign::each).for_each(|(token, _)| _ = self.requested.remove(&token));
         }

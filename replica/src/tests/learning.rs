@@ -644,3 +644,14 @@ fn a_donor_outside_the_logged_view_is_asked_after_its_members() {
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), [pull(OTHER)]);
     assert_eq!(bench.step(Input::PeerReplaced(OTHER)), [pull(donor)]);
 }
+
+#[test]
+fn a_donor_that_has_left_the_view_is_not_asked() {
+    let (mut bench, session) = Bench::serving();
+    bench.leader(ToMember::Learn { from: ReplicaId(3), behind: Lsn(bench.lsn) });
+    bench.commit(Body::NewView(View { members: vec![OTHER, ME], ..view(2) }));
+    let token = Token { shard: SHARD, session, seq: 1 };
+    let pull = || Output::ToPeer { to: OTHER, message: PeerMessage::Pull { token } };
+    assert_eq!(bench.write(assign(session, 1, n(1, 0))), [pull()]);
+    assert_eq!(bench.step(Input::PeerReplaced(OTHER)), [pull()]);
+}
