@@ -16,7 +16,7 @@ mod forget;
 mod http;
 mod inspect;
 mod lines;
-mod log;
+mod logging;
 mod manual;
 mod metadata;
 mod moment;

@@ -46,7 +46,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "N", hide = true)]
         numbers_per_epoch: Option<u32>,
         #[command(flatten)]
-        log: super::log::LogArgs,
+        log: logging::LogArgs,
         #[command(flatten)]
         http: HttpArgs,
     },

@@ -15,7 +15,7 @@ use flexlog_tree_config::topology::Topology;
 
 use super::http::{Http, HttpArgs};
 use super::output::announce;
-use super::{Stop, log};
+use super::{Stop, logging};
 
 /// Where the cluster is described.
 #[derive(Args)]
@@ -28,7 +28,7 @@ pub(crate) struct FileArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     numbers_per_epoch: u32,
     #[command(flatten)]
-    log: log::LogArgs,
+    log: logging::LogArgs,
 }
 
 /// Arguments of `flexlog sequencer`.
@@ -89,7 +89,7 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
     match args.command {
         Some(ReplicaCommand::Replace { old, new, file }) => {
-            let _spans = log::start(&file.log);
+            let _spans = logging::start(&file.log);
             let topology = Topology::load(&file.config)?;
             let record = process::replace(&topology, ReplicaId(old), ReplicaId(new)).await?;
             let shard = record.shard;
@@ -103,7 +103,7 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
 }
 
 async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_metadata: bool) -> Result<(), Stop> {
-    let _spans = log::start(&file.log);
+    let _spans = logging::start(&file.log);
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };

@@ -19,7 +19,7 @@ use super::http::{HttpArgs, Opener};
 use super::output::announce;
 use super::rights::Mode;
 use super::storage::StorageArgs;
-use super::{Stop, absolute, address, amount, log, note};
+use super::{Stop, absolute, address, amount, logging, note};
 
 /// How long the servers may take to stop after the drain.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = timeout)]
     drain_timeout: Duration,
     #[command(flatten)]
-    log: log::LogArgs,
+    log: logging::LogArgs,
     #[command(flatten)]
     security: SecurityArgs,
     #[command(flatten, next_help_heading = "Storage, for each replica of this node")]
@@ -153,7 +153,7 @@ impl ServeArgs {
 }
 
 pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
-    let _spans = log::start(&args.log);
+    let _spans = logging::start(&args.log);
     let options = args.options()?;
     let peers: Vec<&str> = args.peers.iter().map(String::as_str).collect();
     let http = args.http.start(&args.listen, &peers, Client::builder())?;

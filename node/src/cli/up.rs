@@ -13,7 +13,7 @@ use flexlog_service::lifecycle;
 use super::http::HttpArgs;
 use super::output::{announce, things_to_try};
 use super::storage::StorageArgs;
-use super::{Stop, address, amount, count, log};
+use super::{Stop, address, amount, count, logging};
 
 /// Arguments of `flexlog up`.
 #[derive(Args)]
@@ -36,13 +36,13 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     security: super::rights::SecurityArgs,
     #[command(flatten)]
-    log: log::LogArgs,
+    log: logging::LogArgs,
     #[command(flatten)]
     http: HttpArgs,
 }
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
-    let _spans = log::start(&args.log);
+    let _spans = logging::start(&args.log);
     let security = args.security.security(args.http.door())?;
     let http = args.http.start(&args.listen, &[], Client::builder())?;
     let mut options = Options { listen: Some(args.listen), replicas: args.replicas, ..args.storage.options(&args.dir) };

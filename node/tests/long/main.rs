@@ -8,9 +8,8 @@ mod chaos;
 mod cluster;
 mod command;
 mod disk;
-mod durability;
 #[cfg(feature = "quic")]
-mod durable;
+mod durable_before_numbered;
 mod examples;
 #[cfg(feature = "quic")]
 mod failover;
@@ -37,6 +36,7 @@ mod sessions;
 mod shards;
 mod shared_memory;
 mod space;
+mod sync_order;
 mod tenancy;
 mod views;
 mod writer;
