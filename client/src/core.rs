@@ -37,6 +37,7 @@ use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{
     Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo, StagedReport,
 };
+use flexlog_protocol::quota::limited_prefix;
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
@@ -507,7 +508,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     fn on_notice(&mut self, now: Time, notice: &AppendNotice) {
         if notice.refusal() != Some(AccessRefusal::OverLimit) {
             self.moves.on_denial(now, notice.color);
-        } else if let Some(prefix) = limited_prefix(notice) {
+        } else if let Some(prefix) = limited_prefix(&notice.why) {
             for session in self.sessions.values_mut().filter(|session| session.binds(notice.color)) {
                 self.has_new_delay |= session.on_delay(prefix);
             }
@@ -681,12 +682,6 @@ fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> boo
         Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),
         other => matches!(other, Err(CallFailure::Failed(Failure::NoSuchColor(_)))),
     }
-}
-
-/// Decodes the prefix whose rate limit a notice reports. `None` for a principal's limit, which delays all colors.
-fn limited_prefix(notice: &AppendNotice) -> Option<&str> {
-    let (_, rest) = notice.why.split_once("colors '")?;
-    Some(rest.rsplit_once("*' is over")?.0)
 }
 
 /// The request id of a response, if it has one.

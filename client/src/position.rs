@@ -5,6 +5,7 @@
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::ConnectError;
+use flexlog_protocol::wire::is_cluster_mismatch;
 use flexlog_protocol::{Color, SeqNum};
 
 use crate::error::{CallError, ReadError};
@@ -38,8 +39,7 @@ impl Start {
 /// The failure for readers, if a node refused the connection because it belongs to another cluster.
 pub(crate) fn other_cluster(error: &ConnectError) -> Option<Failure> {
     let ConnectError::Refused { address, reason } = error else { return None };
-    // A handshake's refusal has no code, and every release words this one alike.
-    reason.contains(" is of cluster ").then(|| {
+    is_cluster_mismatch(reason).then(|| {
         Failure::Unreadable(format!(
             "unknown position: another cluster now runs at {address}. Connect again, and read from 0.0 unless it was \
              restored from a backup"

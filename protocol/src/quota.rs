@@ -18,6 +18,9 @@ pub const INDEXED_DIGEST_PREFIX: &str = "idempotency-key:+";
 const SECOND_ATTEMPT: u64 = 1 << 62;
 /// Precedes the number of seconds in the text of a refusal by a rate limit. It is part of the wire protocol.
 const RETRY_AFTER: &str = "retry after ";
+/// Surround a prefix as the subject of a limit, and follow any subject in a refusal. Part of the wire protocol too.
+const PREFIX_QUOTES: (&str, &str) = ("colors '", "*'");
+const OVER_LIMIT: &str = " is over its rate limit";
 
 /// The decision for repeating an atomic append that was aborted while it waited for a rate limit.
 #[must_use]
@@ -42,6 +45,25 @@ pub fn retry_after_text(wait: Duration) -> String {
 pub fn retry_after_secs(text: &str) -> Option<u64> {
     let (_, rest) = text.rsplit_once(RETRY_AFTER)?;
     rest.split_once(" s")?.0.parse().ok()
+}
+
+/// Encodes a prefix of color names as the subject of a limit.
+#[must_use]
+pub fn prefix_subject_text(prefix: &str) -> String {
+    format!("{}{prefix}{}", PREFIX_QUOTES.0, PREFIX_QUOTES.1)
+}
+
+/// Encodes the subject of a rate limit for the text of a refusal.
+#[must_use]
+pub fn over_limit_text(subject: impl std::fmt::Display) -> String {
+    format!("{subject}{OVER_LIMIT}")
+}
+
+/// Decodes the prefix from a text that contains an [`over_limit_text`]. `None` for a principal's limit.
+#[must_use]
+pub fn limited_prefix(text: &str) -> Option<&str> {
+    let (subject, _) = text.rsplit_once(OVER_LIMIT)?;
+    subject.split_once(PREFIX_QUOTES.0)?.1.strip_suffix(PREFIX_QUOTES.1)
 }
 
 /// A request about a color's use of its shard.

@@ -36,7 +36,9 @@ use crate::version::Versions;
 
 #[cfg(feature = "net")]
 pub(crate) use hello::{HelloExtras, decode_dialer_hello, encode_dialer_hello};
-pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
+pub use hello::{
+    decode_hello, decode_welcome, encode_hello, encode_welcome, is_cluster_mismatch, mismatch, not_a_client,
+};
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
 

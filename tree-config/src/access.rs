@@ -103,7 +103,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Principal(name) => write!(f, "principal '{name}'"),
-            Self::Prefix(prefix) => write!(f, "colors '{prefix}*'"),
+            Self::Prefix(prefix) => f.write_str(&flexlog_protocol::quota::prefix_subject_text(prefix)),
         }
     }
 }

@@ -135,9 +135,18 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
     let any = ClusterId::default();
     if theirs.cluster != any && mine.cluster != any && theirs.cluster != mine.cluster {
         let (cluster, own) = (theirs.cluster, mine.cluster);
-        return Some(format!("{them} is of cluster {cluster}, {me} of {own}: check the address"));
+        return Some(format!("{them}{OTHER_CLUSTER}{cluster}, {me} of {own}: check the address"));
     }
     None
+}
+
+/// Marks a [`mismatch`] of clusters. A handshake's refusal has no code, so this is part of the wire protocol.
+const OTHER_CLUSTER: &str = " is of cluster ";
+
+/// Whether the reason of a [`mismatch`] is that the two sides belong to different clusters.
+#[must_use]
+pub fn is_cluster_mismatch(reason: &str) -> bool {
+    reason.contains(OTHER_CLUSTER)
 }
 
 /// Returns the reason for refusing `theirs` on a port that serves only clients; `None` for a client.

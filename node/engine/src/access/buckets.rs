@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::decoded::DecodedRequest;
-use flexlog_protocol::quota::{first_attempt, retry_after_text};
+use flexlog_protocol::quota::{first_attempt, over_limit_text, retry_after_text};
 use flexlog_protocol::{Append, Condition, Note, Token};
 use flexlog_tree_config::access::{Limit, Subject};
 
@@ -109,7 +109,7 @@ impl Delay {
     pub fn refusal(&self) -> Refusal {
         let subject = &self.subject;
         let retry = retry_after_text(self.time);
-        let reason = format!("{subject} is over its rate limit: send less, {retry}, or see `flexlog limit list`");
+        let reason = format!("{}: send less, {retry}, or see `flexlog limit list`", over_limit_text(subject));
         Refusal::new(AccessRefusal::OverLimit, reason)
     }
 }
