@@ -26,10 +26,10 @@ pub(crate) struct ConnectArgs {
     /// A file that holds a token: FILE for the site's own log, ADDR=FILE for another site's. May be repeated.
     #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "[ADDR=]FILE")]
     token_file: Vec<String>,
-    /// Connect by QUIC without a client certificate, trusting the CA in this file. Given like --token-file.
+    /// Connect by TLS or QUIC without a client certificate, trusting the CA in this file. Given like --token-file.
     #[arg(long, env = "FLEXLOG_CA", value_name = "[ADDR=]FILE")]
     ca: Vec<String>,
-    /// Connect by QUIC, with the certificates in this folder: see `flexlog cert`. Given like --token-file.
+    /// Connect by TLS or QUIC, with the certificates in this folder: see `flexlog cert`. Given like --token-file.
     #[arg(long, env = "FLEXLOG_CERTS", value_name = "[ADDR=]DIR")]
     certs: Vec<String>,
     /// The name of the certificate in those folders to present.

@@ -1,18 +1,15 @@
 //! A JSON Web Key Set at a URL. One task fetches it: periodically, and when a token needs a key that it lacks.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_service::http::client::{self, Client, error_chain};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::header::{ACCEPT, LOCATION, USER_AGENT};
 use hyper::{Request, Uri};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::rt::TokioExecutor;
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -82,12 +79,7 @@ impl Jwks {
         if roots.is_empty() {
             return Err("its CA has no certificate: give one in PEM".to_owned());
         }
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let tls = tls.with_root_certificates(roots).with_no_client_auth();
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-        let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-        Ok(builder.pool_max_idle_per_host(0).build(connector))
+        client::with_roots(roots, FETCH_TIMEOUT).map_err(|error| error.to_string())
     }
 }
 
