@@ -2,7 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use flexlog_testkit::process::Guard;
 
 /// Sends a request, and returns the status and the body; `None` if the connection fails.
 pub fn ask(address: &str, request: &str, headers: &[&str], body: &[u8]) -> Option<(u16, String)> {
@@ -13,7 +15,7 @@ pub fn ask(address: &str, request: &str, headers: &[&str], body: &[u8]) -> Optio
 
 /// The example `transfer`, or another server. It is killed when dropped.
 pub struct Server {
-    child: Child,
+    child: Guard,
     pub address: String,
 }
 
@@ -25,7 +27,7 @@ impl Server {
 
     /// Starts a program that prints `ready ADDRESS`.
     pub fn run(command: &mut Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = Guard::spawn(command.stdout(Stdio::piped()));
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let address = line.trim().strip_prefix("ready ").unwrap_or_else(|| panic!("it printed '{line}'")).to_owned();
@@ -34,14 +36,7 @@ impl Server {
 
     /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
+        self.child.kill();
     }
 }
 
