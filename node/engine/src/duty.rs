@@ -7,7 +7,7 @@ use flexlog_tree_config::operations::Tree;
 
 use crate::{Engine, ShardConfig};
 
-/// What the holder of a position must do so that it and the metadata agree.
+/// An action that makes a position's holder and the metadata agree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Duty {
     /// Claim the position again, if it is still held in this epoch.

@@ -441,7 +441,7 @@ impl<S: LogStore> Engine<S> {
             }
             // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
-                tracing::warn!(replica = %member.id, %error, "no room for a checkpoint; trim colors or add space");
+                tracing::warn!(replica = %member.id, %error, "no space for a checkpoint; trim colors or add space");
                 member.checkpoint_blocked = true;
                 self.queue.push_back(Message::Member(index, Input::CheckpointRefused));
             }

@@ -79,10 +79,10 @@ pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> 
         (Some(why), _) => format!("{state}, since no records can move to SSD files: {why}"),
         _ if !full && !remaining.is_low(usage) => return None,
         (None, Some(_)) => {
-            format!("{state}. Trim colors (`flexlog trim COLOR N`), or make room where its SSD files are")
+            format!("{state}. Trim colors (`flexlog trim COLOR N`), or free space on the file system of its SSD files")
         }
         (None, None) if remaining.is_limited_by_disk => {
-            format!("{state}. Trim colors (`flexlog trim COLOR N`), or make room on the file system of its area")
+            format!("{state}. Trim colors (`flexlog trim COLOR N`), or free space on the file system of its area")
         }
         (None, None) => format!("{state}. {ADVICE}, or with SSD files. {SHARED_SEGMENTS}"),
     };

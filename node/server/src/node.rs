@@ -154,7 +154,7 @@ pub(crate) struct LocalNode {
     /// Held while the node gets its cluster, so that it never creates one and joins another.
     founding: Mutex<()>,
     phase: watch::Sender<Phase>,
-    /// What a node without a gateway waits for.
+    /// The reason why this node has no gateway yet.
     awaited: RefCell<String>,
     /// A member of the cluster that has found this node empty or alone with its metadata.
     introducer: RefCell<Option<String>>,

@@ -145,7 +145,7 @@ impl NodeList {
 }
 
 impl Cluster {
-    /// Asks the connected node for the list of all nodes; `None` if this is no cluster of `flexlog serve`.
+    /// Asks the connected node for the list of all nodes; `None` if the cluster does not use `flexlog serve`.
     ///
     /// # Errors
     /// Those of the operation.

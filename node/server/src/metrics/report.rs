@@ -214,7 +214,7 @@ pub(crate) struct ShardState {
     pub(crate) members: Vec<MemberState>,
     /// Only at the leader: the member that delays the others.
     pub(crate) slow: Option<Slow>,
-    /// What its appends have waited for too long.
+    /// The cause of a long wait of its appends.
     pub(crate) stall: Option<super::Wait>,
     /// The local replicas whose storage is filling, each with the time until it is full at the current rate.
     pub(crate) full_in: Vec<(ReplicaId, Duration)>,

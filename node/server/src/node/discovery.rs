@@ -29,7 +29,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The answers of one round, by address.
 pub(super) type Answers = Vec<(String, Result<NodeState, String>)>;
 
-/// What an empty node waits for.
+/// The status message of an empty node.
 pub(super) fn awaiting_init(address: &str) -> String {
     format!(
         "it has no cluster yet, and waits for `flexlog cluster init --cluster {address}`, or for one of its --peers to \

@@ -134,7 +134,7 @@ async fn forward(node: &LocalNode, founder: &str, settings: Settings) -> Result<
     })
 }
 
-/// What keeps the cluster from serving with all its voters and replicas; `None` if nothing does.
+/// The reason why the cluster does not serve with all its voters and replicas; `None` if it does.
 async fn awaited(node: &LocalNode) -> Option<String> {
     if node.gateway().is_none() {
         return Some(format!("'{}' is joining it", node.name));

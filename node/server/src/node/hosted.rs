@@ -44,7 +44,7 @@ pub(super) struct HostedServer {
     replica_timeout: Duration,
 }
 
-/// What the failure of a server says about its store.
+/// The fault of a store, as far as its server's failure shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StoreFault {
     /// The store is missing, older or damaged.

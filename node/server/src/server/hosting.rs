@@ -111,9 +111,9 @@ impl Server {
         match (self.gateway(), &self.node) {
             (Some(gateway), _) => (gateway.operator)(operation).await,
             (None, Some(_)) => Err(Failure::Metadata(format!("use the address of the node, without '/{}'", self.name))),
-            (None, None) => {
-                Err(Failure::Unsupported("operations on nodes here: this is no cluster of `flexlog serve`".to_owned()))
-            }
+            (None, None) => Err(Failure::Unsupported(
+                "operations on nodes here: this cluster was not started with `flexlog serve`".to_owned(),
+            )),
         }
     }
 

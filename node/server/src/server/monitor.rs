@@ -182,7 +182,7 @@ impl Server {
         self.monitor.stalls.borrow_mut().entry(status.shard).or_default().sample(self.driver.now(), waits)
     }
 
-    /// What a shard's appends wait for now, the most specific first. Omits what has a finding of its own: a missing
+    /// The causes of a shard's waiting appends, most specific first. Omits those with their own finding: a missing
     /// leader, a replica outside the view, and full storage.
     fn waits(&self, engine: &Engine, status: &ShardStatus) -> Vec<Wait> {
         let leader = engine.leader(status.shard);
