@@ -14,7 +14,7 @@ docs:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 test:
-    FLEXLOG_EXHAUSTIVE=1 cargo test
+    cargo test
 
 # The long test tier.
 long:
