@@ -197,7 +197,7 @@ async fn a_new_leaf_is_activated_only_after_it_has_served_with_its_shard() {
     let uuid = Uuid::from_u128(2);
     let serve = async |from: Option<Epoch>| {
         let epoch = ops::take_over(&store, leaf, from, uuid, "b:7481/replica-4").await.unwrap().unwrap();
-        ops::note_served(&store, flexlog_protocol::Incarnation { position: leaf, epoch, uuid }).await.unwrap();
+        ops::note_served(&store, Incarnation { position: leaf, epoch, uuid }).await.unwrap();
         epoch
     };
     let without_shard = serve(None).await;
