@@ -153,7 +153,14 @@ impl World {
         let outcome = if self.config.nodes {
             self.change_view_in_records(by, shard, &from, &to)?
         } else {
-            self.metadata.change_view(by, shard, &from, &to, always)
+            Some(self.metadata.change_view(by, shard, &from, &to, always))
+        };
+        // The process repeats a change that failed, until its next claim makes the change outdated.
+        let Some(outcome) = outcome else {
+            if asks {
+                self.push(stream, packet);
+            }
+            return Ok(());
         };
         if self.metadata.views[shard].number != before {
             self.counts.views += 1;

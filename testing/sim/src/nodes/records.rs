@@ -70,21 +70,27 @@ impl World {
     }
 
     /// Changes a view in the records, which also know whether a joining replica is registered, and in the model.
+    /// `None` if the store rejects it, because `min_view` has risen since the leader's claim.
     pub(crate) fn change_view_in_records(
         &mut self,
         by: Incarnation,
         shard: usize,
         from: &View,
         to: &View,
-    ) -> Checked<ViewOutcome> {
-        let expected = match done(operations::change_view(&self.nodes.store, by, shard_id(shard), from, to))? {
-            ViewChange::Refused => return Ok(ViewOutcome::Refused),
+    ) -> Checked<Option<ViewOutcome>> {
+        let min_view = self.nodes.tree.shard(shard_id(shard)).map_or(0, |record| record.min_view as usize);
+        let change = done(operations::change_view(&self.nodes.store, by, shard_id(shard), from, to));
+        if change.is_err() && to.members.len() < min_view {
+            return Ok(None);
+        }
+        let expected = match change? {
+            ViewChange::Refused => return Ok(Some(ViewOutcome::Refused)),
             ViewChange::Applied => ViewOutcome::Applied,
             ViewChange::Deposed => ViewOutcome::Deposed,
         };
         let outcome = self.metadata.change_view(by, shard, from, to, false);
         assert_eq!(outcome, expected, "the model and the records accept the same view changes");
-        Ok(outcome)
+        Ok(Some(outcome))
     }
 
     /// Brings the world up to date with the records. It must follow every change, so that no new id is skipped.
