@@ -22,7 +22,7 @@ use flexlog_protocol::{
 use flexlog_replica::{self as replica, ConnId, Replica};
 use flexlog_sequencer::{self as leader, Sequencer, ShardLeader, tree};
 use flexlog_storage_pm::device::{AnyDevice, SplitMix};
-use flexlog_storage_pm::{Closed, Options, Owner, Store};
+use flexlog_storage_pm::{Closed, Options, Owner, ReplicaStore};
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -235,7 +235,7 @@ fn root(criterion: &mut Criterion) {
 }
 
 /// A store on tmpfs that has staged and numbered so many records, with a fence each; and the time that this took.
-fn filled(records: u64, record: &Record) -> (Store<AnyDevice>, TempDir, Duration) {
+fn filled(records: u64, record: &Record) -> (ReplicaStore<AnyDevice>, TempDir, Duration) {
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: MEMBERS[0] };
     let options = Options { limit_bytes: 16 * limits::SEGMENT_BYTES, prefault: true, ..Options::default() };

@@ -13,7 +13,7 @@ use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{Device, LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::device::{Mapping, MmapDevice, SplitMix};
-use flexlog_storage_pm::{Options, Store};
+use flexlog_storage_pm::{Options, ReplicaStore};
 use serde_json::json;
 use uuid::Uuid;
 
@@ -184,7 +184,7 @@ fn read_area(area: &Path) -> Outcome<(u64, f64)> {
     Ok((limit, began.elapsed().as_secs_f64()))
 }
 
-fn check<D: Device>(store: &Store<D>, records: u64, size: usize) -> Outcome<()> {
+fn check<D: Device>(store: &ReplicaStore<D>, records: u64, size: usize) -> Outcome<()> {
     let held = store.usage().records;
     if held != records {
         return Err(format!("{held} records where {records} were written").into());

@@ -14,7 +14,7 @@ use flexlog_protocol::{
 };
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, SplitMix, device_for};
 use flexlog_storage_pm::ssd::DirFolder;
-use flexlog_storage_pm::{Closed, Options, Owner, Store};
+use flexlog_storage_pm::{Closed, Options, Owner, ReplicaStore};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use uuid::Uuid;
 
@@ -82,32 +82,32 @@ pub(crate) fn closed(folder: &Path, options: Options) -> Outcome<Closed<AnyDevic
 }
 
 /// Opens a store; a fresh one if there is none.
-pub(crate) fn open(folder: &Path, options: Options) -> Outcome<Store<AnyDevice>> {
+pub(crate) fn open(folder: &Path, options: Options) -> Outcome<ReplicaStore<AnyDevice>> {
     Ok(closed(folder, options)?.open_alone(Uuid::from_u128(3))?.0)
 }
 
 /// Opens a store whose older records move to SSD files in `ssd`.
-pub(crate) fn open_tiered(folder: &Path, ssd: &Path, options: Options) -> Outcome<Store<AnyDevice>> {
+pub(crate) fn open_tiered(folder: &Path, ssd: &Path, options: Options) -> Outcome<ReplicaStore<AnyDevice>> {
     let closed = closed(folder, options)?.with_ssd(Arc::new(DirFolder::new(ssd)));
     Ok(closed.open_alone(Uuid::from_u128(3))?.0)
 }
 
 /// A store, and what its next entry needs.
 pub(crate) struct Log {
-    pub(crate) store: Store<AnyDevice>,
+    pub(crate) store: ReplicaStore<AnyDevice>,
     entry: Entry,
     began: Instant,
 }
 
 impl Log {
     /// Of a store that holds no entry yet.
-    pub(crate) fn new(store: Store<AnyDevice>) -> Self {
+    pub(crate) fn new(store: ReplicaStore<AnyDevice>) -> Self {
         let body = Body::Assign(Vec::with_capacity(1));
         Self { store, entry: Entry { lsn: Lsn(0), epoch: Epoch(1), body }, began: Instant::now() }
     }
 
     /// Of a store whose last entry was `entry`.
-    pub(crate) fn reopened(store: Store<AnyDevice>, entry: Entry) -> Self {
+    pub(crate) fn reopened(store: ReplicaStore<AnyDevice>, entry: Entry) -> Self {
         Self { store, entry, began: Instant::now() }
     }
 

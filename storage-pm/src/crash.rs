@@ -17,7 +17,7 @@ use crate::common::{Expected, World, Write, check, options, recover};
 use crate::device::{Fences, SimDevice, SimMedia, SplitMix};
 use crate::planted::Bug;
 use crate::ssd::SimFolder;
-use crate::{Options, Store};
+use crate::{Options, ReplicaStore};
 
 /// One operation of a workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -237,7 +237,7 @@ impl Run {
     }
 
     /// Checks that the damaged record is intact. If its repair was not yet durable, repeats the repair instead.
-    fn check_repair(&self, store: &mut Store<SimDevice>, fenced: usize) -> Result<(), String> {
+    fn check_repair(&self, store: &mut ReplicaStore<SimDevice>, fenced: usize) -> Result<(), String> {
         let Some((number, record, written)) = &self.damaged else { return Ok(()) };
         let mut found = Vec::new();
         match store.read_through(Query::new(Color(1), *number..SeqNum::MAX).limit(1, 1), &mut found) {

@@ -1,8 +1,8 @@
 //! The store of one replica: a log of checksummed entries in persistent memory or on a plain disk.
 //!
-//! [`Store`] implements [`flexlog_protocol::media::LogStore`] over any [`flexlog_protocol::media::Device`]; the devices
-//! are in [`device`]. A store is opened in steps, through [`Closed`], [`Intended`] and [`Advanced`], because each
-//! opening is agreed with the metadata. Older records move from the area to the files of [`ssd`].
+//! [`ReplicaStore`] implements [`flexlog_protocol::media::LogStore`] over any [`flexlog_protocol::media::Device`]; the
+//! devices are in [`device`]. A store is opened in steps, through [`Closed`], [`Intended`] and [`Advanced`], because
+//! each opening is agreed with the metadata. Older records move from the area to the files of [`ssd`].
 //!
 //! After a crash the store holds a prefix of its writes that includes every fenced write, with nothing torn or invented
 //! (I10). Damage to durable bytes is reported, never skipped.
@@ -36,4 +36,6 @@ mod superblock;
 mod tagged;
 
 pub use open::{Advanced, Closed, Intended, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, Mark, OpenError, Options, Owner};
-pub use store::Store;
+pub use store::ReplicaStore;
+/// The former name of [`ReplicaStore`].
+pub use store::ReplicaStore as Store;

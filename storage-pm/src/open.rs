@@ -1,7 +1,7 @@
 //! Opening a store, in steps that protect its identity. Each step is a type, and only the last yields a store.
 //!
 //! ```text
-//! Closed --intend(nonce)--> Intended --advance()--> Advanced --finish()--> Store
+//! Closed --intend(nonce)--> Intended --advance()--> Advanced --finish()--> ReplicaStore
 //! ```
 //!
 //! Between `intend` and `advance`, the caller changes the metadata from `n` to `opening(nonce)`; between `advance` and
@@ -27,7 +27,7 @@ use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
 use crate::recover::{Reader, RecoveryError};
 use crate::replay::Replayed;
 use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
-use crate::store::Store;
+use crate::store::ReplicaStore;
 use crate::superblock::{self, Superblock};
 
 /// The minimum segment size, in bytes.
@@ -498,7 +498,7 @@ impl<D: Device> Closed<D> {
     ///
     /// # Errors
     /// Those of the individual steps.
-    pub fn open_alone(self, nonce: Uuid) -> Result<(Store<D>, Recovered), OpenError> {
+    pub fn open_alone(self, nonce: Uuid) -> Result<(ReplicaStore<D>, Recovered), OpenError> {
         self.intend(nonce)?.advance()?.finish()
     }
 }
@@ -553,7 +553,7 @@ impl<D: Device> Advanced<D> {
     ///
     /// # Errors
     /// `Corrupt`, `Io`, and those of the store's first writes.
-    pub fn finish(mut self) -> Result<(Store<D>, Recovered), OpenError> {
+    pub fn finish(mut self) -> Result<(ReplicaStore<D>, Recovered), OpenError> {
         let tier = self.closed.open_tier()?;
         // Write the second copy too, so that damage to one is harmless.
         self.closed.superblock.sequence += 1;
@@ -593,7 +593,7 @@ impl<D: Device> Advanced<D> {
         let resume = Resume { end, head, fenced: found.fenced, next_generation: self.generation };
         let segments = std::mem::take(&mut replayed.segments);
         let log = Log::resume(device, segments, what, superblock, options.limit_bytes, resume)?;
-        Ok(Store::resume(log, found, replayed, tier, &options, lock)?)
+        Ok(ReplicaStore::resume(log, found, replayed, tier, &options, lock)?)
     }
 }
 

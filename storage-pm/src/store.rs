@@ -67,7 +67,7 @@ struct SinceCheckpoint {
 
 /// The store of one replica: a crash-safe log of entries and records on the device `D`.
 #[derive(Debug)]
-pub struct Store<D> {
+pub struct ReplicaStore<D> {
     log: Log<D>,
     index: Index,
     staged: StagedMap,
@@ -111,7 +111,7 @@ pub struct Store<D> {
     _lock: Option<FolderLock>,
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Builds the store from the results of recovery, and returns it with the state that its replica starts from.
     pub(crate) fn resume(
         log: Log<D>,
@@ -385,7 +385,7 @@ impl<D: Device> Store<D> {
     }
 }
 
-impl<D: Device> LogStore for Store<D> {
+impl<D: Device> LogStore for ReplicaStore<D> {
     fn stage(&mut self, append: &Append) -> Result<(), StoreError> {
         if let Some(Guard::Extended(_)) = append.guard() {
             self.log.require_version(Extended::VERSION)?;

@@ -26,12 +26,12 @@ use worker::Worker;
 const PART_BYTES: u64 = 8 << 20;
 const PARTS_PER_SIZE: usize = 1024;
 
-trait Store: ObjectStore + MultipartStore + PaginatedListStore {}
+trait BucketClient: ObjectStore + MultipartStore + PaginatedListStore {}
 
-impl<T: ObjectStore + MultipartStore + PaginatedListStore> Store for T {}
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> BucketClient for T {}
 
 pub(crate) struct Bucket {
-    store: Arc<dyn Store>,
+    store: Arc<dyn BucketClient>,
     provider: Provider,
     /// Empty, or ends with `/`.
     prefix: String,
@@ -54,7 +54,7 @@ impl Bucket {
     }
 
     /// Runs one call of the store on the object `name`, with its retries.
-    fn call<T, F>(&self, name: &str, call: impl FnOnce(Arc<dyn Store>, Path) -> F) -> Result<T, Failure>
+    fn call<T, F>(&self, name: &str, call: impl FnOnce(Arc<dyn BucketClient>, Path) -> F) -> Result<T, Failure>
     where
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,

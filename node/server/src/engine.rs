@@ -1,14 +1,14 @@
 //! [`flexlog_engine`] instantiated with the server's store type.
 
 pub use flexlog_engine::{Event, ReadDone, SlowRead, StoreAt};
-use flexlog_storage_pm::Store;
+use flexlog_storage_pm::ReplicaStore;
 use flexlog_storage_pm::device::AnyDevice;
 
 /// The cores of one process.
-pub type Engine = flexlog_engine::Engine<Store<AnyDevice>>;
+pub type Engine = flexlog_engine::Engine<ReplicaStore<AnyDevice>>;
 
 /// A member and its store.
-pub type Member = flexlog_engine::Member<Store<AnyDevice>>;
+pub type Member = flexlog_engine::Member<ReplicaStore<AnyDevice>>;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limi
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::AnyDevice;
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
-use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, Store};
+use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, ReplicaStore};
 use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::{IdentityRefusal, Kind, Metadata, Value};
@@ -354,7 +354,7 @@ fn member(
     replica: ReplicaId,
     shard: ShardId,
     path: &Path,
-    store: &mut Store<AnyDevice>,
+    store: &mut ReplicaStore<AnyDevice>,
     recovered: Recovered,
     fenced: &Arc<Notify>,
 ) -> Result<Replica, StartError> {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
-use flexlog_admin::backup::{self, Kept, RestoreOptions, Restored, Store, Summary, Taken, Verified};
+use flexlog_admin::backup::{self, Kept, Repository, RestoreOptions, Restored, Summary, Taken, Verified};
 use flexlog_objects::Location;
 use flexlog_protocol::ClusterId;
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ impl Args for ClusterIsNamed {
 
 impl BackupArgs {
     /// The cluster whose backups are meant: that of `--of`, or the one that answers at `--cluster`.
-    async fn owner(&self, store: &Store) -> Result<Option<ClusterId>, Stop> {
+    async fn owner(&self, store: &Repository) -> Result<Option<ClusterId>, Stop> {
         if self.of.is_some() || !self.cluster_is_named.0 {
             return find_cluster(store, self.of.as_deref()).await;
         }
@@ -121,7 +121,7 @@ impl BackupArgs {
 }
 
 /// Resolves the value of `--of`.
-async fn find_cluster(store: &Store, prefix: Option<&str>) -> Result<Option<ClusterId>, Stop> {
+async fn find_cluster(store: &Repository, prefix: Option<&str>) -> Result<Option<ClusterId>, Stop> {
     let Some(prefix) = prefix else { return Ok(None) };
     let clusters = store.clusters().await?;
     let matching: Vec<_> =
@@ -136,8 +136,8 @@ async fn find_cluster(store: &Store, prefix: Option<&str>) -> Result<Option<Clus
 }
 
 /// Not by the parser of the arguments, which would repeat an address with a password in it.
-fn open(address: &str) -> Result<Store, Stop> {
-    Ok(Store::open(&Location::parse(address).map_err(|error| Stop::Usage(error.to_string()))?)?)
+fn open(address: &str) -> Result<Repository, Stop> {
+    Ok(Repository::open(&Location::parse(address).map_err(|error| Stop::Usage(error.to_string()))?)?)
 }
 
 pub(super) async fn run(args: BackupArgs) -> Result<(), Stop> {
@@ -217,7 +217,7 @@ fn as_text(Taken { summary, omitted, .. }: &Taken) -> String {
     )
 }
 
-async fn list(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
+async fn list(store: &Repository, args: &BackupArgs) -> Result<(), Stop> {
     let (ids, mut outcome) = (store.ids().await?, Ok(()));
     if ids.is_empty() {
         note(&format!("{} has no backup", args.destination));
@@ -240,7 +240,7 @@ async fn list(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
     outcome
 }
 
-async fn verify(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
+async fn verify(store: &Repository, args: &BackupArgs) -> Result<(), Stop> {
     let common = &args.common;
     let (id, owner) = match args.id {
         Some(id) => (id, None),
@@ -266,7 +266,7 @@ async fn verify(store: &Store, args: &BackupArgs) -> Result<(), Stop> {
     Err(Stop::Failed(format!("backup {id} is not intact: delete the damaged packs, and take a new backup")))
 }
 
-async fn keep(store: &Store, owner: Option<ClusterId>, newest: NonZeroUsize, common: &Common) -> Result<(), Stop> {
+async fn keep(store: &Repository, owner: Option<ClusterId>, newest: NonZeroUsize, common: &Common) -> Result<(), Stop> {
     let Kept { kept, dropped, freed_bytes } = backup::keep_of(store, owner, newest, &note).await?;
     let (stay, went) = (count(kept.len(), "backup"), dropped.len());
     let text = format!("kept {stay}, dropped {went}, freed {}", count(freed_bytes, "byte"));

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use super::Stop;
 use super::config::census;
-use super::http::{HttpArgs, Place};
+use super::http::{HttpAddress, HttpArgs};
 use super::output::{announce, things_to_try};
 
 /// How long processes may take to stop before they are killed.
@@ -155,7 +155,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         };
         match event {
             // The line about HTTP follows.
-            Event::Ready(None) if http.place != Some(Place::Nowhere) => {}
+            Event::Ready(None) if http.place != Some(HttpAddress::Nowhere) => {}
             Event::Ready(line) => {
                 if entrance.as_ref() == Some(&name) {
                     http_line = line;

@@ -21,16 +21,16 @@ const PORT_OFFSET: u16 = 1000;
 
 /// The value of `--http`.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum HttpAddress {
     Nowhere,
     At(String),
 }
 
-fn place(text: &str) -> Result<Place, String> {
+fn place(text: &str) -> Result<HttpAddress, String> {
     if ["none", "off"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
-        return Ok(Place::Nowhere);
+        return Ok(HttpAddress::Nowhere);
     }
-    address(text).map(Place::At).map_err(|_| "write HOST:PORT, such as 127.0.0.1:8480, or none".to_owned())
+    address(text).map(HttpAddress::At).map_err(|_| "write HOST:PORT, such as 127.0.0.1:8480, or none".to_owned())
 }
 
 /// Where and how a process serves HTTP.
@@ -40,7 +40,7 @@ pub(super) struct HttpArgs {
     /// Where to serve the HTTP API, the page and the metrics, or `none` [default: 127.0.0.1, at the node's port + 1000 if that is
     /// free, else at any].
     #[arg(long = "http", env = "FLEXLOG_HTTP", value_name = "ADDR", value_parser = place)]
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<HttpAddress>,
     /// Accept requests for this host name, besides localhost and IP addresses. May be repeated [default: no other name
     /// on loopback, any name elsewhere].
     #[arg(long = "http-host", value_name = "NAME")]
@@ -84,8 +84,8 @@ impl HttpArgs {
     /// clients.
     pub(super) fn start(&self, own: &str, others: &[&str], builder: ClientBuilder) -> Result<Http, Stop> {
         let (listener, note) = match &self.place {
-            Some(Place::Nowhere) => return Ok(Http::default()),
-            Some(Place::At(address)) => (listen(address)?, None),
+            Some(HttpAddress::Nowhere) => return Ok(Http::default()),
+            Some(HttpAddress::At(address)) => (listen(address)?, None),
             None => listen_by_default(own, others)?,
         };
         let entrance = Arc::new(SetOnce::new());
@@ -106,15 +106,15 @@ impl HttpArgs {
 
     /// The address, if one was chosen. The node refuses to start if it would be exposed without rights.
     pub(super) fn door(&self) -> Option<HttpEndpoint> {
-        let Some(Place::At(address)) = &self.place else { return None };
+        let Some(HttpAddress::At(address)) = &self.place else { return None };
         Some(HttpEndpoint { address: address.clone(), is_encrypted: self.certificate.is_some() })
     }
 
     /// The options for a process of `cluster up`. An address is for one process only.
     pub(super) fn words(&self, has_the_address: bool) -> Vec<String> {
         let place = match &self.place {
-            Some(Place::Nowhere) => Some("none"),
-            Some(Place::At(address)) => Some(address.as_str()).filter(|_| has_the_address),
+            Some(HttpAddress::Nowhere) => Some("none"),
+            Some(HttpAddress::At(address)) => Some(address.as_str()).filter(|_| has_the_address),
             None => None,
         };
         let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));

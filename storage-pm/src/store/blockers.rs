@@ -7,7 +7,7 @@
 use flexlog_protocol::media::{Device, LogStore, ReadError};
 use flexlog_protocol::{Color, SeqNum};
 
-use super::Store;
+use super::ReplicaStore;
 use crate::offload::Moved;
 
 /// The maximum number of blockers tracked per segment. The next move finds the others.
@@ -21,7 +21,7 @@ pub(super) struct Blocker {
     report_at_bytes: Option<u64>,
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Finds the records of a failed move that cannot be read from the segment `slot`.
     pub(super) fn find_blockers(&mut self, slot: usize, records: &[Moved]) {
         let is_here = |record: &Moved| self.log.slot_of(record.loc.entry()) == slot;

@@ -7,9 +7,9 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::media::Device;
 use rustc_hash::FxHashSet;
 
-use super::Store;
+use super::ReplicaStore;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     pub(super) fn drop_final_trims(&mut self) {
         let finals = self.index.trims().filter(|(_, upto)| *upto == SeqNum::MAX);
         let mut unused: FxHashSet<_> = finals.map(|(color, _)| color).collect();

@@ -8,7 +8,7 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::media::{Background, Device, StoreError};
 use tracing::warn;
 
-use super::{Overflow, Store};
+use super::{Overflow, ReplicaStore};
 use crate::offload::{Batch, Moved, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
@@ -16,7 +16,7 @@ use crate::ssd::Archiver;
 /// The maximum number of segments that move into one SSD file.
 const MAX_SEGMENTS_PER_MOVE: usize = 4;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// The worker that moves SSD files to the archive, if one is configured. One thread should run it for the lifetime
     /// of the store.
     pub fn archiver(&self) -> Option<Archiver> {

@@ -8,7 +8,7 @@ use flexlog_protocol::Time;
 use flexlog_protocol::media::{Device, StoreError};
 use tracing::warn;
 
-use super::Store;
+use super::ReplicaStore;
 
 /// How long an area must be blocked before it grows, in microseconds.
 const DELAY_MICROS: u64 = 2_000_000;
@@ -27,7 +27,7 @@ pub(super) struct Overflow {
     pub(super) due: Option<Time>,
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Whether the area may grow beyond its limit. One that is simply full of records does not.
     pub(super) fn may_overflow(&self) -> bool {
         let limit = self.log.max_segments();

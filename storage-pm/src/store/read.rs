@@ -7,7 +7,7 @@ use std::io;
 use flexlog_protocol::media::{Device, LaterRead, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
 
-use super::Store;
+use super::ReplicaStore;
 use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
 use crate::device::prefetch;
 use crate::index::{ColorIndex, Loc};
@@ -25,7 +25,7 @@ pub(super) enum Purpose {
     Scrub,
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     fn read_files(&self, offload: &Offload, query: Query<'_>, purpose: Purpose) -> LaterRead {
         match purpose {
             Purpose::Reader => offload.read(query, self.cache.clone().filter(|_| query.tag.is_none())),

@@ -10,12 +10,12 @@ use flexlog_protocol::Lsn;
 use flexlog_protocol::media::{Device, StoreError};
 use tracing::error;
 
-use super::{StagedAt, Store};
+use super::{ReplicaStore, StagedAt};
 use crate::codec::{self, ONE_ASSIGN_ENTRY};
 use crate::layout::{ENTRY_HEADER, Kind};
 use crate::segments::Span;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Bytes of the head segment that relocation leaves for the checkpoint and for log entries.
     pub(super) fn relocation_margin(&self) -> u64 {
         (self.checkpoint_bytes + self.staged.len() * ONE_ASSIGN_ENTRY) as u64 + self.log.segment_bytes() / 16

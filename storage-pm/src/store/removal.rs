@@ -8,7 +8,7 @@ use flexlog_protocol::media::Device;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 
-use super::Store;
+use super::ReplicaStore;
 use crate::offload::Moved;
 
 /// A request to remove records.
@@ -20,7 +20,7 @@ pub(super) enum Removal {
     Void { color: Color, first: SeqNum, count: u32 },
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Applies the removals that are durable. Waiting ensures that a crash cannot revive a record that a move has
     /// omitted.
     pub(super) fn apply_removals(&mut self) {

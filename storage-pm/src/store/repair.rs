@@ -10,7 +10,7 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::media::{Device, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Color, Record, SeqNum};
 
-use super::Store;
+use super::ReplicaStore;
 use crate::codec;
 use crate::index::Loc;
 use crate::layout::{ENTRY_HEADER, Kind, padded};
@@ -19,7 +19,7 @@ use crate::segments::Span;
 /// The maximum number of damaged records reported after an opening.
 const MAX_REPORTED: usize = 1024;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// The area's records that were damaged when the store was opened and are not yet repaired, at most 1024. Other
     /// damage is found by reading.
     pub fn damaged(&self) -> Vec<ReadError> {
@@ -89,7 +89,7 @@ mod tests {
 
     const C: Color = Color(1);
 
-    fn open(media: &SimMedia) -> Store<SimDevice> {
+    fn open(media: &SimMedia) -> ReplicaStore<SimDevice> {
         let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
         let options = Options { segment_bytes: 4096, limit_bytes: 1 << 18, ..Options::default() };
         let closed =
@@ -122,7 +122,7 @@ mod tests {
         store.wait(fence).unwrap();
 
         let mut store = open(&media);
-        let damaged = |store: &Store<SimDevice>| -> Vec<SeqNum> {
+        let damaged = |store: &ReplicaStore<SimDevice>| -> Vec<SeqNum> {
             let number = |error| match error {
                 ReadError::Damaged { number, .. } => number,
                 other => panic!("{other}"),

@@ -11,13 +11,13 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::media::{Device, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, Token};
 
-use super::{StagedAt, Store};
+use super::{ReplicaStore, StagedAt};
 use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, Truncate, Truncation};
 use crate::index::Loc;
 use crate::layout::{ENTRY_HEADER, Header, Kind, LogAddress, padded};
 use crate::segments::Span;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Implements [`LogStore::copy`].
     pub(super) fn put_copies(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError> {
         if records.is_empty() {
@@ -139,14 +139,14 @@ mod tests {
 
     const COLOR: Color = Color(1);
 
-    fn open(media: &SimMedia, ssd: &SimFolder) -> Store<SimDevice> {
+    fn open(media: &SimMedia, ssd: &SimFolder) -> ReplicaStore<SimDevice> {
         let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
         let options = Options { segment_bytes: 4096, limit_bytes: 1 << 18, high_mark: 1, ..Options::default() };
         let closed = Closed::open(media.device(), "sim".to_owned(), owner, StoreId(Uuid::from_u128(3)), options);
         closed.unwrap().with_ssd(Arc::new(ssd.clone())).open_alone(Uuid::from_u128(4)).unwrap().0
     }
 
-    fn sync(store: &mut Store<SimDevice>) {
+    fn sync(store: &mut ReplicaStore<SimDevice>) {
         let fence = store.fence().unwrap();
         store.wait(fence).unwrap();
     }
@@ -178,7 +178,7 @@ mod tests {
         store.truncate(Lsn(0), &entries).unwrap();
         entries.iter().for_each(|entry| store.append(entry).unwrap());
         sync(&mut store);
-        let read = |store: Store<SimDevice>| {
+        let read = |store: ReplicaStore<SimDevice>| {
             let mut found = Vec::new();
             store.read_through(Query::new(COLOR, SeqNum::MIN..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
             found

@@ -2,10 +2,10 @@
 
 use flexlog_protocol::media::Device;
 
-use super::{RESERVE, Store};
+use super::{RESERVE, ReplicaStore};
 use crate::segments::Segment;
 
-impl<D: Device> Store<D> {
+impl<D: Device> ReplicaStore<D> {
     /// Bytes that can be staged, excluding space that the medium has refused to allocate.
     pub(super) fn left(&self) -> u64 {
         let segments = self.log.available().checked_sub(self.reserve());

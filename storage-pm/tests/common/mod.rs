@@ -20,7 +20,7 @@ use flexlog_protocol::{
 };
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::ssd::SimFolder;
-use flexlog_storage_pm::{Closed, OpenError, Options, Owner, Store};
+use flexlog_storage_pm::{Closed, OpenError, Options, Owner, ReplicaStore};
 use uuid::Uuid;
 
 pub const OWNER: Owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
@@ -44,7 +44,7 @@ pub fn append(seq: u64, color: u64, payloads: &[Vec<u8>]) -> Append {
     Append::new(token(seq), Color(color), None, records).unwrap()
 }
 
-pub fn open(media: &SimMedia, options: Options) -> Result<(Store<SimDevice>, Recovered), OpenError> {
+pub fn open(media: &SimMedia, options: Options) -> Result<(ReplicaStore<SimDevice>, Recovered), OpenError> {
     Closed::open(media.device(), "sim".to_owned(), OWNER, STORE, options)?.open_alone(Uuid::from_u128(77))
 }
 
@@ -53,7 +53,7 @@ pub fn open_tiered(
     media: &SimMedia,
     folder: &SimFolder,
     options: Options,
-) -> Result<(Store<SimDevice>, Recovered), OpenError> {
+) -> Result<(ReplicaStore<SimDevice>, Recovered), OpenError> {
     let closed = Closed::open(media.device(), "sim".to_owned(), OWNER, STORE, options)?;
     closed.with_ssd(Arc::new(folder.clone())).open_alone(Uuid::from_u128(77))
 }
@@ -113,7 +113,7 @@ pub fn recover(
     options: Options,
     writes: &[Write],
     fenced: usize,
-) -> Result<(Store<SimDevice>, Recovered, usize), String> {
+) -> Result<(ReplicaStore<SimDevice>, Recovered, usize), String> {
     let (store, recovered) = World::open(media, folder, options).map_err(|error| error.to_string())?;
     let has_repairs = writes.iter().any(|write| matches!(write, Write::Repaired(..)));
     if let Some(error) = store.damaged().first().filter(|_| !has_repairs) {
@@ -152,7 +152,7 @@ pub fn recover(
 
 /// Checks reads by tag against `all`, the records of a color.
 fn check_tags(
-    store: &Store<SimDevice>,
+    store: &ReplicaStore<SimDevice>,
     expected: &Expected,
     color: u64,
     all: &[(SeqNum, Record)],
@@ -185,7 +185,12 @@ fn check_tags(
 
 /// Checks that a store holds exactly the expected records. `allow_trimmed` is for a store that has not been given its
 /// trim points yet.
-pub fn check(store: &Store<SimDevice>, expected: &Expected, tiered: bool, allow_trimmed: bool) -> Result<(), String> {
+pub fn check(
+    store: &ReplicaStore<SimDevice>,
+    expected: &Expected,
+    tiered: bool,
+    allow_trimmed: bool,
+) -> Result<(), String> {
     let mut count = 0;
     for color in 1..=3 {
         let mut found = Vec::new();
@@ -252,7 +257,7 @@ pub struct World {
     pub folder: Option<SimFolder>,
     now: Time,
     pub options: Options,
-    pub store: Store<SimDevice>,
+    pub store: ReplicaStore<SimDevice>,
     pub writes: Vec<Write>,
     /// The number of writes covered by a completed fence.
     pub fenced: usize,
@@ -317,7 +322,7 @@ impl World {
         media: &SimMedia,
         folder: Option<&SimFolder>,
         options: Options,
-    ) -> Result<(Store<SimDevice>, Recovered), OpenError> {
+    ) -> Result<(ReplicaStore<SimDevice>, Recovered), OpenError> {
         match folder {
             None => open(media, options),
             Some(folder) => open_tiered(media, folder, options),

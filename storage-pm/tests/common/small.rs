@@ -13,7 +13,7 @@ use flexlog_protocol::{
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::inspect::{Depth, Report, examine};
 use flexlog_storage_pm::ssd::SimFolder;
-use flexlog_storage_pm::{Closed, OpenError, Options, Store};
+use flexlog_storage_pm::{Closed, OpenError, Options, ReplicaStore};
 use uuid::Uuid;
 
 use crate::common::{OWNER, STORE, options, token};
@@ -52,7 +52,7 @@ pub fn media_of(bytes: &[u8]) -> SimMedia {
 }
 
 /// Opens the store as a replica does. An empty medium is formatted with a different store id.
-pub fn open(media: &SimMedia, folder: &SimFolder) -> Result<(Store<SimDevice>, Recovered), OpenError> {
+pub fn open(media: &SimMedia, folder: &SimFolder) -> Result<(ReplicaStore<SimDevice>, Recovered), OpenError> {
     let fresh = StoreId(Uuid::from_u128(99));
     let closed = Closed::open(media.device(), "sim".to_owned(), OWNER, fresh, small_options())?;
     closed.with_ssd(Arc::new(folder.clone())).open_alone(Uuid::from_u128(77))
@@ -63,7 +63,7 @@ pub fn look(media: &SimMedia, folder: &SimFolder) -> Report {
 }
 
 struct Builder {
-    store: Store<SimDevice>,
+    store: ReplicaStore<SimDevice>,
     written: Written,
     seq: u64,
     next: BTreeMap<u64, u32>,

@@ -23,7 +23,7 @@ use flexlog_protocol::{
 };
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, SplitMix};
 use flexlog_storage_pm::ssd::{DirFolder, Folder, Reading, Writing};
-use flexlog_storage_pm::{Closed, Options, Owner, Store};
+use flexlog_storage_pm::{Closed, Options, Owner, ReplicaStore};
 use uuid::Uuid;
 
 /// The minimum number of kills on each medium.
@@ -168,7 +168,7 @@ impl Folder for ReportingFolder {
 
 /// The process that is killed.
 struct Worker {
-    store: Store<AnyDevice>,
+    store: ReplicaStore<AnyDevice>,
     draw: SplitMix,
     /// The progress so far, which is reported once it is durable.
     done: Progress,

@@ -9,7 +9,7 @@ use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::inspect::{Depth, SegmentState, examine};
 use flexlog_storage_pm::ssd::{Folder, SimFolder};
-use flexlog_storage_pm::{Options, Store};
+use flexlog_storage_pm::{Options, ReplicaStore};
 use proptest::prelude::*;
 
 const COLORS: [u64; 2] = [1, 2];
@@ -22,7 +22,7 @@ fn small() -> Options {
 struct World {
     media: SimMedia,
     folder: SimFolder,
-    store: Store<SimDevice>,
+    store: ReplicaStore<SimDevice>,
     records: BTreeMap<(Color, SeqNum), Record>,
     next: [u32; COLORS.len()],
     now: Time,

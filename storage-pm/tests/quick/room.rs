@@ -11,14 +11,14 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, 
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
-use flexlog_storage_pm::{Closed, OpenError, Options, Store};
+use flexlog_storage_pm::{Closed, OpenError, Options, ReplicaStore};
 use uuid::Uuid;
 
 const SEGMENT: u64 = 16 << 10;
 
 /// Drives a store as a member and its engine do. Every append is numbered and committed at once.
 struct Member<D> {
-    store: Store<D>,
+    store: ReplicaStore<D>,
     now: Time,
     lsn: u64,
     appends: u32,
@@ -28,7 +28,7 @@ struct Member<D> {
 }
 
 impl<D: Device> Member<D> {
-    fn new(store: Store<D>) -> Self {
+    fn new(store: ReplicaStore<D>) -> Self {
         Self { store, now: Time(0), lsn: 0, appends: 0, state: b"state".to_vec(), written: true }
     }
 

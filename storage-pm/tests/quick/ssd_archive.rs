@@ -13,7 +13,7 @@ use flexlog_protocol::{
 };
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::{Archive, Archiving, Folder, Refusal, SimFolder, SsdError, Tier};
-use flexlog_storage_pm::{Closed, OpenError, Options, Owner, Store};
+use flexlog_storage_pm::{Closed, OpenError, Options, Owner, ReplicaStore};
 use uuid::Uuid;
 
 const FIRST: &str = "0000000001.ssd";
@@ -441,7 +441,7 @@ fn open_store(
     media: &SimMedia,
     folder: &SimFolder,
     archive: Option<&SimArchive>,
-) -> Result<Store<SimDevice>, OpenError> {
+) -> Result<ReplicaStore<SimDevice>, OpenError> {
     let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
     let options = Options { segment_bytes: 4096, limit_bytes: 1 << 16, high_mark: 1, ..Options::default() };
     let mut closed =

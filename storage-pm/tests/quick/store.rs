@@ -6,24 +6,24 @@ use flexlog_protocol::media::{Device, LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Body, Color, Condition, Epoch, Incarnation, Lsn, Position, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
-use flexlog_storage_pm::{Closed, OpenError, Options, Store};
+use flexlog_storage_pm::{Closed, OpenError, Options, ReplicaStore};
 use uuid::Uuid;
 
-fn fence<D: Device>(store: &mut Store<D>) {
+fn fence<D: Device>(store: &mut ReplicaStore<D>) {
     let fence = store.fence().unwrap();
     store.wait(fence).unwrap();
     assert!(store.fenced().unwrap() >= fence);
 }
 
 /// Drops a store after flushing its writes to the medium, without making them durable.
-fn leave_unfenced(media: &SimMedia, mut store: Store<SimDevice>) {
+fn leave_unfenced(media: &SimMedia, mut store: ReplicaStore<SimDevice>) {
     media.set_fences(Fences::Lying);
     store.fence().unwrap();
     media.set_fences(Fences::AtOnce);
 }
 
 /// A medium with one store of small segments, and some records in it, all fenced.
-fn small_log() -> (SimMedia, Store<SimDevice>) {
+fn small_log() -> (SimMedia, ReplicaStore<SimDevice>) {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
     for i in 1..=5 {
@@ -602,7 +602,7 @@ fn a_full_ssd_is_retried_only_while_records_need_to_move() {
         fence(&mut store);
     }
     let (mut now, committed) = (Time(0), Lsn(20));
-    let work = |store: &mut Store<SimDevice>, now| match store.background(now, committed).unwrap() {
+    let work = |store: &mut ReplicaStore<SimDevice>, now| match store.background(now, committed).unwrap() {
         Some(work) => {
             work();
             true

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use crate::bug::Bug;
 use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
-use crate::store::{Engine, Observed, Store};
+use crate::store::{Engine, Observed, SimStore};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// A count of medium operations that no run reaches.
@@ -70,7 +70,7 @@ impl Member {
         self.engine.members_mut()[0].store_mut()
     }
 
-    pub(crate) fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &SimStore {
         &self.observed().store
     }
 
@@ -287,7 +287,7 @@ impl Machine {
         metadata: &mut Metadata,
         nonce: Uuid,
         believing: bool,
-    ) -> Result<Option<(Store, Recovered)>, OpenFailure> {
+    ) -> Result<Option<(SimStore, Recovered)>, OpenFailure> {
         let member = self.member;
         let store = |error: flexlog_storage_pm::OpenError| OpenFailure::Store(error.to_string());
         let mut tell = |judge: Judge, store, n, nonce| {
@@ -341,7 +341,7 @@ impl Machine {
     /// Starts the engine over the opened store, as a candidate for `position` if there is one.
     pub(crate) fn start(
         &mut self,
-        store: Store,
+        store: SimStore,
         recovered: Recovered,
         position: Option<PositionConfig>,
         bug: Option<Bug>,

@@ -16,9 +16,9 @@ use crate::schedule::Chooser;
 const MAX_SHARDS: usize = 3;
 const MAX_REPLICAS: usize = 8;
 
-/// A position.
+/// A position of the ordering tree.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct TreePosition {
     pub(crate) parent: Option<usize>,
     pub(crate) children: Vec<usize>,
     pub(crate) shards: Vec<usize>,
@@ -41,7 +41,7 @@ pub(crate) struct Shard {
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shape {
-    pub(crate) places: Vec<Place>,
+    pub(crate) places: Vec<TreePosition>,
     pub(crate) shards: Vec<Shard>,
     /// All colors, each with the shards that it is on.
     pub(crate) colors: Vec<(Color, Vec<usize>)>,
@@ -120,7 +120,7 @@ impl Shape {
 
     pub(crate) fn add_place(&mut self, parent: Option<usize>) -> usize {
         let place = self.places.len();
-        self.places.push(Place { parent, ..Place::default() });
+        self.places.push(TreePosition { parent, ..TreePosition::default() });
         if let Some(parent) = parent {
             self.places[parent].children.push(place);
         }

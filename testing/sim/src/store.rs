@@ -19,7 +19,7 @@ const COPIED_BYTES: usize = 2048;
 
 /// The engine of a process.
 pub(crate) type Engine = flexlog_engine::Engine<Observed>;
-pub(crate) type Store = flexlog_storage_pm::Store<SimDevice>;
+pub(crate) type SimStore = flexlog_storage_pm::ReplicaStore<SimDevice>;
 type Records = Vec<(SeqNum, Record)>;
 
 /// Something that happened to a store.
@@ -42,7 +42,7 @@ pub(crate) enum Call {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Observed {
-    pub(crate) store: Store,
+    pub(crate) store: SimStore,
     bug: Option<Bug>,
     /// What happened since these were taken last.
     pub(crate) calls: Vec<Call>,
@@ -58,7 +58,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    pub(crate) fn new(store: Store, bug: Option<Bug>) -> Self {
+    pub(crate) fn new(store: SimStore, bug: Option<Bug>) -> Self {
         let (calls, scrubbed) = (Vec::new(), Cell::new(false));
         Self { store, bug, calls, written: 0, covered: 0, fence: None, wants_checkpoint: None, scrubbed }
     }
@@ -68,7 +68,7 @@ impl Observed {
         &mut self,
         write: Write,
         lost_by: Option<Bug>,
-        make: impl FnOnce(&mut Store) -> Result<(), StoreError>,
+        make: impl FnOnce(&mut SimStore) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let is_lost = lost_by.is_some() && lost_by == self.bug;
         let result = if is_lost { Ok(()) } else { make(&mut self.store) };
@@ -241,7 +241,7 @@ impl LogStore for Observed {
 }
 
 /// The record with a number, straight from a store.
-pub(crate) fn read_one(store: &Store, color: Color, number: SeqNum) -> Result<Option<Record>, ReadError> {
+pub(crate) fn read_one(store: &SimStore, color: Color, number: SeqNum) -> Result<Option<Record>, ReadError> {
     let mut found = Vec::new();
     store.read_through(Query::new(color, number..number.above()).limit(1, 1), &mut found)?;
     Ok(found.pop().map(|(_, record)| record))
@@ -249,7 +249,7 @@ pub(crate) fn read_one(store: &Store, color: Color, number: SeqNum) -> Result<Op
 
 /// The records in a range, straight from a store; and where it is damaged.
 pub(crate) fn read_all(
-    store: &Store,
+    store: &SimStore,
     color: Color,
     mut range: Range<SeqNum>,
 ) -> (Records, Vec<(Range<SeqNum>, ReadError)>) {

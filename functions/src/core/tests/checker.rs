@@ -10,12 +10,12 @@ use crate::core::journal::BARRIER;
 use crate::core::record::{Entry, Event, Id};
 use crate::core::sim::World;
 
-type Place = (SeqNum, u32);
+type WriteOrder = (SeqNum, u32);
 
 #[derive(Default)]
 struct Trace {
     reads: Vec<((String, String), SeqNum, Option<String>)>,
-    writes: Vec<((Id, u32), Place)>,
+    writes: Vec<((Id, u32), WriteOrder)>,
     seen: Vec<((Id, String), String)>,
 }
 
@@ -27,7 +27,7 @@ pub fn read(table: &str, key: &str, cursor: SeqNum, value: Option<&str>) {
     });
 }
 
-pub fn write(id: Id, position: u32, version: Place) {
+pub fn write(id: Id, position: u32, version: WriteOrder) {
     TRACE.with_borrow_mut(|trace| trace.writes.push(((id, position), version)));
 }
 
@@ -44,7 +44,7 @@ pub fn check(world: &World, repaired: &[Id]) -> Result<(), String> {
     if let Some(twice) = world.foreign().0.into_iter().find(|payload| !appended.insert(payload.clone())) {
         return Err(format!("H10: {twice:?} was appended twice"));
     }
-    let mut values: HashMap<_, BTreeMap<Place, _>> = HashMap::new();
+    let mut values: HashMap<_, BTreeMap<WriteOrder, _>> = HashMap::new();
     for (table, key, cell) in world.puts() {
         values.entry((table, key)).or_default().insert(cell.version, cell.value);
     }

@@ -10,7 +10,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::{BackoffConfig, RetryConfig};
 use reqwest::Url;
 
-use super::Store;
+use super::BucketClient;
 use super::transport::Transport;
 use crate::error::{ErrorKind, Failure};
 use crate::location::Provider;
@@ -25,7 +25,12 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 type Sources = &'static [&'static [&'static str]];
 
 impl Provider {
-    pub(super) fn open(self, bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Store>, Failure> {
+    pub(super) fn open(
+        self,
+        bucket: &str,
+        settings: &Settings,
+        env: &Environment,
+    ) -> Result<Arc<dyn BucketClient>, Failure> {
         match self {
             Self::S3 => s3(bucket, settings, env),
             #[cfg(feature = "gcs")]
@@ -97,7 +102,7 @@ fn retry(settings: &Settings) -> RetryConfig {
     RetryConfig { backoff, max_retries: settings.attempts.saturating_sub(1) as usize, retry_timeout: RETRY_TIMEOUT }
 }
 
-fn s3(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Store>, Failure> {
+fn s3(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn BucketClient>, Failure> {
     const ROLES: Sources = &[
         &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
         &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
@@ -150,7 +155,7 @@ fn s3(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn St
 #[cfg(any(feature = "gcs", feature = "azure"))]
 macro_rules! opener {
     ($name:ident, $provider:expr, $builder:expr, $sources:expr, $optional:expr) => {
-        fn $name(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Store>, Failure> {
+        fn $name(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn BucketClient>, Failure> {
             let provider = $provider;
             let mut builder = $builder(Default::default(), bucket);
             for (key, value) in provider.options(env, $sources, $optional)? {

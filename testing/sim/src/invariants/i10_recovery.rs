@@ -10,7 +10,7 @@ use flexlog_protocol::{Color, Entry, Lsn, Marks, SeqNum, Token};
 use super::{Checked, Invariant, Violation, check};
 use crate::history::History;
 use crate::ledger::{Short, Written, numbers, runs};
-use crate::store::{Store, read_all, read_one};
+use crate::store::{SimStore, read_all, read_one};
 
 const I10: Invariant = Invariant::Recovery;
 
@@ -18,7 +18,7 @@ const I10: Invariant = Invariant::Recovery;
 /// on.
 ///
 /// `Recovered` is looked at as the store gives it, before its replica has seen it.
-pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
+pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered, store: &SimStore) -> Checked {
     if history.ledgers[member].short == Some(Short::Unread) {
         recovered_short(history, member, found, store)?;
     } else {
@@ -33,7 +33,7 @@ pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered,
 }
 
 /// All that was durable is due.
-fn recovered_whole(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
+fn recovered_whole(history: &mut History, member: usize, found: &Recovered, store: &SimStore) -> Checked {
     let broken = |what: String| Violation { invariant: I10, what: format!("member {member} recovers {what}") };
     let ledger = &mut history.ledgers[member];
 
@@ -107,7 +107,7 @@ fn recovered_whole(history: &mut History, member: usize, found: &Recovered, stor
 }
 
 /// The same of a store whose log lost its end: nothing is due, and nothing is invented.
-fn recovered_short(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
+fn recovered_short(history: &mut History, member: usize, found: &Recovered, store: &SimStore) -> Checked {
     let from = found.checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto);
     let committed = history.of(member).committed.clone();
     let ledger = &mut history.ledgers[member];
@@ -135,7 +135,7 @@ fn recovered_short(history: &mut History, member: usize, found: &Recovered, stor
 }
 
 /// Whether a store has a record, damaged or not.
-fn has_record(store: &Store, color: Color, number: SeqNum) -> bool {
+fn has_record(store: &SimStore, color: Color, number: SeqNum) -> bool {
     !matches!(read_one(store, color, number), Ok(None))
 }
 
@@ -148,7 +148,7 @@ fn is_found(log: &[Arc<Entry>], from: Lsn, found: &Recovered) -> bool {
 }
 
 /// Reads everything that a member's log has numbered and that was not trimmed, straight from its store.
-pub(crate) fn reads_back(history: &History, member: usize, store: &Store) -> Checked {
+pub(crate) fn reads_back(history: &History, member: usize, store: &SimStore) -> Checked {
     let ledger = &history.ledgers[member];
     for run in ledger.log.iter().flat_map(|entry| runs(entry)) {
         let (found, damaged) = read_all(store, run.color, run.first..run.end());

@@ -5,7 +5,7 @@ use flexlog_protocol::{Color, SeqNum};
 
 use super::{Checked, Invariant, check};
 use crate::history::History;
-use crate::store::{Store, read_all};
+use crate::store::{SimStore, read_all};
 
 /// Reads everything that is settled of `colors`, and was not trimmed, straight from a member's store. Returns what is
 /// damaged; all else is there, and as it was appended.
@@ -13,7 +13,7 @@ pub(crate) fn reads_back(
     history: &History,
     member: usize,
     colors: &[Color],
-    store: &Store,
+    store: &SimStore,
 ) -> Checked<Vec<(Color, SeqNum)>> {
     let shard = history.home(member);
     let mut all = Vec::new();

@@ -93,7 +93,7 @@ pub(super) enum Operation {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Place {
+struct TableKey {
     table: String,
     key: String,
 }
@@ -219,13 +219,13 @@ impl Written {
 impl Operation {
     fn parse(kind: &str, fields: &RawValue) -> Result<Self, String> {
         Ok(Self::Request(match kind {
-            "read" => parse(fields).map(|Place { table, key }| Request::Read { table: table.into(), key })?,
+            "read" => parse(fields).map(|TableKey { table, key }| Request::Read { table: table.into(), key })?,
             "write" => {
                 let Write { table, key, value } = parse(fields)?;
                 Request::Write { table: table.into(), key, value: Some(json_text(Some(value))) }
             }
             "delete" => {
-                let Place { table, key } = parse(fields)?;
+                let TableKey { table, key } = parse(fields)?;
                 Request::Write { table: table.into(), key, value: None }
             }
             "scan" => {
