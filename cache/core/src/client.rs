@@ -32,7 +32,7 @@ use self::tabs::Tabs;
 use crate::limits::{MAX_QUEUE_BYTES, MAX_RUNS};
 use crate::message::Body;
 use crate::{Author, Blob, ChangedKey, Day, Draft, Json, Millis, Name, Op, Refusal, Scope, Secret, Source, Stop};
-use crate::{Store, Vector, Write, Writes, gather};
+use crate::{ObjectMap, Vector, Write, Writes, gather};
 
 /// The configuration of a cache.
 #[derive(Debug, Clone)]
@@ -443,7 +443,7 @@ impl CacheCore {
 }
 
 impl Source for CacheCore {
-    fn store(&self) -> &Store {
+    fn store(&self) -> &ObjectMap {
         &self.state.store
     }
 

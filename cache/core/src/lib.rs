@@ -37,7 +37,9 @@ pub use ids::{Day, Dot, Millis, RunId, Secret, SiteId, Stamp, Vector};
 pub use list::{Author, Item};
 pub use name::{Access, Name, Scope};
 pub use object::{Blob, Json, Object, Op, Table, Write, Writes};
-pub use store::Store;
+pub use store::ObjectMap;
+/// The former name of [`ObjectMap`].
+pub use store::ObjectMap as Store;
 pub use txn::{Draft, Source, Txn};
 
 /// Like `collect`, which for a B-tree includes a sort: 8 kB of the WebAssembly module for each element type.

@@ -182,29 +182,29 @@ pub(crate) fn between(left: &str, right: &str, author: Author) -> String {
 
 /// An item's position in its list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct ListPosition {
     /// The value of the put that has the position. Sorts like the position, since a space follows that if anything.
     pub(crate) value: Json,
     pub(crate) key: Arc<str>,
 }
 
-impl Place {
+impl ListPosition {
     pub(crate) fn position(&self) -> &str {
         self.value.split_once(' ').map_or(&self.value, |(position, _)| position)
     }
 }
 
-/// Places in the order of their positions.
+/// The positions of a list's items, in ascending order.
 #[derive(Debug, Default)]
-pub(crate) struct Order(pub(crate) VecDeque<Place>);
+pub(crate) struct Order(pub(crate) VecDeque<ListPosition>);
 
 impl Order {
     /// The number of places before this one.
-    pub(crate) fn rank(&self, place: &Place) -> usize {
+    pub(crate) fn rank(&self, place: &ListPosition) -> usize {
         self.0.partition_point(|other| other < place)
     }
 
-    pub(crate) fn insert(&mut self, place: Place) {
+    pub(crate) fn insert(&mut self, place: ListPosition) {
         let at = self.rank(&place);
         if self.0.get(at) != Some(&place) {
             self.0.insert(at, place);
@@ -212,7 +212,7 @@ impl Order {
     }
 
     /// Returns whether it was there.
-    pub(crate) fn remove(&mut self, place: &Place) -> bool {
+    pub(crate) fn remove(&mut self, place: &ListPosition) -> bool {
         let at = self.rank(place);
         self.0.get(at) == Some(place) && self.0.remove(at).is_some()
     }
@@ -228,7 +228,7 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
-    pub(crate) fn replace(&mut self, old: Option<Place>, new: Option<Place>) {
+    pub(crate) fn replace(&mut self, old: Option<ListPosition>, new: Option<ListPosition>) {
         if let Some(old) = old
             && !self.added.remove(&old)
         {
@@ -244,11 +244,11 @@ impl Overlay {
     }
 
     /// The number of items before a place.
-    pub(crate) fn rank(&self, base: &Order, place: &Place) -> usize {
+    pub(crate) fn rank(&self, base: &Order, place: &ListPosition) -> usize {
         (base.rank(place) + self.added.rank(place)).saturating_sub(self.removed.rank(place))
     }
 
-    pub(crate) fn get<'a>(&'a self, base: &'a Order, index: usize) -> Option<&'a Place> {
+    pub(crate) fn get<'a>(&'a self, base: &'a Order, index: usize) -> Option<&'a ListPosition> {
         if self.added.0.is_empty() && self.removed.0.is_empty() {
             return base.0.get(index);
         }

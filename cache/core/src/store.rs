@@ -25,7 +25,7 @@ pub(crate) struct Patch {
 
 /// The objects of a cache or a site.
 #[derive(Debug, Default)]
-pub struct Store {
+pub struct ObjectMap {
     objects: BTreeMap<Name, Arc<Object>>,
     // With boxed values, these maps share their code with `objects` in the WebAssembly module.
     patches: BTreeMap<Name, Box<Patch>>,
@@ -44,7 +44,7 @@ fn size_of_named(name: &Name, object: &Object) -> usize {
     object.size().saturating_add(name.as_str().len())
 }
 
-impl Store {
+impl ObjectMap {
     /// A store of these stable objects, none of which may be empty.
     pub(crate) fn of(objects: Vec<(Name, Arc<Object>)>) -> Self {
         let bytes = objects.iter().fold(0usize, |sum, (name, object)| sum.wrapping_add(size_of_named(name, object)));

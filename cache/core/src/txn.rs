@@ -1,4 +1,4 @@
-//! A transaction while its function runs: it reads a [`Store`] and its own writes, and writes to a [`Draft`].
+//! A transaction while its function runs: it reads an [`ObjectMap`] and its own writes, and writes to a [`Draft`].
 
 mod deletion;
 mod lists;
@@ -10,12 +10,12 @@ use crate::list::Overlay;
 use crate::message::Body;
 use crate::validate::validate;
 use crate::view::View;
-use crate::{Author, Blob, Json, Name, Op, Scope, Stamp, Stop, Store, Table, Write, Writes, gather, reserved};
+use crate::{Author, Blob, Json, Name, ObjectMap, Op, Scope, Stamp, Stop, Table, Write, Writes, gather, reserved};
 
 /// The data source of a transaction: a cache, or the home site for a procedure.
 pub trait Source {
     /// Its objects.
-    fn store(&self) -> &Store;
+    fn store(&self) -> &ObjectMap;
 
     /// The scope that covers a name or a prefix.
     ///
@@ -79,7 +79,7 @@ impl Change {
 /// The reads and writes of one execution of a transaction's function.
 #[derive(Debug, Default)]
 pub struct Draft {
-    /// Boxed, like the values of a [`Store`], whose code this map then shares in the WebAssembly module.
+    /// Boxed, like the values of an [`ObjectMap`], whose code this map then shares in the WebAssembly module.
     changes: BTreeMap<Name, Box<Change>>,
     /// The scopes that it has read or missed.
     pub(crate) read: BTreeSet<Scope>,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use crate::list::{Order, Place};
+use crate::list::{ListPosition, Order};
 use crate::object::Slot;
 use crate::reserved::{self, Key};
 use crate::store::Patch;
@@ -112,10 +112,10 @@ impl<'a> View<'a> {
     }
 
     /// The position of a list item; `None` if it is not in the list.
-    pub(crate) fn place(&self, key: &Arc<str>) -> Option<Place> {
+    pub(crate) fn place(&self, key: &Arc<str>) -> Option<ListPosition> {
         let inserted = self.get(Table::Set, key)?;
         let moved = self.get(Table::Set, &reserved::join(key, reserved::POSITION));
-        Some(Place { value: moved.unwrap_or(inserted).clone(), key: key.clone() })
+        Some(ListPosition { value: moved.unwrap_or(inserted).clone(), key: key.clone() })
     }
 
     pub(crate) fn item_value(&self, key: &Arc<str>) -> Option<Json> {

@@ -11,7 +11,7 @@ use super::{CacheCore, Event, Output, Ticket};
 use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, EXTENSIONS, Update, Welcome};
 use crate::reserved::{self, Key};
-use crate::{Access, Day, Millis, Name, Object, Op, Refusal, RunId, Stamp, Stop, Store, Write, gather};
+use crate::{Access, Day, Millis, Name, Object, ObjectMap, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
 impl CacheCore {
     /// # Errors
@@ -280,7 +280,7 @@ fn is_deletion(op: &Op) -> bool {
 }
 
 /// Whether an object that replaces the cache's copy has a deletion of its text that the cache has not applied.
-fn has_new_text_deletion(store: &Store, name: &Name, new: &Object) -> bool {
+fn has_new_text_deletion(store: &ObjectMap, name: &Name, new: &Object) -> bool {
     let Some(old) = store.get(name.as_str()) else { return false };
     let own = store.patch(name.as_str()).map(|patch| &patch.added);
     let mut markers = new.puts_from(reserved::TEXT_CLOCKS).take_while(|(slot, _)| &*slot.1 == reserved::TEXT_CLOCKS);

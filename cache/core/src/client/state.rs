@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Ticket;
 use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Point, Update};
-use crate::{Access, Day, Name, Object, RunId, Scope, Secret, Stamp, Store};
+use crate::{Access, Day, Name, Object, ObjectMap, RunId, Scope, Secret, Stamp};
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Run {
@@ -117,7 +117,7 @@ pub(super) struct State {
     pub(super) created: BTreeSet<Scope>,
     /// Whether it has had a list, a deletion or a created name, which the first format of saves lacks.
     pub(super) is_extended: bool,
-    pub(super) store: Store,
+    pub(super) store: ObjectMap,
     pub(super) queue: VecDeque<Entry>,
     pub(super) queue_bytes: usize,
     /// Transactions that are known to be in `point`. Checkpoints do not keep this.
@@ -185,7 +185,7 @@ impl State {
         match change {
             Change::Whole(whole) => {
                 let Whole { access, point, time, last, scopes, objects, queue } = *whole;
-                *self = Self { access, point, time, last, store: Store::of(objects), ..Self::default() };
+                *self = Self { access, point, time, last, store: ObjectMap::of(objects), ..Self::default() };
                 self.is_extended = self.store.objects().any(|(_, object)| object.has_reserved());
                 self.scopes.extend(scopes);
                 queue.into_iter().for_each(|entry| self.push(entry));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::recent::{Recent, RecentWrite};
 use super::record::{self, FormatError, Record, Transaction};
 use crate::message::{Body, Call};
-use crate::{Author, Blob, Day, Dot, Json, Name, Object, RunId, Scope, Source, Stamp, Stop, Store, Vector};
+use crate::{Author, Blob, Day, Dot, Json, Name, Object, ObjectMap, RunId, Scope, Source, Stamp, Stop, Vector};
 
 /// The size of a run, for limits.
 pub(super) const RUN_BYTES: usize = 256;
@@ -72,7 +72,7 @@ struct Metadata {
 pub struct Ledger {
     meta: Metadata,
     /// The stable objects, overlaid with the unstable effects.
-    store: Store,
+    store: ObjectMap,
 }
 
 fn answer_size(answer: Option<&(u64, Result<Json, Stop>)>) -> usize {
@@ -87,7 +87,7 @@ impl Clone for Ledger {
 
 impl Ledger {
     fn of(meta: Metadata, objects: Vec<(Name, Arc<Object>)>) -> Self {
-        let mut store = Store::of(objects);
+        let mut store = ObjectMap::of(objects);
         for effect in meta.unstable.values() {
             effect.body.writes().iter().for_each(|write| store.push(effect.stamp, write));
         }
@@ -124,7 +124,7 @@ impl Ledger {
 
     /// The objects as of [`Ledger::stable`].
     #[must_use]
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &ObjectMap {
         &self.store
     }
 
@@ -247,7 +247,7 @@ impl Ledger {
             order.iter().filter_map(|(effect, dot)| Some((meta.unstable.remove(effect)?, *dot))).unzip();
         for (effect, dot) in effects.iter().zip(dots) {
             for write in effect.body.writes() {
-                let fingerprint = |store: &Store| {
+                let fingerprint = |store: &ObjectMap| {
                     store.get(write.name.as_str()).map(|object| object.fingerprint()).unwrap_or_default()
                 };
                 let before = fingerprint(&self.store);
@@ -287,7 +287,7 @@ impl Ledger {
 
 /// Procedures see the whole history, and may write every name.
 impl Source for Ledger {
-    fn store(&self) -> &Store {
+    fn store(&self) -> &ObjectMap {
         &self.store
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::message::Update;
 use crate::reserved::{self, Key};
 use crate::view::View;
-use crate::{Object, Op, Store, Table, Write};
+use crate::{Object, ObjectMap, Op, Table, Write};
 
 /// The object as such a cache must have it in order to read the same values.
 pub(super) fn plain_object(object: &Arc<Object>) -> Arc<Object> {
@@ -38,7 +38,7 @@ fn needs_object(op: &Op, object: Option<&Arc<Object>>) -> bool {
 }
 
 /// `update.objects` must be sorted by name, and stays so.
-pub(super) fn translate(update: &mut Update, store: &Store) {
+pub(super) fn translate(update: &mut Update, store: &ObjectMap) {
     let known = update.objects.len();
     for (_, write) in &mut update.writes {
         let object = store.get(write.name.as_str());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Txn;
-use crate::list::{self, Author, Item, Order, Overlay, Place};
+use crate::list::{self, Author, Item, ListPosition, Order, Overlay};
 use crate::reserved::{self, Key};
 use crate::{Json, Stop, Table};
 
@@ -17,11 +17,11 @@ impl Txn<'_> {
         }
     }
 
-    fn place_at(&self, name: &str, index: usize) -> Option<Place> {
+    fn place_at(&self, name: &str, index: usize) -> Option<ListPosition> {
         self.with_order(name, |overlay, base| overlay.get(base, index).cloned())
     }
 
-    fn place_of(&mut self, name: &str, id: &str) -> Result<Option<Place>, Stop> {
+    fn place_of(&mut self, name: &str, id: &str) -> Result<Option<ListPosition>, Stop> {
         let key = reserved::join(reserved::ITEM, id);
         Ok(self.read(name)?.place(&key).filter(|_| Key::of(Table::Set, &key) == Key::Item))
     }
@@ -62,7 +62,7 @@ impl Txn<'_> {
         placed.push(' ');
         placed.push_str(value);
         let id = author.item_id();
-        let place = Place { value: placed.into(), key: reserved::join(reserved::ITEM, &id) };
+        let place = ListPosition { value: placed.into(), key: reserved::join(reserved::ITEM, &id) };
         self.put_key(name, Table::Set, place.key.clone(), Some(place.value.clone()))?;
         self.write(name)?.order.replace(None, Some(place));
         Ok(id)
@@ -76,7 +76,7 @@ impl Txn<'_> {
         let old_index = self.with_order(name, |overlay, base| overlay.rank(base, &old));
         let value = Json::from(self.position_at(name, index, Some(old_index))?.0);
         self.put_part(name, &key, reserved::POSITION, value.clone())?;
-        self.write(name)?.order.replace(Some(old), Some(Place { value, key }));
+        self.write(name)?.order.replace(Some(old), Some(ListPosition { value, key }));
         Ok(true)
     }
 
@@ -105,7 +105,7 @@ impl Txn<'_> {
             |index: usize| self.place_at(name, index + usize::from(moved.is_some_and(|moved| moved <= index)));
         let left = index.checked_sub(1).and_then(neighbour);
         let right = neighbour(index);
-        let [left, right] = [&left, &right].map(|place| place.as_ref().map_or("", Place::position));
+        let [left, right] = [&left, &right].map(|place| place.as_ref().map_or("", ListPosition::position));
         let position = list::between(left, right, author);
         if position.len() > list::MAX_POSITION_BYTES {
             return Err(Stop::Invalid(format!(

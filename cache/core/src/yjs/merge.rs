@@ -12,7 +12,7 @@ use std::ops::Range;
 use super::read::{
     HAS_KEY, HAS_ORIGIN, HAS_RIGHT_ORIGIN, Id, Kind, Parent, Part, SKIP, Struct, read_update, split_values, utf16_units,
 };
-use super::resolve::{Place, resolve};
+use super::resolve::{ItemLocation, resolve};
 
 /// What Yjs puts in the place of each half when it splits a surrogate pair.
 const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
@@ -165,13 +165,13 @@ fn utf8_offset(text: &[u8], max_units: u64) -> (usize, u64) {
 }
 
 /// Groups the pieces into runs that are each written as one struct.
-fn join(pieces: &[Struct<'_>], places: &[Place], insertions: &[Id]) -> Vec<Range<usize>> {
+fn join(pieces: &[Struct<'_>], places: &[ItemLocation], insertions: &[Id]) -> Vec<Range<usize>> {
     let continues = |index: usize| {
         let (left, right) = (&pieces[index - 1], &pieces[index]);
         let is_joinable = match right.kind {
             Kind::Collected | Kind::Deleted => true,
             // In a map the right one would have to overwrite the left one.
-            Kind::String | Kind::Json | Kind::Any => matches!(places[index], Place::Sequence(_)),
+            Kind::String | Kind::Json | Kind::Any => matches!(places[index], ItemLocation::Sequence(_)),
             _ => false,
         };
         let is_typed_after = || {

@@ -9,7 +9,7 @@ use super::read::{Id, Kind, Parent, Struct};
 
 /// Where an item ends up in a document that has applied all the updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ItemLocation {
     /// Nowhere yet: something that it depends on is missing.
     Pending,
     /// In no type, so Yjs garbage-collects it on arrival.
@@ -23,17 +23,17 @@ pub(super) enum Place {
 /// Marks the implicitly deleted structs as [`Kind::Deleted`] or [`Kind::Collected`], and returns each one's place.
 ///
 /// The structs are sorted by id, do not overlap, and are split wherever another has its origin.
-pub(super) fn resolve(structs: &mut [Struct<'_>]) -> Vec<Place> {
+pub(super) fn resolve(structs: &mut [Struct<'_>]) -> Vec<ItemLocation> {
     let order = integration_order(structs);
     let places = find_places(structs, &order);
     delete_overwritten(structs, &places);
     // A parent comes before its children in this order.
     for index in order {
         let is_collected = match places[index] {
-            Place::Sequence(parent) | Place::Entry(parent, _) => {
+            ItemLocation::Sequence(parent) | ItemLocation::Entry(parent, _) => {
                 parent.is_some_and(|parent| structs[parent].kind != Kind::Type)
             }
-            Place::Orphan | Place::Pending => true,
+            ItemLocation::Orphan | ItemLocation::Pending => true,
         };
         if is_collected {
             structs[index].kind = Kind::Collected;
@@ -77,8 +77,8 @@ fn integration_order(structs: &[Struct<'_>]) -> Vec<usize> {
     order
 }
 
-fn find_places(structs: &[Struct<'_>], order: &[usize]) -> Vec<Place> {
-    let mut places = vec![Place::Pending; structs.len()];
+fn find_places(structs: &[Struct<'_>], order: &[usize]) -> Vec<ItemLocation> {
+    let mut places = vec![ItemLocation::Pending; structs.len()];
     let mut entries = BTreeMap::new();
     for &index in order {
         let item = &structs[index];
@@ -87,14 +87,14 @@ fn find_places(structs: &[Struct<'_>], order: &[usize]) -> Vec<Place> {
             (Some(parent), ..) => {
                 let parent_index = if let Parent::Type(id) = parent { find(structs, id) } else { None };
                 match item.key {
-                    None => Place::Sequence(parent_index),
+                    None => ItemLocation::Sequence(parent_index),
                     Some(key) => {
                         let count = entries.len();
-                        Place::Entry(parent_index, *entries.entry((parent, key)).or_insert(count))
+                        ItemLocation::Entry(parent_index, *entries.entry((parent, key)).or_insert(count))
                     }
                 }
             }
-            (None, _, Some(Place::Orphan)) | (None, None, None) => Place::Orphan,
+            (None, _, Some(ItemLocation::Orphan)) | (None, None, None) => ItemLocation::Orphan,
             (None, Some(place), _) | (None, None, Some(place)) => place,
         };
     }
@@ -105,7 +105,7 @@ fn find_places(structs: &[Struct<'_>], order: &[usize]) -> Vec<Place> {
 ///
 /// A value's origin is the value that it replaced, so the values of an entry form a tree. Yjs orders siblings by client
 /// id and shows the last value in that order: the leaf at the end of the path through the highest client ids.
-fn delete_overwritten(structs: &mut [Struct<'_>], places: &[Place]) {
+fn delete_overwritten(structs: &mut [Struct<'_>], places: &[ItemLocation]) {
     #[derive(Clone, Copy, Default)]
     struct Entry {
         /// The value without an origin that has the highest client id, and in the end the value that is shown.
@@ -114,8 +114,8 @@ fn delete_overwritten(structs: &mut [Struct<'_>], places: &[Place]) {
         is_irregular: bool,
     }
     let values = || {
-        let entry_of = |(index, place): (usize, &Place)| match place {
-            Place::Entry(_, entry) => Some((index, *entry)),
+        let entry_of = |(index, place): (usize, &ItemLocation)| match place {
+            ItemLocation::Entry(_, entry) => Some((index, *entry)),
             _ => None,
         };
         places.iter().enumerate().filter_map(entry_of)
