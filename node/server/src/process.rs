@@ -6,8 +6,8 @@
 //! those that it needs. From then on each watches the metadata for changes (`server/follow.rs`).
 
 mod apply;
-mod guard;
 mod metadata;
+mod preflight;
 mod voters;
 
 use std::cell::OnceCell;

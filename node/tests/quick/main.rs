@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 
+mod atomic;
 mod bad_input;
 #[cfg(feature = "quic")]
 mod cert;
@@ -15,4 +16,3 @@ mod links;
 mod rights;
 mod serve;
 mod tags;
-mod together;

@@ -2,7 +2,7 @@
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 
-use super::super::sessions::MAX_SESSIONS;
+use super::super::session_pool::MAX_SESSIONS;
 use super::*;
 
 /// The color of [`Bench::submit`].

@@ -17,7 +17,7 @@ use flexlog_tree_config::plan::{self, Present, Step};
 use flexlog_tree_config::record::PositionRecord;
 use flexlog_tree_config::topology::Topology;
 
-use super::guard::nodes_refusal;
+use super::preflight::nodes_refusal;
 use super::{Options, Process, Voters};
 use crate::error::{StartError, is_transient};
 use crate::transport::NodeDialer;

@@ -8,7 +8,7 @@ use flexlog_tree_config::topology::MetadataPlace;
 use flexlog_tree_config::{Metadata, operations};
 use futures::future::join_all;
 
-use super::guard::voter_removals;
+use super::preflight::voter_removals;
 use super::{Options, Process};
 use crate::error::StartError;
 
