@@ -16,6 +16,7 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::http::server::{self, Handler, Server};
+use flexlog_service::lifecycle;
 
 pub(crate) use self::connection::Primaries;
 use self::cors::Cors;
@@ -26,7 +27,7 @@ use self::routes::{RouteArgs, Router};
 use crate::metrics::Metrics;
 use crate::net::{self, CertArgs};
 use crate::wasm::{Compiler, Engine, RunArgs};
-use crate::{Result, announce_ready, shutdown_signal};
+use crate::{Result, announce_ready};
 
 #[derive(Args)]
 pub(crate) struct EdgeArgs {
@@ -138,7 +139,7 @@ impl RunningEdge {
 }
 
 pub(crate) async fn run(args: EdgeArgs) -> Result {
-    let stopped = shutdown_signal()?;
+    let stopped = lifecycle::shutdown_signal()?;
     let primaries = args.primaries.load("edge")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;
     let compiler = args.options.runs.compiler();
