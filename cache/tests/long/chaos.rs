@@ -4,17 +4,17 @@
 //! `FLEXLOG_CHAOS_SECONDS` says how long the faults last, and `FLEXLOG_CHAOS_SEED` chooses them.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, Event, Stop, Txn, Value, json};
+use flexlog_testkit::process::Signal;
 use flexlog_testkit::proxy::{Proxy, Wire};
 use futures::FutureExt;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::process::{SITE, Server, succeeds};
@@ -25,10 +25,6 @@ const CACHES: usize = 6;
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
-}
-
-fn messages(folder: &Path) -> String {
-    std::fs::read_to_string(folder.join("messages")).unwrap()
 }
 
 struct DataCenter {
@@ -63,14 +59,14 @@ impl DataCenter {
 
     async fn repair(&mut self) {
         self.site_proxies.iter().chain([&self.inner, &self.outer]).for_each(|proxy| proxy.set(Wire::Open));
-        self.processes.iter().chain([&self.log]).flatten().for_each(|server| server.signal(Signal::CONT));
+        self.processes.iter().chain([&self.log]).flatten().for_each(|server| server.process.signal(Signal::CONT));
         if self.log.is_none() {
             self.start_log().await;
         }
         let up = format!("up --log {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
         for (process, site_proxy) in self.processes.iter_mut().zip(&self.site_proxies) {
             if let Some(server) = process {
-                assert_eq!(server.child.try_wait().unwrap(), None, "{}", messages(&self.folder));
+                assert_eq!(server.process.try_wait().unwrap(), None, "a site's process has exited");
             } else {
                 site_proxy.point_at(process.insert(Server::start(SITE, &self.folder, &up).await).address);
             }
@@ -84,7 +80,7 @@ impl DataCenter {
             1 => ("a log killed", vec![self.log.take()]),
             2 => ("a site killed", vec![self.log.take(), self.processes[0].take(), self.processes[1].take()]),
             3 => {
-                self.processes[one].iter().for_each(|server| server.signal(Signal::STOP));
+                self.processes[one].iter().for_each(|server| server.process.signal(Signal::STOP));
                 ("a process stopped", Vec::new())
             }
             4 => {
@@ -101,7 +97,8 @@ impl DataCenter {
             }
         };
         for server in killed.into_iter().flatten() {
-            assert_eq!(server.end(Signal::KILL).await, None, "it had ended by itself: {}", messages(&self.folder));
+            let (exit, log) = server.end(Signal::KILL).await;
+            assert_eq!(exit.code(), None, "it had ended by itself: {log}");
         }
         fault
     }

@@ -3,8 +3,8 @@
 use std::fs;
 
 use flexlog_cache::{Cache, Event, Value, json};
+use flexlog_testkit::process::Signal;
 use flexlog_testkit::proxy::{Proxy, Wire};
-use rustix::process::Signal;
 
 use crate::editing::{insert, wait_for_text};
 use crate::process::{FLEXLOG, SITE, Server, fails, get, succeeds};
@@ -24,7 +24,7 @@ async fn an_operator_creates_runs_and_removes_sites() {
     let first = succeeds(SITE, dir, &format!("init --log {a}")).await;
     fails(dir, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
     fails(dir, &format!("status --log {a}"), "no process of this site is running").await;
-    let mut one = Server::start(SITE, dir, &up(a)).await;
+    let one = Server::start(SITE, dir, &up(a)).await;
     fails(dir, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
 
     // With a wrong address first, which is then corrected.
@@ -47,14 +47,17 @@ async fn an_operator_creates_runs_and_removes_sites() {
 
     fails(dir, &format!("remove 00ff --log {a}"), "knows no site").await;
     assert_eq!(succeeds(SITE, dir, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
-    assert_eq!(with_timeout("it ends", one.child.wait()).await.unwrap().code(), Some(1));
+    let (exit, removed_log) = one.wait().await;
+    assert_eq!(exit.code(), Some(1), "{removed_log}");
     fails(dir, &up(a), "this site was removed").await;
     with_timeout("durable", insert(&mut text, 0, "y").durable()).await.unwrap();
     let reader = Cache::builder().site(other.url()).fixed_token(token).open().await.unwrap();
     wait_for_text(&mut reader.text("a/text").await.unwrap(), &format!("y{}", "x".repeat(100))).await;
-    assert_eq!(other.end(Signal::TERM).await, Some(0));
-    let messages = fs::read_to_string(dir.join("messages")).unwrap();
-    assert!(!messages.contains("cannot be merged"), "{messages}");
+    let (exit, other_log) = other.end(Signal::TERM).await;
+    assert_eq!(exit.code(), Some(0), "{other_log}");
+    for log in [removed_log, other_log] {
+        assert!(!log.contains("cannot be merged"), "{log}");
+    }
 }
 
 #[tokio::test]
@@ -166,7 +169,7 @@ async fn a_site_survives_a_move_of_its_history_but_not_a_restore_into_the_same_c
         fails(dir, words, "the history is a restored or older copy").await;
     }
     succeeds(SITE, dir, &at_log("recover --give-up-other-sites")).await;
-    assert_eq!(Server::start(SITE, dir, &up).await.end(Signal::TERM).await, Some(0));
+    assert_eq!(Server::start(SITE, dir, &up).await.end(Signal::TERM).await.0.code(), Some(0));
 }
 
 #[tokio::test]

@@ -11,14 +11,14 @@ use flexlog_cache::{Cache, Value, json};
 use flexlog_cache_core::message::{Body, Resume, ToSite, VERSION};
 use flexlog_cache_core::{Day, Secret, frame};
 use flexlog_client::{Client, Event, SeqNum};
+use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::proxy::Wire;
 use flexlog_testkit::wait::{eventually, soon};
 use futures::{SinkExt, StreamExt};
-use rustix::process::Signal;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::editing::insert;
-use crate::process::{SITE, Server, fails, succeeds};
+use crate::process::{SITE, Server, command, fails, succeeds};
 use crate::rig::{Rig, SECRET, read, token, write};
 
 fn json_lines(text: &str) -> Vec<Value> {
@@ -175,12 +175,10 @@ async fn a_site_waits_for_its_log_and_counts_what_it_does() {
     let log = &rig.sites[0].log_proxy;
     log.set(Wire::Closed);
     let up = format!("up --cluster {} --listen 127.0.0.1:0 --key key --metrics 127.0.0.1:0", log.address);
-    let open_log = async {
-        let is_waiting = || fs::read_to_string(dir.join("messages")).is_ok_and(|log| log.contains("waiting for"));
-        eventually("it waits", async || is_waiting()).await;
-        log.set(Wire::Open);
-    };
-    let (site, ()) = tokio::join!(Server::start(SITE, dir, &up), open_log);
+    let process = Process::launch(command(SITE, dir, &up));
+    eventually("it waits", async || process.log().contains("waiting for")).await;
+    log.set(Wire::Open);
+    let site = Server::when_ready(process).await;
 
     rig.sites[0].site_proxy.point_at(site.address);
     write(&rig.cache(&[0]).await, |tx| tx.counter("n").add(1)).await;
@@ -202,5 +200,5 @@ async fn a_site_waits_for_its_log_and_counts_what_it_does() {
     })
     .await;
     assert_eq!(site.metric("transactions_refused_total{reason=\"invalid\"}").await, 0.0);
-    assert_eq!(site.end(Signal::TERM).await, Some(0));
+    assert_eq!(site.end(Signal::TERM).await.0.code(), Some(0));
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use flexlog_cache::{Cache, Value, json};
-use rustix::process::Signal;
+use flexlog_testkit::process::Signal;
 
 use crate::process::{SITE, Server, get};
 use crate::rig::{read, wait_for_counter, with_timeout, write};
@@ -71,6 +71,6 @@ async fn the_demo_serves_its_page_and_two_sites_and_keeps_their_data() {
             check_embedded_files(&demo).await;
             check_libraries(&demo, folder.path()).await;
         }
-        assert_eq!(demo.end(signal).await, code);
+        assert_eq!(demo.end(signal).await.0.code(), code);
     }
 }

@@ -1,15 +1,15 @@
 //! The real programs: a worker on a secured cluster, and the behaviour that all four programs share.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::fs;
+use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{free_port, program, require, until};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::handlers::mock::Mock;
@@ -37,29 +37,25 @@ fn run(folder: &Path, line: &str) -> String {
 
 /// A server, which is killed when this is dropped.
 struct Running {
-    child: Child,
+    process: Process,
     address: String,
-    log: tempfile::NamedTempFile,
 }
 
 impl Running {
     /// Waits for `ready ADDRESS`. If the program ends instead, the error is its standard error.
     fn start(folder: &Path, line: &str) -> Result<Self, String> {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let child = command(folder, line).stdout(Stdio::piped()).stderr(File::create(&log).unwrap()).spawn().unwrap();
-        let mut running = Self { child, address: String::new(), log };
-        let mut lines = BufReader::new(running.child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
-        let address = lines.find_map(|line| Some(line.strip_prefix("ready ")?.to_owned()));
-        let address = address.ok_or_else(|| fs::read_to_string(&running.log).unwrap())?;
-        running.address = address.rsplit("://").next().unwrap().trim_end_matches("/cache").to_owned();
-        Ok(running)
+        let mut process = Process::launch(command(folder, line));
+        if !process.prints(|line| line.starts_with("ready ")) {
+            return Err(process.wait().1);
+        }
+        process.wait_until_ready();
+        let address = process.address().rsplit("://").next().unwrap().trim_end_matches("/cache").to_owned();
+        Ok(Self { process, address })
     }
 
     /// Checks that the signal ends it with status 0, and returns its log.
     fn stop(mut self, signal: Signal) -> String {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-        let status = self.child.wait().unwrap();
-        let log = fs::read_to_string(&self.log).unwrap();
+        let (status, log) = self.process.end(signal);
         assert_eq!(status.code(), Some(0), "{log}");
         log
     }
@@ -85,13 +81,6 @@ fn try_ask(mut stream: TcpStream, request: &str, headers: &str) -> io::Result<St
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-    }
 }
 
 /// Starts a worker, and checks that it can append a call to the log. The call is delayed, so its URL is never used.
