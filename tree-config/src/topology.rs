@@ -163,7 +163,7 @@ pub struct Storage {
     pub aux: Option<u64>,
     /// Whether older records move to SSD files, in a folder beside the area.
     pub ssd: Option<bool>,
-    /// Where the oldest SSD files move to: `s3://BUCKET/PREFIX`, or the absolute path of a folder.
+    /// Where the oldest SSD files go: `s3://BUCKET/PREFIX` (also `gs://` and `az://`), or a folder's absolute path.
     pub archive: Option<String>,
     /// The size of a replica's SSD files above which the oldest are archived, in bytes.
     pub ssd_limit: Option<u64>,

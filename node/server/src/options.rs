@@ -52,7 +52,8 @@ pub struct Options {
     pub device: Option<DeviceKind>,
     /// The location of the SSD files.
     pub ssd: SsdPlace,
-    /// The archive for the oldest SSD files: a folder, or `s3://BUCKET/PREFIX` with the `AWS_` environment variables.
+    /// The archive for the oldest SSD files: a folder, or `s3://BUCKET/PREFIX` (also `gs://` and `az://`) with
+    /// credentials from the provider's environment variables.
     pub archive: Option<String>,
     /// Bytes of SSD files per replica above which the oldest move to the archive, if there is one.
     pub ssd_limit: u64,

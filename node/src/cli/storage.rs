@@ -25,7 +25,8 @@ pub(super) struct StorageArgs {
     /// Where older records go when an area fills: a folder, `none`, or `beside` for a folder beside each area.
     #[arg(long, value_name = "DIR", default_value = "beside", value_parser = ssd_place)]
     ssd: SsdPlace,
-    /// Where the oldest SSD files go: s3://BUCKET/PREFIX, with credentials from the AWS_ variables, or a folder.
+    /// Where the oldest SSD files go: a folder, or s3://BUCKET/PREFIX (also gs:// and az://), with credentials from the
+    /// provider's environment variables.
     #[arg(long, value_name = "ADDRESS", value_parser = archive_address)]
     archive: Option<String>,
     /// How much of each replica's SSD files stays on the disk, with --archive.
