@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_client::Client;
 use flexlog_server::embedded::{Embedded, Options};
-use flexlog_service::lifecycle;
 
 use crate::admin::deploy::ModuleFile;
 use crate::edge::{self, Primaries, RunningEdge};
@@ -16,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::net::{self, Transport};
 use crate::primary::{self, RunningPrimary};
 use crate::watch::FileWatcher;
-use crate::{Result, admin, announce_ready, say};
+use crate::{Result, admin, announce_ready, say, shutdown_signal};
 
 #[derive(Args)]
 pub(crate) struct DevArgs {
@@ -74,7 +73,7 @@ pub(crate) async fn run(mut args: DevArgs) -> Result {
     primary.prepared().await;
     eprintln!("{}", module.deploy(primaries.clone(), &domain, admin::FUEL, None).await?);
 
-    let stopped = lifecycle::shutdown_signal()?;
+    let stopped = shutdown_signal()?;
     let mut edges = Vec::new();
     for index in 0..args.edges {
         let port = if args.listen.port() == 0 { 0 } else { args.listen.port().saturating_add(index) };

@@ -16,7 +16,6 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::http::server::{self, Handler, Server};
-use flexlog_service::lifecycle;
 
 pub(crate) use self::connection::Primaries;
 use self::cors::Cors;
@@ -27,7 +26,7 @@ use self::routes::{RouteArgs, Router};
 use crate::metrics::Metrics;
 use crate::net::{self, CertArgs};
 use crate::wasm::{Compiler, Engine, RunArgs};
-use crate::{Result, announce_ready};
+use crate::{Result, announce_ready, shutdown_signal};
 
 #[derive(Args)]
 pub(crate) struct EdgeArgs {
@@ -139,7 +138,7 @@ impl RunningEdge {
 }
 
 pub(crate) async fn run(args: EdgeArgs) -> Result {
-    let stopped = lifecycle::shutdown_signal()?;
+    let stopped = shutdown_signal()?;
     let primaries = args.primaries.load("edge")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;
     let compiler = args.options.runs.compiler();

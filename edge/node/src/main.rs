@@ -21,6 +21,7 @@ use std::time::{Duration, SystemTime};
 use clap::{Parser, Subcommand};
 use flexlog_service::lifecycle;
 use flexlog_service::logging::LogArgs;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::metrics::Metrics;
 
@@ -61,6 +62,23 @@ fn say(line: impl std::fmt::Display) {
 /// The time since 1970.
 fn date() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// Completes at the first SIGTERM or SIGINT. A second one ends the process at once.
+fn shutdown_signal() -> Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::spawn(async move {
+        for _ in 0..2 {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        }
+        tracing::warn!("second signal: exiting without waiting for calls");
+        std::process::exit(1);
+    });
+    Ok(lifecycle::shutdown_signal()?)
 }
 
 fn announce_ready(addresses: &str, metrics: &Metrics) {

@@ -18,14 +18,13 @@ use clap::Args;
 use flexlog_client::{Client, ConnectError};
 use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, ignore_blank_credential, wait_for_log};
 use flexlog_service::http::server;
-use flexlog_service::lifecycle;
 use tokio::sync::Semaphore;
 
 use self::registry::Registry;
 use crate::metrics::Metrics;
 use crate::net::{self, CertArgs, Listener, Transport};
 use crate::wasm::{Compiler, Engine, RunArgs};
-use crate::{Result, announce_ready};
+use crate::{Result, announce_ready, shutdown_signal};
 
 const MAX_CONNECTIONS: usize = 16_384;
 const MAX_EXPORTS: usize = 8;
@@ -218,7 +217,7 @@ async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Se
 }
 
 pub(crate) async fn run(args: PrimaryArgs) -> Result {
-    let mut stopped = std::pin::pin!(lifecycle::shutdown_signal()?);
+    let mut stopped = std::pin::pin!(shutdown_signal()?);
     let transport = args.certs.load("primary")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;
     let compiler = args.runs.compiler();

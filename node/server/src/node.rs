@@ -89,6 +89,8 @@ pub enum Event {
 pub struct Stop<'a> {
     /// Completes when the node must drain and stop.
     pub requested: LocalBoxFuture<'a, ()>,
+    /// Completes when the node must cut its drain short.
+    pub hurried: LocalBoxFuture<'a, ()>,
     /// Ends the clients in this process, which need the servers.
     pub close_clients: LocalBoxFuture<'a, ()>,
 }
@@ -259,9 +261,11 @@ impl LocalNode {
         self.is_stopping.set(true);
         readiness::publish(self);
         if ended.is_ok() && self.gateway().is_some() {
-            let drained = timeout(self.options.drain_timeout, shutdown::drain(self)).await;
-            if drained.is_err() {
-                logging::warn!("the node stops before its drain is complete; --drain-timeout allows more time");
+            tokio::select! {
+                drained = timeout(self.options.drain_timeout, shutdown::drain(self)) => if drained.is_err() {
+                    logging::warn!("the node stops before its drain is complete; --drain-timeout allows more time");
+                },
+                () = &mut stop.hurried => {}
             }
         }
         (&mut stop.close_clients).await;

@@ -132,7 +132,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]
     check_certificates(&topology)?;
-    let mut stopped = std::pin::pin!(lifecycle::supervisor_shutdown_signal()?);
+    let mut stopped = std::pin::pin!(lifecycle::shutdown_signal()?);
     let (sender, mut events) = mpsc::channel(256);
     let first_replica = topology.shards().iter().flat_map(|shard| &shard.replicas).next();
     let (entrance, mut http_line) = (first_replica.map(|replica| Topology::replica_name(replica.id)), None);

@@ -163,6 +163,12 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
     let port = tokio::spawn(http.until(async { _ = closed.await }));
     let stop = node::Stop {
         requested: Box::pin(lifecycle::shutdown_signal()?),
+        hurried: Box::pin(async {
+            match lifecycle::shutdown_signal() {
+                Ok(signal) => signal.await,
+                Err(_) => std::future::pending().await,
+            }
+        }),
         close_clients: Box::pin(async {
             tokio::spawn(exit_if_stuck());
             drop(close);
