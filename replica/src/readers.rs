@@ -2,13 +2,13 @@
 //!
 //! [`ReadHandler`] serves them from read-only state. No answer depends on an unsettled number (I3).
 
+mod backpressure;
 mod by_color;
 mod lookup;
 mod notes;
 mod query;
 mod stats;
 mod subscriptions;
-mod turns;
 
 use std::ops::Range;
 
@@ -19,12 +19,12 @@ use rustc_hash::FxHashMap;
 use crate::io::{Caller, Io};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
+use backpressure::{Turn, Turns};
 use notes::Notes;
 pub(crate) use query::Kind;
 use query::{Queries, Query};
 use stats::Tallies;
 use subscriptions::{DELIVERY_LIMIT, Subscriptions};
-use turns::{Turn, Turns};
 
 /// The client request that a fetch serves.
 #[derive(Debug)]

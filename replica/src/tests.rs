@@ -18,16 +18,16 @@ use uuid::Uuid;
 use crate::{ConnId, Damage, Fetch, Input, Output, Persist, Replica};
 
 mod arbitrary;
+mod backpressure;
 mod conditions;
-mod deciding;
+mod decisions;
 mod durability;
 mod forgetting;
-mod gone;
 mod learning;
 mod order;
+mod removed_records;
 mod repair;
 mod transfers;
-mod turns;
 mod wide;
 
 const ME: ReplicaId = ReplicaId(2);

@@ -9,8 +9,8 @@ use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
 
+use super::backpressure::Turn;
 use super::query::{Kind, Query, Requested, Verdict};
-use super::turns::Turn;
 use super::{ClientFetch, ReadHandler};
 use crate::color::before;
 use crate::io::Caller;

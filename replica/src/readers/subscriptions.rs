@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use flexlog_protocol::api::{Answer, Failure, RequestId, delivered_cost};
 use flexlog_protocol::{Color, SeqNum, Tag, limits};
 
+use super::backpressure::Turn;
 use super::by_color::ByColor;
-use super::turns::Turn;
 use super::{ClientFetch, ReadHandler};
 use crate::color::ColorState;
 use crate::io::{Caller, Io, Limit};
