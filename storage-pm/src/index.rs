@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::tagged::Tagged;
+use crate::tag_index::Tagged;
 
 /// The maximum number of entries in a run.
 const MAX_RUN_LEN: usize = 1 << 16;

@@ -8,9 +8,9 @@
 mod area;
 mod duplicates;
 mod lines;
-mod numbers;
 mod recover;
 mod report;
+mod run_set;
 mod ssd;
 
 use std::fs::{File, OpenOptions};

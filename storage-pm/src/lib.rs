@@ -33,7 +33,7 @@ mod segments;
 pub mod ssd;
 mod store;
 mod superblock;
-mod tagged;
+mod tag_index;
 
 pub use open::{Advanced, Closed, Intended, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, Mark, OpenError, Options, Owner};
 pub use store::ReplicaStore;

@@ -5,6 +5,7 @@
 //! from the area, and it grows only with the area: records in SSD files ([`crate::offload`]) take no memory each.
 
 mod blockers;
+mod catch_up;
 mod final_trims;
 mod moving;
 mod overflow;
@@ -12,8 +13,7 @@ mod read;
 mod relocation;
 mod removal;
 mod repair;
-mod returning;
-mod room;
+mod space;
 mod staged;
 
 use std::cmp;

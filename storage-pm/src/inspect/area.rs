@@ -7,8 +7,8 @@ use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, SeqNum, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::numbers::{Run, RunSet, above};
 use super::report::{Checkpoint, ColorReport, LogEnd, Report, SegmentReport, SegmentState, SuperblockCopy};
+use super::run_set::{Run, RunSet, above};
 use super::ssd::Tier;
 use crate::codec::{self, StagedMeta};
 use crate::layout::{HEAD_BYTES, Kind, LogAddress};

@@ -11,8 +11,8 @@ use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Attributes, Body, Color, SeqNum, Token};
 use rustc_hash::FxHashMap;
 
-use super::numbers::RunSet;
 use super::report::Report;
+use super::run_set::RunSet;
 use crate::codec::{self, StagedMeta};
 use crate::layout::Kind;
 use crate::recover::{Reader, Stored};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::Depth;
 use super::area::Log;
 use super::duplicates::Sums;
-use super::numbers::{Run, RunSet};
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
+use super::run_set::{Run, RunSet};
 use crate::replay::moved_from;
 use crate::ssd::{
     Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, Remote, SsdError, SsdFile, file_id, local_name,

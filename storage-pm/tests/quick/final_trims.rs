@@ -5,7 +5,7 @@ use flexlog_protocol::{Color, Lsn, SeqNum};
 use flexlog_storage_pm::device::SimMedia;
 
 use crate::common::{append, open, options, read_all};
-use crate::each::{assign, fence_any};
+use crate::each_device::{assign, fence_any};
 
 #[test]
 fn short_lived_colors_do_not_accumulate() {

@@ -4,21 +4,21 @@
 
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../common/each.rs"]
-mod each;
+#[path = "../common/each_device.rs"]
+mod each_device;
 #[path = "../common/small.rs"]
 mod small;
 #[path = "../ssd_common/mod.rs"]
 mod ssd_common;
 
+mod catch_up;
 mod devices;
 mod final_trims;
 mod identity;
 mod inspect;
 mod model;
 mod repair;
-mod returning;
-mod room;
+mod space;
 mod ssd;
 mod ssd_archive;
 mod ssd_folder;

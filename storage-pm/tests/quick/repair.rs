@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::{append, open_tiered, options, read_all, token};
-use crate::each::{assign, entry, fence_any, n};
+use crate::each_device::{assign, entry, fence_any, n};
 use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};

@@ -1,7 +1,7 @@
 //! Tests of the store's individual guarantees.
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
-use crate::each::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_any, n, with_each};
 use flexlog_protocol::media::{Device, LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Body, Color, Condition, Epoch, Incarnation, Lsn, Position, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, Fences, SimDevice, SimMedia};

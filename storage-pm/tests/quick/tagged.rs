@@ -1,7 +1,7 @@
 //! Reads by tag, the conditions that recovery reports, and the space that tag trims and voids free.
 
 use crate::common::{World, options, read_all, read_all_tagged, token};
-use crate::each::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_any, n, with_each};
 use crate::ssd_common::{Model, add, open, record};
 use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, token};
-use crate::each::{assign, entry, fence_any, n};
+use crate::each_device::{assign, entry, fence_any, n};
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};

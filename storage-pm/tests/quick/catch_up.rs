@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::common::{append, open, open_tiered, options, read_all, token};
-use crate::each::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_any, n, with_each};
 use flexlog_protocol::media::{LogStore, Recovered, StoreError};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::Options;
