@@ -31,7 +31,7 @@ pub(crate) struct Appenders {
     early_refusals: FxHashMap<SessionId, Refusals>,
     pub(crate) forgotten: Forgotten,
     /// The free space in the members' stores.
-    pub(crate) room: Room,
+    pub(crate) free_space: Room,
     pub(crate) max_staged_bytes: u64,
 }
 
@@ -87,8 +87,8 @@ fn send_appended(to: ConnId, view: View, settled: bool, runs: Vec<Assign>, sessi
     for run in &runs {
         let Some(session) = sessions.open.get(&run.token.session).filter(|it| it.has_marks()) else { continue };
         for (token, _) in run.each() {
-            if let Some(Marked { outcome: Some(Outcome::Void(met)), .. }) = session.marked(token.seq) {
-                voids.push((token, *met));
+            if let Some(Marked { outcome: Some(Outcome::Void(actual)), .. }) = session.marked(token.seq) {
+                voids.push((token, *actual));
             }
         }
     }
@@ -118,7 +118,7 @@ impl Appenders {
         }
     }
 
-    /// Asks again for the sessions that an earlier leader did not open.
+    /// Resends the requests for the sessions that an earlier leader did not open.
     pub(crate) fn resend(&self, io: &mut Io) {
         for nonce in self.opening.keys() {
             io.send_leader(ToLeader::OpenSession { nonce: *nonce });
@@ -157,8 +157,8 @@ impl Appenders {
         });
     }
 
-    /// Stages the new appends of a request, and refuses those that cannot be. Returns `None` if its session is not open
-    /// here.
+    /// Stages the new appends of a request, and refuses those that cannot be staged. Returns `None` if its session is
+    /// not open here.
     pub(crate) fn append(
         &mut self,
         from: ConnId,
@@ -168,7 +168,7 @@ impl Appenders {
     ) -> Option<Retries> {
         let State { log, sessions: SessionTable { open, usage, .. }, colors, tags, phases, .. } = state;
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
-        let may_be_void = !is_conditional || colors.has_room_for_holes();
+        let holes_fit = !is_conditional || colors.has_space_for_holes();
         let session = open.get_mut(&request.session).filter(|_| request.shard == io.shard)?;
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             session.adopt_refusals(refusals);
@@ -177,7 +177,9 @@ impl Appenders {
         let newest = self.connections.entry(request.session).or_insert(from);
         *newest = from.max(*newest);
         session.forget_below(request.low);
-        let (mut retries, mut admitted, is_stopped) = (Retries::default(), Vec::new(), io.is_stopped());
+        let mut retries = Retries::default();
+        let mut admitted = Vec::new();
+        let is_stopped = io.is_stopped();
         // Computed at most once, and only if an append arrives out of order.
         let mut numbered = None;
         for append in &request.appends {
@@ -191,7 +193,7 @@ impl Appenders {
                 phases.committed(append.color()) == Phase::Dropped || self.forgotten.contains(append.color());
             let mut refuse = |why| io.refuse(from, token, why);
             match lookup {
-                // It has no number, and will get none.
+                // The append has no number, and will never get one.
                 Lookup::Free | Lookup::Known(_) if !is_numbered && is_dropped => refuse(AppendRefusal::NoSuchColor),
                 _ if is_late => refuse(AppendRefusal::TooOld),
                 Lookup::TooOld => refuse(AppendRefusal::TooOld),
@@ -213,7 +215,7 @@ impl Appenders {
                     refuse(AppendRefusal::StorageFailed);
                 }
                 Lookup::Known(_) => {}
-                Lookup::Free => match self.admit(append, session, usage, tags, phases, may_be_void) {
+                Lookup::Free => match self.admit(append, session, usage, tags, phases, holes_fit) {
                     Ok(()) => admitted.push(append),
                     Err(why) => refuse(why),
                 },
@@ -226,7 +228,7 @@ impl Appenders {
         Some(retries)
     }
 
-    /// Puts a new append into its session, within the limits.
+    /// Adds a new append to its session, if the limits allow it.
     fn admit(
         &self,
         append: &Append,
@@ -234,9 +236,10 @@ impl Appenders {
         usage: &mut Usage,
         tags: &Tags,
         phases: &Phases,
-        may_be_void: bool,
+        holes_fit: bool,
     ) -> Result<(), AppendRefusal> {
-        let (color, seq) = (append.color(), append.token().seq);
+        let color = append.color();
+        let seq = append.token().seq;
         if let Some(why) = session.refused_before(color, seq) {
             return Err(session.refuse(color, seq, why));
         }
@@ -251,11 +254,12 @@ impl Appenders {
                 return Err(session.refuse(color, seq, AppendRefusal::Busy));
             }
         }
-        let (marks, slot) = (append.marks(), Slot::staging(append));
-        if !tags.have_room(color, &marks) {
+        let marks = append.marks();
+        let slot = Slot::staging(append);
+        if !tags.has_slots_for(color, &marks) {
             return Err(AppendRefusal::TagsFull);
         }
-        if marks.condition.is_some() && !may_be_void {
+        if marks.condition.is_some() && !holes_fit {
             return Err(AppendRefusal::HolesFull);
         }
         let bytes = usage.bytes + u64::from(slot.bytes);
@@ -269,7 +273,7 @@ impl Appenders {
     }
 
     fn space_refusal(&self) -> Option<AppendRefusal> {
-        match self.room {
+        match self.free_space {
             Room::Enough => None,
             Room::Soon => Some(AppendRefusal::Busy),
             Room::None => Some(AppendRefusal::Full),
@@ -279,7 +283,7 @@ impl Appenders {
     /// Refuses a request whose session may become known here, and remembers that: later appends must not overtake
     /// these.
     pub(crate) fn refuse_early(&mut self, from: ConnId, request: &AppendRequest, io: &mut Io) {
-        // There are more entries than the session limit, so most belong to clients that have gone.
+        // There are more entries than the session limit, so most belong to clients that have disconnected.
         if self.early_refusals.len() >= limits::MAX_SESSIONS && !self.early_refusals.contains_key(&request.session) {
             self.early_refusals.clear();
         }
@@ -298,7 +302,7 @@ impl Appenders {
     }
 
     pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut SessionTable, io: &mut Io) {
-        // The write counts as completed, but must not be reported. It is near the end of the queue.
+        // The write is treated as completed, but must not be reported. It is near the end of the queue.
         if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
             *write = Write::Other;
         }

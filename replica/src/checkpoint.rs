@@ -17,7 +17,7 @@ use crate::decisions::{Decisions, Undecided};
 use crate::log::ShardLog;
 use crate::message::RestoreError;
 use crate::phases::Phases;
-use crate::session::{Latest, Marked, Session, Slot, SlotState};
+use crate::session::{LatestAppend, Marked, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::State;
 use crate::tags::{Outcome, Tags};
@@ -247,11 +247,11 @@ fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes
 }
 
 fn encode_condition(marked: &Marked) -> Option<ConditionBytes> {
-    let (void, met) = match marked.outcome {
-        Some(Outcome::Void(met)) => (true, met.map(SeqNum::to_raw)),
+    let (void, actual) = match marked.outcome {
+        Some(Outcome::Void(actual)) => (true, actual.map(SeqNum::to_raw)),
         _ => (false, None),
     };
-    let bytes = ConditionBytes { void, met, ..ConditionBytes::default() };
+    let bytes = ConditionBytes { void, met: actual, ..ConditionBytes::default() };
     Some(match marked.marks.condition.as_ref()? {
         Guard::One(Condition::Tag { tag, last }) => {
             ConditionBytes { tag: Some(tag.as_bytes().clone()), number: last.map(SeqNum::to_raw), ..bytes }
@@ -265,7 +265,7 @@ fn encode_condition(marked: &Marked) -> Option<ConditionBytes> {
 }
 
 fn decode_condition(bytes: ConditionBytes) -> Result<(Guard, Outcome), RestoreError> {
-    let outcome = if bytes.void { Outcome::Void(bytes.met.map(SeqNum::from_raw)) } else { Outcome::Counts };
+    let outcome = if bytes.void { Outcome::Void(bytes.met.map(SeqNum::from_raw)) } else { Outcome::Passed };
     if let Some(guard) = bytes.extended {
         let guard = Extended::decode(&guard).ok_or(RestoreError("a list of conditions is damaged".into()))?;
         return Ok((Guard::Extended(guard), outcome));
@@ -290,7 +290,8 @@ fn decode_tag(bytes: Bytes) -> Result<Tag, RestoreError> {
 
 fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
     let (holes, hole_counts) = state.settled().holes.iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
-    let (stable, trim) = (state.stable().to_raw(), state.trim_point().map(SeqNum::to_raw));
+    let stable = state.stable().to_raw();
+    let trim = state.trim_point().map(SeqNum::to_raw);
     let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
     match state {
         ColorState::Narrow(state) => {
@@ -338,11 +339,13 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
         let mut session = Session::new(nonce);
         session.forget_below(bytes.base);
         if let [seq, color, last] = bytes.latest[..] {
-            session.set_latest(upto, Latest { seq, color: Color(color), last: SeqNum::from_raw(last) }, upto);
+            session.set_latest(upto, LatestAppend { seq, color: Color(color), last: SeqNum::from_raw(last) }, upto);
         }
         for answer in bytes.answers {
             let state = SlotState::Assigned(SeqNum::from_raw(answer.first), Lsn(answer.lsn));
-            let (color, records, digest) = (Color(answer.color), answer.records, answer.digest);
+            let color = Color(answer.color);
+            let records = answer.records;
+            let digest = answer.digest;
             session.put(answer.seq, Slot { color, records, digest, bytes: 0, state });
             if let Some((condition, outcome)) = answer.condition.map(decode_condition).transpose()? {
                 session.mark(answer.seq, Marks { condition: Some(condition), tags: Vec::new() });
@@ -398,10 +401,12 @@ mod tests {
         state.hole(n(1, 8), 2).unwrap();
         state.end_epoch(n(1, 12), Epoch(3)).unwrap();
         state.assign(n(3, 4), 2).unwrap();
-        let ColorState::Wide(wide) = &mut state else { panic!("it is wide") };
+        let ColorState::Wide(wide) = &mut state else { panic!("expected a wide color") };
         wide.settle(n(1, 4));
         wide.trim(n(1, 2));
-        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state)) else { panic!("it is wide") };
+        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state)) else {
+            panic!("expected a wide color")
+        };
         assert_eq!(
             (found.settled.stable, found.settled.trim, found.last),
             (n(1, 4), Some(n(1, 2)), Some((n(3, 6), false)))

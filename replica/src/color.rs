@@ -28,7 +28,7 @@ pub(crate) enum NumberStatus {
     /// The number has no record and never will.
     Hole,
     /// At or above stable: not known here yet.
-    Beyond,
+    Unsettled,
 }
 
 /// An entry does not continue the color's numbers, so the shard log violates its invariants.
@@ -43,7 +43,7 @@ pub(crate) enum OutOfOrder {
 }
 
 /// The predecessor of `n`, saturating at the minimum.
-pub(crate) fn before(n: SeqNum) -> SeqNum {
+pub(crate) fn predecessor(n: SeqNum) -> SeqNum {
     n.below().unwrap_or(SeqNum::MIN)
 }
 
@@ -59,7 +59,7 @@ fn insert_merged(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) 
 /// The state that narrow and wide colors have in common.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Settled {
-    /// Everything below is settled, on whichever shard.
+    /// The stable mark: all numbers below it are settled, on whichever shard.
     pub(crate) stable: SeqNum,
     /// The inclusive trim point.
     pub(crate) trim: Option<SeqNum>,
@@ -69,11 +69,11 @@ pub(crate) struct Settled {
 
 impl Settled {
     /// The status of `n`, unless it lies between the trim point and stable.
-    fn outside(&self, n: SeqNum) -> Option<NumberStatus> {
+    fn status_if_outside(&self, n: SeqNum) -> Option<NumberStatus> {
         self.trim
             .filter(|trim| n <= *trim)
             .map(NumberStatus::Trimmed)
-            .or((n >= self.stable).then_some(NumberStatus::Beyond))
+            .or((n >= self.stable).then_some(NumberStatus::Unsettled))
     }
 
     /// Returns whether the trim point moves.
@@ -217,7 +217,7 @@ impl Colors {
     }
 
     /// Whether there is space for another void append, whose hole stays until it is trimmed.
-    pub(crate) fn has_room_for_holes(&mut self) -> bool {
+    pub(crate) fn has_space_for_holes(&mut self) -> bool {
         self.max_holes.take_if(|holes| *holes >= limits::MAX_HOLES);
         let count = || self.all.values().map(|color| color.settled().holes.len()).sum();
         *self.max_holes.get_or_insert_with(count) < limits::MAX_HOLES
@@ -226,7 +226,8 @@ impl Colors {
     /// The ends of all colors for a seal report, sorted by color.
     pub(crate) fn ends(&self) -> Vec<ColorEnd> {
         let end_of = |(color, state): (Color, &ColorState)| {
-            let ((end, closed), stable) = (state.end().unwrap_or((SeqNum::MIN, false)), state.stable());
+            let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
+            let stable = state.stable();
             // A wide color without numbers was being watched, and the new leader must keep watching it.
             if let ColorState::Wide(state) = state {
                 return Some(ColorEnd { color, end, closed, stable, own: state.own().collect() });

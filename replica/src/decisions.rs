@@ -3,11 +3,11 @@
 //! Each part is conditional on one decision. It is settled like any record, but *pending*: no read or subscription
 //! returns or skips it until its color has recorded the outcome. The decision is recorded in the log of the shard that
 //! its token names, and the first outcome there is final. A reader that would wait longer than [`PENDING_MICROS`] is
-//! told which decision it waits for, and may propose an abort, so that nobody waits for a client that has gone.
+//! told which decision it waits for, and may propose an abort, so that a failed client blocks no reader.
 //! `docs/internals/streams.md` describes the client's side.
 //!
-//! An abort is forgotten with the session in its token, since unknown decisions of a closed session count as aborted. A
-//! commit is kept until a client confirms that all colors have recorded it.
+//! An abort is forgotten with the session in its token, since unknown decisions of a closed session are treated as
+//! aborted. A commit is kept until a client confirms that all colors have recorded it.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ struct PendingRange {
 /// All records that wait for a decision.
 #[derive(Debug, Default)]
 pub(crate) struct Undecided {
-    /// By color and first number.
+    /// The pending ranges, by color and first number.
     all: BTreeMap<(Color, SeqNum), PendingRange>,
     /// Some range has no start time yet.
     has_new: bool,
@@ -139,7 +139,7 @@ impl Decisions {
         self.0.iter().map(|(decision, commit)| (*decision, *commit))
     }
 
-    /// Whether the limit on decisions with this outcome is reached. Aborts are no reason to refuse a commit.
+    /// Whether the limit on decisions with this outcome is reached. Stored aborts never cause a commit to be refused.
     pub(crate) fn is_full(&self, commit: bool) -> bool {
         self.0.len() >= MAX_DECISIONS && self.0.values().filter(|outcome| **outcome == commit).count() >= MAX_DECISIONS
     }
@@ -222,6 +222,10 @@ mod tests {
         let overdue = Time(5).after(PENDING_MICROS);
         assert_eq!(pending.next_deadline(), Some(overdue));
         assert_eq!((pending.tick(overdue), pending.first(COLOR)), (vec![COLOR], Some((n(3), decision(2, 1), true))));
-        assert_eq!((pending.tick(overdue), pending.next_deadline()), (vec![], None), "once");
+        assert_eq!(
+            (pending.tick(overdue), pending.next_deadline()),
+            (vec![], None),
+            "a range becomes overdue only once"
+        );
     }
 }

@@ -26,9 +26,9 @@ impl StagedQueries {
         self.0.is_empty()
     }
 
-    /// Returns the seqs that are staged already, and remembers those that may be later: a query can overtake appends
-    /// that wait for room.
-    pub(crate) fn ask(&mut self, from: ConnId, query: StagedQuery, state: &State) -> Vec<u64> {
+    /// Returns the seqs that are staged already, and remembers those that may be staged later: a query can overtake
+    /// appends that wait for space.
+    pub(crate) fn on_query(&mut self, from: ConnId, query: StagedQuery, state: &State) -> Vec<u64> {
         let Some(session) = state.sessions.open.get(&query.session) else { return Vec::new() };
         let (conn, mut awaited) = self.0.remove(&query.session).unwrap_or((from, BTreeSet::new()));
         while awaited.first().is_some_and(|seq| *seq < session.base()) {
@@ -49,7 +49,7 @@ impl StagedQueries {
         staged
     }
 
-    /// Reports those of the newly staged appends that were asked about.
+    /// Reports those of the newly staged appends that a client has queried.
     pub(crate) fn on_staged(&mut self, staged: &[Staged], phases: &Phases, view: Option<&View>, io: &mut Io) {
         for of_session in staged.chunk_by(|one, next| one.token.session == next.token.session) {
             let session = of_session[0].token.session;

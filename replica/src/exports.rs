@@ -18,13 +18,13 @@ use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Output, Records};
 use crate::state::State;
 
-/// The most snapshots of a member, and the most commands and reads that wait there.
+/// The maximum number of snapshots, of waiting commands, and of snapshot reads in progress on a member.
 const MAX_SNAPSHOTS: usize = 8;
 const MAX_COMMANDS: usize = 1024;
 const MAX_READS: usize = 16;
 /// The number of hold ids that are remembered.
 const RECENT_HOLDS: usize = 256;
-/// Bytes of an image in one answer.
+/// The maximum number of image bytes in one answer.
 const IMAGE_CHUNK_BYTES: usize = 512 << 10;
 const READ_LIMIT: Limit = (4096, 256 << 10);
 /// How long a command may take, in microseconds.
@@ -61,7 +61,7 @@ impl Exports {
     pub(crate) fn on_request(&mut self, caller: Caller, ask: Ask, io: &mut Io) {
         let (conn, request) = caller;
         let id = match ask {
-            Ask::Command(command) => return self.request(caller, command, io),
+            Ask::Command(command) => return self.request_command(caller, command, io),
             Ask::Release(id) => {
                 self.snapshots.remove(&(conn, id));
                 return io.answer(conn, Answer::Noted { id: request, commit: true });
@@ -76,14 +76,14 @@ impl Exports {
                 let value = Some(rest.slice(..rest.len().min(IMAGE_CHUNK_BYTES)));
                 io.answer(conn, Answer::Aux { id: request, value });
             }
-            Ask::Records { color, from, upto, .. } if snapshot.keeps(color) => {
+            Ask::Records { color, from, upto, .. } if snapshot.covers(color) => {
                 self.read(caller, id, color, from..upto, io)
             }
             _ => io.fail(caller, snapshot_expired(io)),
         }
     }
 
-    fn request(&mut self, caller: Caller, command: Command, io: &mut Io) {
+    fn request_command(&mut self, caller: Caller, command: Command, io: &mut Io) {
         let is_snapshot = |command: &Command| matches!(command, Command::Snapshot { .. });
         let requested_snapshots = self.waiting.iter().filter(|(command, ..)| is_snapshot(command)).count();
         if is_snapshot(&command) && self.snapshots.len() + requested_snapshots >= MAX_SNAPSHOTS {
@@ -134,7 +134,7 @@ impl Exports {
         }
     }
 
-    /// Asks again for what an earlier leader did not write.
+    /// Resends the commands that an earlier leader did not write.
     pub(crate) fn resend(&self, io: &mut Io) {
         self.waiting.iter().for_each(|(command, ..)| _ = io.send_leader(ToLeader::Command(command.clone())));
     }
@@ -164,13 +164,13 @@ impl Exports {
         }
     }
 
-    /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots are gone.
+    /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots have ended.
     pub(crate) fn defer_trims(&mut self, out: &mut Vec<Output>, from: usize) {
         let Self { snapshots, deferred, snapshots_at_last_scan, .. } = self;
         if snapshots.is_empty() && *snapshots_at_last_scan == 0 {
             return;
         }
-        let is_kept = |color: Color| snapshots.values().any(|snapshot| snapshot.keeps(color));
+        let is_kept = |color: Color| snapshots.values().any(|snapshot| snapshot.covers(color));
         let is_deferred = |output: &mut Output| {
             let (key, upto) = match output {
                 Output::Trim { color, upto } if is_kept(*color) => ((*color, None), *upto),
@@ -209,7 +209,7 @@ impl Exports {
         self.snapshots.retain(|(of, _), _| *of != conn);
     }
 
-    /// Forgets all snapshots and commands, and returns the clients that wait.
+    /// Forgets all snapshots and commands, and returns the waiting clients.
     pub(crate) fn take_all(&mut self) -> Vec<Caller> {
         self.snapshots.clear();
         self.waiting.drain(..).map(|(_, caller, _)| caller).collect()
@@ -217,16 +217,18 @@ impl Exports {
 }
 
 impl Snapshot {
-    fn keeps(&self, color: Color) -> bool {
+    fn covers(&self, color: Color) -> bool {
         self.scope == Scope::All || self.scope == Scope::Color(color)
     }
 }
 
 /// Builds the image of `scope` as of the commit.
 fn image(state: &State, scope: Scope) -> Image {
-    let of = |(color, known): (Color, &ColorState)| {
-        let (end, stable) = (known.end().map_or(SeqNum::MIN, |(end, _)| end), known.stable());
-        let (phase, trim) = (state.phases.committed(color), known.trim_point());
+    let image_of = |(color, known): (Color, &ColorState)| {
+        let end = known.end().map_or(SeqNum::MIN, |(end, _)| end);
+        let stable = known.stable();
+        let phase = state.phases.committed(color);
+        let trim = known.trim_point();
         let ends = ColorImage { color, phase, end, stable, trim, ..ColorImage::default() };
         if scope == Scope::Ends {
             return ends;
@@ -241,8 +243,8 @@ fn image(state: &State, scope: Scope) -> Image {
         }
     };
     let mut colors: Vec<ColorImage> = match scope {
-        Scope::Color(color) => state.colors.get(color).map(|known| of((color, known))).into_iter().collect(),
-        Scope::All | Scope::Ends => state.colors.iter().map(of).collect(),
+        Scope::Color(color) => state.colors.get(color).map(|known| image_of((color, known))).into_iter().collect(),
+        Scope::All | Scope::Ends => state.colors.iter().map(image_of).collect(),
     };
     colors.sort_unstable_by_key(|image| image.color);
     let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);

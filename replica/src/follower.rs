@@ -1,4 +1,4 @@
-//! A replica's state about its leaders, in addition to the [`Seal`].
+//! The state that a replica keeps about its leaders, in addition to the [`Seal`].
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Discards the pending stable mark of a forgotten color, which would bring its state back.
+    /// Discards the pending stable mark of a forgotten color, which would recreate its state.
     pub(crate) fn forget(&mut self, color: Color) {
         self.pending_stable.remove(&color);
     }
@@ -58,6 +58,9 @@ impl Follower {
     pub(crate) fn validate(&self, seal: Seal) -> Validity {
         ensure(seal.leader().is_none_or(|it| self.reported_to == Some(it)), "the leader has a report")?;
         let epoch = |leader: Option<Incarnation>| leader.map(|leader| leader.epoch);
-        ensure(epoch(self.rejected).max(epoch(self.reported_to)) <= epoch(seal.newest()), "the seal never goes back")
+        ensure(
+            epoch(self.rejected).max(epoch(self.reported_to)) <= epoch(seal.newest()),
+            "the seal's epoch never decreases",
+        )
     }
 }

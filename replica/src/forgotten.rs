@@ -1,14 +1,14 @@
 //! The colors that the shard has forgotten most recently.
 //!
 //! To the replicated state, a forgotten color looks like a new one. Servers refuse it, but an append may have passed
-//! their check before, and would bring the color back. This list is in no checkpoint: such appends end with the
-//! process.
+//! their check before, and would recreate the color. This set is not checkpointed, since such appends do not survive a
+//! restart.
 
 use flexlog_protocol::Color;
 use rustc_hash::FxHashSet;
 
-/// The fewest colors that are remembered: several of the batches in which they are forgotten.
-const GENERATION: usize = 1 << 14;
+/// The minimum number of colors that are remembered. It covers several of the batches in which colors are forgotten.
+const GENERATION_SIZE: usize = 1 << 14;
 
 /// A bounded set of forgotten colors, which evicts the oldest.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Forgotten {
 
 impl Forgotten {
     pub(crate) fn insert(&mut self, color: Color) {
-        if self.newer.len() >= GENERATION {
+        if self.newer.len() >= GENERATION_SIZE {
             self.older = std::mem::take(&mut self.newer);
         }
         self.newer.insert(color);

@@ -12,14 +12,14 @@ use rustc_hash::FxHashSet;
 use crate::color::Colors;
 use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Output, Persist};
 
-/// The id of a tail request that no query waits for: it only has the leader watch the color.
+/// The id of a tail request that no query waits for: it only makes the leader watch the color.
 pub(crate) const NO_QUERY: u64 = 0;
-/// The most colors in [`Io::watched`]; for further ones the leader is asked repeatedly.
+/// The maximum number of colors in [`Io::watched`]. For any further color the leader is asked repeatedly.
 const MAX_WATCHED: usize = 4096;
 
-/// A client's request, as the address of its answer.
+/// The connection and id of a client's request, which together address its answer.
 pub(crate) type Caller = (ConnId, RequestId);
-/// The maximum records and bytes of a read.
+/// The maximum number of records, and of bytes, that a read returns.
 pub(crate) type Limit = (usize, usize);
 
 /// The state of the newest leader's seal. Older leaders are ignored (I9).
@@ -67,7 +67,7 @@ pub(crate) struct Io {
     pub(crate) now: Time,
     pub(crate) out: Vec<Output>,
     pub(crate) seal: Seal,
-    /// Wide colors that the leader was asked to watch, and whose stable it has not sent yet.
+    /// Wide colors that the leader was asked to watch, and whose stable mark it has not sent yet.
     pub(crate) watched: FxHashSet<Color>,
     /// Outstanding writes, oldest first. The first is number `durable + 1`.
     pub(crate) writes: VecDeque<Write>,
@@ -111,7 +111,7 @@ impl Io {
         true
     }
 
-    /// Has the leader watch a wide color and send its stable, unless it has sent one already.
+    /// Asks the leader to watch a wide color and send its stable mark, unless it has sent one already.
     pub(crate) fn watch(&mut self, colors: &Colors, color: Color) {
         if !color.is_wide() || colors.stable(color) > SeqNum::MIN || self.watched.contains(&color) {
             return;
@@ -133,7 +133,7 @@ impl Io {
         self.out.push(Output::Persist(what));
     }
 
-    /// The oldest outstanding write, if it is among the first `upto` since the start.
+    /// Removes and returns the oldest outstanding write, if it is among the first `upto` since the start.
     pub(crate) fn pop_durable(&mut self, upto: u64) -> Option<Write> {
         let write = self.writes.pop_front_if(|_| self.durable < upto)?;
         self.durable += 1;

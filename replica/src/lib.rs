@@ -1,11 +1,11 @@
 //! A member of a shard, as a pure state machine: its outputs are a function of its inputs.
 //!
-//! [`Replica`] stages the records that clients send, tells the shard leader when they are persisted, keeps the shard
-//! log that the leader writes, and answers readers from what is committed. It has no clock, socket, thread or file: it
-//! is told the time, and it asks for storage with [`Output::Persist`] and [`Output::Fetch`]. The engine performs these
-//! in order and reports back, at once on persistent memory or later on a disk.
+//! [`Replica`] stages the records that clients send, reports them to the shard leader once they are persisted, keeps
+//! the shard log that the leader writes, and serves readers from the committed state. It has no clock, socket, thread
+//! or file: the time is an input, and it requests storage operations with [`Output::Persist`] and [`Output::Fetch`].
+//! The engine performs these in order and reports back, at once on persistent memory or later on a disk.
 //!
-//! The modules, all private. Each uses only those in the rows below it, or to its right:
+//! All modules are private. Each uses only those in the rows below it, or to its right:
 //!
 //! | layer | modules |
 //! |---|---|
@@ -13,7 +13,7 @@
 //! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
 //! | outputs and outstanding writes | `io` |
-//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `message` |
+//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
 
 mod appenders;
 mod catch_up;
@@ -43,7 +43,7 @@ pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
 
-/// The result of a `validate`: the error names the rule that is broken.
+/// The result of a `validate`: the error names the violated invariant.
 type Validity = Result<(), &'static str>;
 
 fn ensure(holds: bool, rule: &'static str) -> Validity {

@@ -8,7 +8,7 @@ use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, View};
 
 use crate::{Validity, ensure};
 
-/// Why a member cannot follow its leader any further. Only a broken peer or store leads here.
+/// Why a member cannot follow its leader any further. Only a faulty peer or store causes this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum LogError {
     #[error("the shard log goes from {last} to {next}: entries are missing")]
@@ -26,7 +26,7 @@ pub(crate) struct ShardLog {
     /// The epoch of the entry at commit.
     commit_epoch: Epoch,
     /// The entries above commit.
-    open: VecDeque<Arc<Entry>>,
+    uncommitted: VecDeque<Arc<Entry>>,
     /// The number of color and tag trims among the uncommitted entries.
     uncommitted_trims: usize,
     /// The view in force at commit.
@@ -66,12 +66,12 @@ impl ShardLog {
 
     /// Removes the entries above `upto`, which is not below commit, and returns them.
     pub(crate) fn truncate(&mut self, upto: Lsn) -> Vec<Arc<Entry>> {
-        let kept_count = self.open.partition_point(|entry| entry.lsn <= upto);
-        let removed: Vec<_> = self.open.drain(kept_count..).collect();
+        let kept_count = self.uncommitted.partition_point(|entry| entry.lsn <= upto);
+        let removed: Vec<_> = self.uncommitted.drain(kept_count..).collect();
         self.runs = runs_upto(&self.runs, upto);
-        self.last = self.open.back().map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn));
+        self.last = self.uncommitted.back().map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn));
         self.persisted = self.persisted.min(self.last.1);
-        self.uncommitted_trims = self.open.iter().filter(|entry| is_trim(&entry.body)).count();
+        self.uncommitted_trims = self.uncommitted.iter().filter(|entry| is_trim(&entry.body)).count();
         removed
     }
 
@@ -80,7 +80,7 @@ impl ShardLog {
         self.last
     }
 
-    /// Everything up to here is durable on this member.
+    /// The last entry that is durable on this member, together with all earlier ones.
     pub(crate) fn persisted(&self) -> Lsn {
         self.persisted
     }
@@ -93,7 +93,7 @@ impl ShardLog {
         self.uncommitted_at(self.persisted).map_or((self.commit_epoch, self.commit), |entry| (entry.epoch, entry.lsn))
     }
 
-    /// Everything up to here is durable on every member of the view in force.
+    /// The commit index: all entries up to it are durable on every member of the view in force.
     pub(crate) fn commit(&self) -> Lsn {
         self.commit
     }
@@ -103,14 +103,14 @@ impl ShardLog {
         self.commit_epoch
     }
 
-    pub(crate) fn open(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        self.open.iter()
+    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.uncommitted.iter()
     }
 
     /// The entry at `lsn`, which is above commit.
     pub(crate) fn uncommitted_at(&self, lsn: Lsn) -> Option<&Arc<Entry>> {
         let at = lsn.0.checked_sub(self.commit.0 + 1)?;
-        self.open.get(usize::try_from(at).ok()?)
+        self.uncommitted.get(usize::try_from(at).ok()?)
     }
 
     /// The highest trim of `color` above commit.
@@ -130,10 +130,14 @@ impl ShardLog {
     }
 
     fn max_uncommitted_trim(&self, upto: impl Fn(&Body) -> Option<SeqNum>) -> Option<SeqNum> {
-        if self.uncommitted_trims == 0 { None } else { self.open.iter().filter_map(|entry| upto(&entry.body)).max() }
+        if self.uncommitted_trims == 0 {
+            None
+        } else {
+            self.uncommitted.iter().filter_map(|entry| upto(&entry.body)).max()
+        }
     }
 
-    /// Whether a trim of this number is above commit.
+    /// Whether an uncommitted trim covers this number.
     pub(crate) fn will_trim(&self, color: Color, number: SeqNum) -> bool {
         Some(number) <= self.uncommitted_trim(color)
     }
@@ -145,7 +149,7 @@ impl ShardLog {
 
     /// The view in force at `lsn`, which is above commit.
     pub(crate) fn view_at(&self, lsn: Lsn) -> Option<&View> {
-        self.open.iter().rev().filter(|entry| entry.lsn <= lsn).find_map(|entry| view_of(entry)).or(self.view())
+        self.uncommitted.iter().rev().filter(|entry| entry.lsn <= lsn).find_map(|entry| view_of(entry)).or(self.view())
     }
 
     pub(crate) fn newest_view(&self) -> Option<&View> {
@@ -172,18 +176,18 @@ impl ShardLog {
         if self.runs.len() > MAX_RUNS {
             self.runs.remove(0);
         }
-        self.open.push_back(Arc::clone(entry));
+        self.uncommitted.push_back(Arc::clone(entry));
         self.uncommitted_trims += usize::from(is_trim(&entry.body));
         Ok(true)
     }
 
-    pub(crate) fn persisted_upto(&mut self, lsn: Lsn) {
+    pub(crate) fn mark_persisted(&mut self, lsn: Lsn) {
         self.persisted = self.persisted.max(lsn);
     }
 
     /// Commits and returns the next entry, if it is at or below `upto`.
     pub(crate) fn commit_next(&mut self, upto: Lsn) -> Option<Arc<Entry>> {
-        let entry = self.open.pop_front_if(|entry| entry.lsn <= upto)?;
+        let entry = self.uncommitted.pop_front_if(|entry| entry.lsn <= upto)?;
         self.commit = entry.lsn;
         self.commit_epoch = entry.epoch;
         match &entry.body {
@@ -197,7 +201,7 @@ impl ShardLog {
     pub(crate) fn validate(&self) -> Validity {
         ensure(self.commit <= self.persisted && self.persisted <= self.last.1, "commit <= persisted <= last")?;
         ensure(self.commit_epoch <= self.last.0, "epochs ascend")?;
-        ensure(self.open.len() as u64 == self.last.1.0 - self.commit.0, "all entries above commit are kept")
+        ensure(self.uncommitted.len() as u64 == self.last.1.0 - self.commit.0, "all entries above commit are kept")
     }
 }
 
@@ -249,14 +253,14 @@ mod tests {
             let body = Body::Trim { color: Color(color), upto: SeqNum::new(Epoch(1), counter) };
             log.append(&Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(1), body })).unwrap();
         }
-        let open = |log: &ShardLog| {
+        let uncommitted = |log: &ShardLog| {
             (log.uncommitted_trim(Color(1)), log.uncommitted_trim(Color(2)), log.uncommitted_trim(Color(3)))
         };
-        assert_eq!(open(&log), (Some(SeqNum::new(Epoch(1), 5)), Some(SeqNum::new(Epoch(1), 9)), None));
+        assert_eq!(uncommitted(&log), (Some(SeqNum::new(Epoch(1), 5)), Some(SeqNum::new(Epoch(1), 9)), None));
         while log.commit_next(Lsn(2)).is_some() {}
-        assert_eq!(open(&log), (Some(SeqNum::new(Epoch(1), 3)), None, None));
+        assert_eq!(uncommitted(&log), (Some(SeqNum::new(Epoch(1), 3)), None, None));
         log.commit_next(Lsn(3));
-        assert_eq!(open(&log), (None, None, None));
+        assert_eq!(uncommitted(&log), (None, None, None));
     }
 
     #[test]
@@ -272,17 +276,18 @@ mod tests {
         assert_eq!(log.view().map(|view| view.number), Some(ViewNumber(1)));
         assert_eq!(log.view_at(Lsn(2)).map(|view| view.number), Some(ViewNumber(2)));
     }
+
     #[test]
     fn the_common_prefix_of_two_logs_follows_from_their_epochs() {
         let mut log = ShardLog::default();
         for (epoch, lsn) in [(1, 1), (1, 2), (1, 3), (3, 4), (3, 5)] {
             log.append(&entry(epoch, lsn)).unwrap();
         }
-        log.persisted_upto(Lsn(5));
+        log.mark_persisted(Lsn(5));
         assert_eq!(log.runs(), [(Epoch(1), Lsn(3)), (Epoch(3), Lsn(5))]);
         assert_eq!(log.common_prefix_end(&[(Epoch(1), Lsn(2))]), Lsn(0), "nothing is committed");
         while log.commit_next(Lsn(4)).is_some() {}
-        for (theirs, same) in [
+        for (theirs, common_end) in [
             (vec![], 0),
             (vec![(1, 2)], 2),
             (vec![(1, 3), (2, 9)], 3),
@@ -291,7 +296,7 @@ mod tests {
             (vec![(2, 4)], 0),
         ] {
             let theirs: Vec<LogEnd> = theirs.into_iter().map(|(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
-            assert_eq!(log.common_prefix_end(&theirs), Lsn(same), "{theirs:?}");
+            assert_eq!(log.common_prefix_end(&theirs), Lsn(common_end), "{theirs:?}");
         }
         assert_eq!(log.truncate(Lsn(4)).iter().map(|entry| entry.lsn.0).collect::<Vec<_>>(), [5]);
         assert_eq!(

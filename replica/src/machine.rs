@@ -28,7 +28,7 @@ use crate::exports::Exports;
 use crate::follower::Follower;
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, Records, RestoreError, Summary};
-use crate::readers::{Kind, ReadHandler, Readers};
+use crate::readers::{QueryKind, ReadHandler, Readers};
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
 use crate::{checkpoint, ensure};
@@ -80,7 +80,7 @@ impl Replica {
         for entry in entries {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
-        state.log.persisted_upto(state.log.last().1);
+        state.log.mark_persisted(state.log.last().1);
         let orphans = staged.into_iter().filter(|staged| !state.recover_staged(*staged, &mut marks));
         io.drop_staged(orphans.map(|staged| staged.token).collect());
         // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
@@ -127,11 +127,11 @@ impl Replica {
         debug_assert_eq!(self.validate(), Ok(()));
     }
 
-    /// Checks what must hold after each step, whatever the inputs were. It takes constant time; debug builds call it at
-    /// the end of [`Replica::handle`].
+    /// Checks the invariants that hold after every step, whatever the input. It takes constant time; debug builds call
+    /// it at the end of [`Replica::handle`].
     ///
     /// # Errors
-    /// The rule that is broken: a bug in this crate.
+    /// The invariant that is broken, which is a bug in this crate.
     pub fn validate(&self) -> Result<(), &'static str> {
         let Self { role, state: State { log, tags, .. }, readers, puller, io, .. } = self;
         log.validate()?;
@@ -141,13 +141,13 @@ impl Replica {
         self.repairs.validate(role.is_member())?;
         ensure(role.is_member() || readers.colors().next().is_none(), "only a member has readers")?;
         let is_following = matches!(io.seal, Seal::Following(_));
-        ensure(is_following || !puller.is_blocked(), "blocked entries are the current leader's")?;
+        ensure(is_following || !puller.is_blocked(), "blocked entries come from the current leader")?;
         let is_pulling = puller.is_blocked() && !io.is_stopped();
-        ensure(is_pulling == puller.next_deadline().is_some(), "blocked entries have a timer, and only they")?;
+        ensure(is_pulling == puller.next_deadline().is_some(), "the pull timer runs exactly while pulling")?;
         let Role::Learner(learner) = role else { return Ok(()) };
         ensure(is_following, "a learner has a leader")?;
-        ensure(!puller.is_blocked(), "a learner takes no entries")?;
-        ensure(learner.checkpoint().is_none_or(|upto| upto == log.last().1), "a copy ends where the log does")
+        ensure(!puller.is_blocked(), "a learner accepts no entries")?;
+        ensure(learner.checkpoint().is_none_or(|upto| upto == log.last().1), "a finished copy ends at the last entry")
     }
 
     fn dispatch(&mut self, input: Input) {
@@ -160,10 +160,10 @@ impl Replica {
                 self.readers.disconnect(conn);
                 self.exports.disconnect(conn);
             }
-            Input::Full(conn) => self.readers.turns.set_full(conn, true),
+            Input::Full(conn) => self.readers.backpressure.set_full(conn, true),
             Input::Taken(conn) => {
-                self.readers.turns.set_full(conn, false);
-                self.reads().take_turns(conn);
+                self.readers.backpressure.set_full(conn, false);
+                self.reads().start_queued_reads(conn);
             }
             Input::Leader(envelope) => self.on_leader(envelope.leader, envelope.message),
             Input::LeaderReplaced(position) => self.on_leader_replaced(position),
@@ -176,8 +176,10 @@ impl Replica {
             }
             Input::CommitsDelayed => self.ask_for_commit(),
             Input::Durable { upto } => self.on_durable(upto),
-            Input::Room(room) => self.appenders.room = room,
-            Input::StageRefused(token) => self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io),
+            Input::Room(room) => self.appenders.free_space = room,
+            Input::StageRefused(token) => {
+                self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io);
+            }
             Input::CopyRefused => self.on_copy_refused(),
             // The checkpoint that ends a copy is required, since the log continues from it.
             Input::CheckpointRefused if self.role.copied_upto().is_some() => self.io.stop(
@@ -189,8 +191,8 @@ impl Replica {
             }
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
-            Input::LeftOut => self.leave(),
-            Input::ColorDeleted(color) => self.reads().end_all(color, &Failure::deleted(color)),
+            Input::LeftOut => self.leave_view(),
+            Input::ColorDeleted(color) => self.reads().fail_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
             Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             Input::Damaged { damage, since } if self.repairs.is_repaired_since(since, &damage) => {}
@@ -219,7 +221,7 @@ impl Replica {
         if let Some(id) = request.awaited().filter(|_| !is_hint && !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
         }
-        // It passed the server's check before the color was forgotten, and would find an empty one.
+        // The request passed the server's check before the color was forgotten, and would now find an empty color.
         if let Some((id, color)) = request.awaited().zip(request.color())
             && !is_hint
             && self.appenders.forgotten.contains(color)
@@ -240,17 +242,17 @@ impl Replica {
                 }
             }
             DecodedRequest::Read { id, color, number, wait_micros } => {
-                self.reads().query((from, id), color, Kind::Read(number), None, wait_micros);
+                self.reads().query((from, id), color, QueryKind::Read(number), None, wait_micros);
             }
             DecodedRequest::ReadNext { id, color, tag, from: first, wait_micros } => {
-                self.reads().query((from, id), color, Kind::Next(first), tag, wait_micros);
+                self.reads().query((from, id), color, QueryKind::Next(first), tag, wait_micros);
             }
             DecodedRequest::ReadPrev { id, color, tag, upto, wait_micros } => {
-                self.reads().query((from, id), color, Kind::Prev(upto), tag, wait_micros);
+                self.reads().query((from, id), color, QueryKind::Prev(upto), tag, wait_micros);
             }
-            DecodedRequest::Tail { id, color } => self.reads().query((from, id), color, Kind::Tail, None, 0),
+            DecodedRequest::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
             DecodedRequest::Trim { id, color, upto } => {
-                self.reads().query((from, id), color, Kind::Trim(upto), None, 0)
+                self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0)
             }
             DecodedRequest::Note { id, shard, note } => self.reads().note((from, id), shard, note),
             DecodedRequest::Subscribe { id, color, tag, from: first, credit } => {
@@ -273,11 +275,11 @@ impl Replica {
         match request {
             AuxRequest::PayloadFilter(filter) => {
                 if let Some(subscription) = self.readers.subscriptions.get_mut((from, filter.subscription)) {
-                    subscription.omitted = filter.tags;
+                    subscription.omitted_tags = filter.tags;
                 }
             }
             AuxRequest::StagedQuery(query) => self.on_staged_query(from, query),
-            AuxRequest::Stats { upto } => self.reads().query(requester, color, Kind::Stats(upto), None, 0),
+            AuxRequest::Stats { upto } => self.reads().query(requester, color, QueryKind::Stats(upto), None, 0),
             AuxRequest::Shard(request) if request.shard != self.io.shard => {
                 self.io.fail(requester, Failure::NoSuchShard(request.shard));
             }
@@ -303,7 +305,7 @@ impl Replica {
         let is_learning = self.is_learning();
         let may_lack_session = self.may_lack_session(request);
         let Self { appenders, puller, state, io, .. } = self;
-        // A learner's sessions are out of date. The client asks again until it is a member.
+        // A learner's sessions are out of date. The client retries until this replica is a member.
         if is_learning {
             return appenders.refuse_early(from, request, io);
         }
@@ -317,8 +319,8 @@ impl Replica {
         }
     }
 
-    /// Whether a request's session may be open though it is unknown here. The store may have come back without the end
-    /// of its log, or the shard may have continued without this replica, which is not told of that.
+    /// Whether a request's session may be open though it is unknown here. The store may have lost the end of its log in
+    /// a restart, or the shard may have continued without notifying this replica.
     fn may_lack_session(&self, AppendRequest { shard, session, .. }: &AppendRequest) -> bool {
         let is_newer = (session.epoch, session.lsn) > (self.state.log.commit_epoch(), self.commit());
         !self.is_led() || is_newer && *shard == self.io.shard
@@ -328,7 +330,7 @@ impl Replica {
         if query.shard == self.io.shard {
             let session = query.session;
             let is_current = self.is_current_member();
-            let staged = self.staged_queries.ask(from, query, &self.state);
+            let staged = self.staged_queries.on_query(from, query, &self.state);
             durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
         }
     }
@@ -350,7 +352,7 @@ impl Replica {
             }
             PeerMessage::NotHere { token } => puller.on_not_here(peer, token, &state.sessions, io),
             PeerMessage::CopyFrom { copy, behind, runs } => {
-                donor.request_snapshot(SnapshotRequest { peer, copy, behind, runs });
+                donor.request_snapshot(SnapshotRequest { peer, copy, min_commit: behind, runs });
                 self.send_snapshots();
             }
             PeerMessage::CopyRead { copy, color, from, upto } => {
@@ -359,7 +361,7 @@ impl Replica {
             PeerMessage::CopyState { copy, same, upto, piece, whole } => {
                 if let Role::Learner(learner) = role
                     && learner.expects(peer, copy)
-                    && let Some(bytes) = learner.on_piece(&piece, whole)
+                    && let Some(bytes) = learner.on_snapshot_chunk(&piece, whole)
                 {
                     self.on_snapshot(peer, same, upto, bytes);
                 }
@@ -370,7 +372,7 @@ impl Replica {
                         self.on_pull_unavailable(peer);
                     }
                 }
-                CopyPurpose::CatchUp => self.learn(|learner, io| {
+                CopyPurpose::CatchUp => self.step_learner(|learner, io| {
                     learner.expects(peer, copy).then(|| learner.on_copied(color, records, covered, io))?
                 }),
                 CopyPurpose::Repair => self.repair().on_copied(peer, copy, &records),
@@ -387,7 +389,7 @@ impl Replica {
         if let Some(read) = self.readers.finish_fetch(fetch) {
             let (conn, _) = read.caller();
             self.repair().on_fetched(fetch, Read::Client(read), result);
-            return self.reads().take_turns(conn);
+            return self.reads().start_queued_reads(conn);
         }
         if self.exports.has_read(fetch) {
             let damage = self.exports.on_fetched(fetch, result, &mut self.io);
@@ -403,9 +405,11 @@ impl Replica {
                 request.answer(None, &mut self.io);
                 self.repair().on_read_damaged(damage, None);
             }
-            // An unreadable record counts as missing and is written. If the store has its number, it keeps the old
+            // An unreadable record is treated as missing and is written. If the store has its number, it keeps the old
             // record, which is repaired later.
-            (None, result) => self.learn(|learner, io| learner.on_fetched(fetch, &result.unwrap_or_default(), io)),
+            (None, result) => {
+                self.step_learner(|learner, io| learner.on_fetched(fetch, &result.unwrap_or_default(), io))
+            }
         }
     }
 
@@ -414,7 +418,7 @@ impl Replica {
     fn on_unavailable(&mut self, fetch: FetchId, why: String) {
         if let Some(read) = self.readers.finish_fetch(fetch) {
             self.reads().fail(&read, Failure::NotReady(why));
-            return self.reads().take_turns(read.caller().0);
+            return self.reads().start_queued_reads(read.caller().0);
         }
         if self.exports.has_read(fetch) {
             return self.exports.on_unavailable(fetch, why, &mut self.io);
@@ -422,7 +426,7 @@ impl Replica {
         match self.donor.finish_fetch(fetch) {
             Some(PeerFetch::Copy(request)) => request.refuse(why, false, &mut self.io),
             Some(PeerFetch::Pull(request)) => request.answer(None, &mut self.io),
-            None => self.learn(|learner, io| learner.on_fetched(fetch, &Records::new(), io)),
+            None => self.step_learner(|learner, io| learner.on_fetched(fetch, &Records::new(), io)),
         }
     }
 
@@ -431,11 +435,11 @@ impl Replica {
         self.reads().expire();
         self.exports.expire(&mut self.io);
         self.puller.tick(&self.state, &mut self.io);
-        self.learn(Learner::tick);
+        self.step_learner(Learner::tick);
         self.tick_decisions();
     }
 
-    /// Tells the clients that have waited too long for a decision or a note.
+    /// Answers the clients that have waited too long for a decision or a note.
     fn tick_decisions(&mut self) {
         for color in self.state.undecided.tick(self.io.now) {
             self.wake(color);
@@ -469,7 +473,7 @@ impl Replica {
             sessions: sessions.open.len() as u64,
             colors: colors.iter().len() as u64,
             staged: sessions.usage.tokens as u64,
-            tags: tags.taken() as u64,
+            tags: tags.occupied_slots() as u64,
             stopped: self.io.stop_reason(),
         }
     }
@@ -488,15 +492,16 @@ impl Replica {
         });
         numbered
             .map(|(color, _)| color)
-            .chain(self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color))
+            .chain(self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).map(|run| run.color))
     }
 
     /// The latest epoch that a color has reached in its log, committed or not; `None` if it has no numbers there.
     #[must_use]
     pub fn latest_epoch(&self, color: Color) -> Option<Epoch> {
         let committed = self.last_number(color).map(|last| last.max(self.stable(color)));
-        let open = self.state.log.open().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
-        open.map(|run| run.first).chain(committed).max().map(SeqNum::epoch)
+        let uncommitted =
+            self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
+        uncommitted.map(|run| run.first).chain(committed).max().map(SeqNum::epoch)
     }
 
     /// Some tags of a color whose records are all trimmed, and its trim point.
@@ -507,7 +512,7 @@ impl Replica {
         SpentTags { point: point.unwrap_or(SeqNum::MIN), tags }
     }
 
-    /// The colors that it knows, in no order.
+    /// The colors that the replica has state for, in no particular order.
     pub fn colors(&self) -> impl Iterator<Item = Color> {
         self.state.colors.iter().map(|(color, _)| color)
     }
@@ -530,7 +535,7 @@ impl Replica {
         self.io.newest_fetch()
     }
 
-    /// Everything up to here is committed, as far as this member knows.
+    /// The commit index: the last entry that this member knows to be committed.
     #[must_use]
     pub fn commit(&self) -> Lsn {
         self.state.log.commit()
@@ -607,7 +612,7 @@ impl Replica {
         self.state.sessions.open.values().map(|session| session.nonce)
     }
 
-    /// Everything below this number of `color` is settled here.
+    /// The stable mark of `color`: all numbers below it are settled here.
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {
         self.state.colors.stable(color)
@@ -646,9 +651,9 @@ mod tests {
 
     #[test]
     fn validation_detects_invalid_states() {
-        assert_caught("commit <= persisted <= last", |it| it.state.log.persisted_upto(Lsn(1)));
+        assert_caught("commit <= persisted <= last", |it| it.state.log.mark_persisted(Lsn(1)));
         assert_caught("the leader has a report", |it| it.io.seal = Seal::Following(LEADER));
-        assert_caught("the seal never goes back", |it| it.follower = Follower::new(Some(LEADER)));
+        assert_caught("the seal's epoch never decreases", |it| it.follower = Follower::new(Some(LEADER)));
         assert_caught("a learner has a leader", |it| {
             it.role = Role::Learner(Learner::start(ReplicaId(2), Lsn(1), &it.state.log, &mut it.io));
         });
@@ -663,7 +668,7 @@ mod tests {
     #[should_panic(expected = "commit <= persisted <= last")]
     fn every_step_is_validated() {
         let mut replica = fresh();
-        replica.state.log.persisted_upto(Lsn(1));
+        replica.state.log.mark_persisted(Lsn(1));
         replica.handle(Time(0), Input::Tick, &mut Vec::new());
     }
 }

@@ -34,7 +34,7 @@ pub struct Fetch {
 /// Records with their numbers, in order.
 pub(crate) type Records = Vec<(SeqNum, Record)>;
 
-/// Why a replica copies records from another one. It travels in the id `copy` of a [`PeerMessage`].
+/// Why a replica copies records from another one. It is encoded in the id `copy` of a [`PeerMessage`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyPurpose {
     /// An entry waits for an append that the peer knows only by its numbers. The id is 0.
@@ -135,19 +135,19 @@ pub enum Input {
     /// [`Busy`](flexlog_protocol::api::AppendRefusal::Busy) if space will become free, otherwise as
     /// [`Full`](flexlog_protocol::api::AppendRefusal::Full).
     Room(Room),
-    /// The store had no space for this append and wrote none of it. Its [`Output::Persist`] counts as done.
+    /// The store had no space for this append and wrote none of it. Its [`Output::Persist`] is treated as completed.
     StageRefused(Token),
-    /// The store had no space for a [`Persist::Copy`] and wrote none of it. The write counts as done.
+    /// The store had no space for a [`Persist::Copy`] and wrote none of it. The write is treated as completed.
     CopyRefused,
-    /// The store had no space for a [`Persist::Checkpoint`] and did not write it. The write counts as done.
+    /// The store had no space for a [`Persist::Checkpoint`] and did not write it. The write is treated as completed.
     CheckpointRefused,
-    /// Acknowledgements and commits are about to wait for other messages, unless a tail is asked for.
+    /// Acknowledgements and commits will be delayed until other messages are sent, unless a tail is requested.
     CommitsDelayed,
     /// The store would benefit from a checkpoint.
     CheckpointWanted,
     /// The store has failed and accepts no more writes.
     StoreFailed(String),
-    /// The shard continues without this member, and its leader will not say so. Other members serve its readers.
+    /// The shard continues without this member, and its leader will not notify it. Other members serve its readers.
     LeftOut,
     /// A color was deleted, so its readers fail. The node admits no new ones.
     ColorDeleted(Color),
@@ -180,7 +180,7 @@ pub enum Input {
 /// A write that the store must make, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Persist {
-    /// Records of a client.
+    /// A client's append, to be staged.
     Stage(Arc<Append>),
     /// An entry of the shard log.
     Entry(Arc<Entry>),
@@ -261,7 +261,7 @@ pub enum Output {
         /// The count of numbers, all in one epoch.
         count: u32,
     },
-    /// Forget these staged appends.
+    /// Discard these staged appends.
     DropStaged(Vec<Token>),
     /// A report for a client that queried its staged appends. It is not yet an [`Answer`], so that the reports of
     /// several members can be merged.
@@ -287,7 +287,7 @@ pub enum Output {
         /// The answer.
         answer: Answer,
     },
-    /// A record is damaged here, and another member is asked for it. Emitted once, however many readers want it.
+    /// A record is damaged here, and another member is asked for it. Emitted once, however many readers request it.
     Damaged(Damage),
     /// A record is damaged here, and no other member has an intact copy.
     Lost(Damage),
@@ -295,7 +295,7 @@ pub enum Output {
     Stopped(String),
 }
 
-/// Why a member cannot start from what its store holds.
+/// The reason why a member cannot start from its store's contents.
 #[derive(Debug, thiserror::Error)]
 #[error("the store does not hold a replica's state: {0}. It may be of another version; restore it from another member")]
 pub struct RestoreError(pub(crate) String);
@@ -305,19 +305,19 @@ pub struct RestoreError(pub(crate) String);
 pub struct Summary {
     /// The last entry of its log.
     pub last: Lsn,
-    /// The last entry it knows committed.
+    /// The last entry that it knows to be committed.
     pub commit: Lsn,
     /// The view in force at the commit.
     pub view: ViewNumber,
     /// The epoch of the leader that it follows; 0 without one.
     pub epoch: Epoch,
-    /// Open sessions.
+    /// The number of open sessions.
     pub sessions: u64,
-    /// Colors with numbers.
+    /// The number of colors with numbers.
     pub colors: u64,
-    /// Tokens staged.
+    /// The number of staged appends.
     pub staged: u64,
-    /// Occupied tag slots.
+    /// The number of occupied tag slots.
     pub tags: u64,
     /// The reason why it stopped accepting writes, if it has.
     pub stopped: Option<String>,

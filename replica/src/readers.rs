@@ -19,9 +19,9 @@ use rustc_hash::FxHashMap;
 use crate::io::{Caller, Io};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
-use backpressure::{Turn, Turns};
+use backpressure::{Backpressure, QueuedRead};
 use notes::Notes;
-pub(crate) use query::Kind;
+pub(crate) use query::QueryKind;
 use query::{Queries, Query};
 use stats::Tallies;
 use subscriptions::{DELIVERY_LIMIT, Subscriptions};
@@ -61,7 +61,7 @@ pub(crate) struct Readers {
     pub(crate) queries: Queries,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) notes: Notes,
-    pub(crate) turns: Turns,
+    pub(crate) backpressure: Backpressure,
     pub(crate) tallies: Tallies,
     fetches: FxHashMap<FetchId, ClientFetch>,
 }
@@ -76,14 +76,14 @@ impl Readers {
         self.queries.by_color.has(color) || self.subscriptions.by_color.has(color)
     }
 
-    /// The colors that readers wait on, in no order.
+    /// The colors that readers wait on, in no particular order.
     pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
         self.queries.by_color.colors().chain(self.subscriptions.by_color.colors())
     }
 
     pub(crate) fn unsubscribe(&mut self, caller: Caller) {
         if self.subscriptions.remove(caller).is_some_and(|subscription| subscription.is_queued) {
-            self.turns.forget(caller);
+            self.backpressure.remove_subscription(caller);
         }
     }
 
@@ -91,7 +91,7 @@ impl Readers {
         self.notes.disconnect(conn);
         self.queries.disconnect(conn);
         self.subscriptions.disconnect(conn);
-        self.turns.disconnect(conn);
+        self.backpressure.disconnect(conn);
     }
 
     /// Forgets every request, and returns them in an order that does not depend on hashing.
@@ -104,22 +104,22 @@ impl Readers {
         let mut fetches: Vec<_> = fetches.map(|(fetch, read)| (fetch.0, read.caller())).collect();
         fetches.sort_unstable();
         for (_, caller) in fetches {
-            self.turns.end(caller.0);
+            self.backpressure.on_read_finished(caller.0);
             callers.push(caller);
         }
-        callers.extend(self.turns.take_queries());
+        callers.extend(self.backpressure.take_queries());
         callers.extend(self.subscriptions.take_all());
         callers.extend(self.notes.take_if(|_, _| true));
         callers
     }
 
     fn start_fetch(&mut self, fetch: FetchId, read: ClientFetch) {
-        self.turns.begin(read.caller().0);
+        self.backpressure.on_read_started(read.caller().0);
         self.fetches.insert(fetch, read);
     }
 
     pub(crate) fn finish_fetch(&mut self, fetch: FetchId) -> Option<ClientFetch> {
-        self.fetches.remove(&fetch).inspect(|read| self.turns.end(read.caller().0))
+        self.fetches.remove(&fetch).inspect(|read| self.backpressure.on_read_finished(read.caller().0))
     }
 
     /// The tag that a read filters by.
@@ -140,12 +140,14 @@ pub(crate) struct ReadHandler<'a> {
 }
 
 impl ReadHandler<'_> {
-    /// Starts the reads of a client that have waited for their turn, as many as may run now.
-    pub(crate) fn take_turns(&mut self, conn: ConnId) {
-        while let Some(turn) = self.readers.turns.next(conn) {
-            match turn {
-                Turn::Query(query) => self.serve(*query),
-                Turn::Subscription(id) => self.feed_after((conn, id), |subscription| subscription.is_queued = false),
+    /// Starts as many of a client's queued reads as may run now.
+    pub(crate) fn start_queued_reads(&mut self, conn: ConnId) {
+        while let Some(read) = self.readers.backpressure.dequeue(conn) {
+            match read {
+                QueuedRead::Query(query) => self.serve(*query),
+                QueuedRead::Subscription(id) => {
+                    self.feed_after((conn, id), |subscription| subscription.is_queued = false)
+                }
             }
         }
     }
@@ -158,7 +160,7 @@ impl ReadHandler<'_> {
                 self.serve(query);
             }
             ClientFetch::Record { query, number, is_retry } => self.on_record(query, number, is_retry, records),
-            ClientFetch::Search { query: query @ Query { kind: Kind::Stats(_), .. }, upto } => {
+            ClientFetch::Search { query: query @ Query { kind: QueryKind::Stats(_), .. }, upto } => {
                 self.on_counted(query, upto, records);
             }
             ClientFetch::Search { query, upto } => self.on_searched(query, upto, records),
@@ -184,7 +186,7 @@ impl ReadHandler<'_> {
         None
     }
 
-    /// Starts a read over: its numbers were trimmed meanwhile, or repaired.
+    /// Restarts a read: its numbers were trimmed meanwhile, or repaired.
     pub(crate) fn retry(&mut self, read: ClientFetch) {
         match read {
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } => self.serve(query),
@@ -196,7 +198,7 @@ impl ReadHandler<'_> {
     pub(crate) fn skip(&mut self, read: ClientFetch, gap: Range<SeqNum>) {
         let tag = self.readers.tag_of(&read);
         let (color, upto, limit) = match read {
-            ClientFetch::Search { query: Query { kind: Kind::Prev(_), color, .. }, .. } => {
+            ClientFetch::Search { query: Query { kind: QueryKind::Prev(_), color, .. }, .. } => {
                 return self.readers.start_fetch(self.io.fetch_prev(color, tag, gap.start), read);
             }
             ClientFetch::Search { ref query, upto } => (query.color, upto, (1, 1)),
@@ -220,7 +222,7 @@ impl ReadHandler<'_> {
     }
 
     /// Fails all subscriptions and waiting queries of a color.
-    pub(crate) fn end_all(&mut self, color: Color, why: &Failure) {
+    pub(crate) fn fail_all(&mut self, color: Color, why: &Failure) {
         for caller in self.readers.subscriptions.by_color.get(color) {
             self.readers.unsubscribe(caller);
             self.io.fail(caller, why.clone());

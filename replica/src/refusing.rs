@@ -7,7 +7,7 @@
 use flexlog_protocol::{Append, Color, SessionId};
 use rustc_hash::FxHashSet;
 
-/// The appends that the store refused for lack of space, until the replica has been told of them.
+/// The appends that the store refused for lack of space, until the replica has been notified of them.
 #[derive(Debug, Default)]
 pub struct Refusing {
     blocked: FxHashSet<(SessionId, Color)>,

@@ -3,13 +3,13 @@
 //! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
 //! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
 //! has not answered, readers are told to retry. A member answers only for numbers that it knows to be settled and
-//! untrimmed, so a record that it lacks does not exist. If its own copy is damaged, it says so at once and starts no
-//! repair, so that members never wait for each other or ask each other endlessly. Its own readers and scrubs will find
-//! that damage.
+//! untrimmed, so a record that it lacks does not exist. If its own copy is damaged, it reports that at once and starts
+//! no repair, so that members never wait for each other or ask each other endlessly. Its own readers and scrubs will
+//! find that damage.
 //!
-//! Damage that a scrub found is deferred and retried after a pause if it cannot be repaired yet: the member may not
-//! know what is settled, may be in no view, or may not reach the others. It is thus reported once, however early it is
-//! found. Damage that a reader found is forgotten with the reader, and found again later.
+//! Damage that a scrub found is deferred and retried with backoff if it cannot be repaired yet: the member may not know
+//! which numbers are settled, may be in no view, or may not reach the others. It is thus reported once, however early
+//! it is found. Damage that a reader found is forgotten with the reader, and found again later.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,16 +28,16 @@ use crate::{Validity, ensure};
 
 /// How long a member may take to answer, in microseconds: 1 s.
 const REPLY_TIMEOUT_MICROS: u64 = 1_000_000;
-/// The delay before silent members are asked again, in microseconds: 1 s.
+/// The delay before unresponsive members are asked again, in microseconds: 1 s.
 const RETRY_MICROS: u64 = 1_000_000;
 /// How long a read waits for the record, in microseconds: 5 s.
 const READ_TIMEOUT_MICROS: u64 = 5_000_000;
 /// The number of consecutive rounds of requests while no read waits.
 const MAX_IDLE_ROUNDS: u32 = 3;
 /// The backoff for deferred damage, in microseconds: it starts at 1 s and doubles up to 32 s.
-const FIRST_PAUSE_MICROS: u64 = 1_000_000;
-const MAX_PAUSE_MICROS: u64 = 32_000_000;
-/// The most repairs at once, and the most reads that wait for them.
+const FIRST_BACKOFF_MICROS: u64 = 1_000_000;
+const MAX_BACKOFF_MICROS: u64 = 32_000_000;
+/// The maximum number of concurrent repairs, and of reads that wait for them.
 const MAX_REPAIRS: usize = 1024;
 const MAX_WAITING: usize = 4096;
 
@@ -58,7 +58,7 @@ struct Repair {
     /// Members without an intact copy.
     lacking: Vec<ReplicaId>,
     /// Members that did not answer in this round, or cannot answer yet.
-    silent: Vec<ReplicaId>,
+    unresponsive: Vec<ReplicaId>,
     rounds: u32,
     /// The repair was requested without a read, so it is deferred rather than forgotten when it times out.
     is_deferrable: bool,
@@ -80,10 +80,10 @@ enum Reported {
 pub(crate) struct Repairs {
     running: Vec<Repair>,
     deferred: Vec<(Damage, Reported)>,
-    /// When the deferred damage is tried again, and the last pause.
+    /// When the deferred damage is tried again, and the current backoff in microseconds.
     retry_at: Option<Time>,
-    pause: u64,
-    /// The records that were rewritten last, each with the newest fetch of that time.
+    backoff: u64,
+    /// The most recently rewritten records, each with the id of the newest fetch at that time.
     repaired: VecDeque<(Color, SeqNum, FetchId)>,
 }
 
@@ -125,13 +125,13 @@ impl Repairs {
     fn defer(&mut self, now: Time, damage: Damage, reported: Reported) {
         self.deferred.push((damage, reported));
         if self.retry_at.is_none() {
-            self.retry_at = Some(now.after(FIRST_PAUSE_MICROS));
-            self.pause = FIRST_PAUSE_MICROS;
+            self.retry_at = Some(now.after(FIRST_BACKOFF_MICROS));
+            self.backoff = FIRST_BACKOFF_MICROS;
         }
     }
 }
 
-/// Repairs records, and hands them to the reads that wait.
+/// Repairs records, and passes them to the waiting reads.
 pub(crate) struct RepairHandler<'a> {
     pub(crate) repairs: &'a mut Repairs,
     pub(crate) readers: &'a mut Readers,
@@ -159,7 +159,7 @@ impl RepairHandler<'_> {
                     self.on_read_damaged(damage, Some(Read::Client(read)));
                 }
             }
-            // Members whose copies are all damaged would ask each other without end.
+            // Members whose copies are all damaged would ask each other endlessly.
             Read::Peer(request) if request.purpose() == CopyPurpose::Repair => {
                 request.refuse(damage.why, true, self.io)
             }
@@ -169,7 +169,7 @@ impl RepairHandler<'_> {
 
     /// Repairs damage that a read found, and then continues the read, if any.
     pub(crate) fn on_read_damaged(&mut self, damage: Damage, read: Option<Read>) {
-        // It stays deferred: the reader may be gone before it is repaired.
+        // Deferred damage stays deferred, since the reader may disconnect before the repair ends.
         let can_start = self.knows_settled(&damage);
         let known = self.repairs.deferred.iter_mut().find(|(known, _)| can_start && same_numbers(known, &damage));
         let reported = known.map_or(Reported::No, |(_, reported)| std::mem::replace(reported, Reported::Yes));
@@ -216,8 +216,8 @@ impl RepairHandler<'_> {
         }
     }
 
-    /// Whether this member can request the damaged records, or can tell that there are none. Once it is led, it knows
-    /// everything that was settled earlier.
+    /// Whether this member can request the damaged records, or can tell that there are none. Once `is_led` holds, it
+    /// knows all numbers that were settled earlier.
     fn knows_settled(&self, damage: &Damage) -> bool {
         self.is_trimmed(damage.color, damage.number.max(damage.end))
             || self.is_led && self.is_member && self.state.colors.stable(damage.color) > damage.number
@@ -270,13 +270,14 @@ impl RepairHandler<'_> {
             self.io.out.push(Output::Damaged(damage.clone()));
         }
         let copy = self.io.next_copy(CopyPurpose::Repair);
-        let (lacking, silent) = (Vec::new(), Vec::new());
+        let lacking = Vec::new();
+        let unresponsive = Vec::new();
         running.push(Repair {
             copy,
             damage,
             asked: None,
             lacking,
-            silent,
+            unresponsive,
             rounds: 0,
             is_deferrable,
             retry_at,
@@ -296,12 +297,12 @@ impl RepairHandler<'_> {
         let now = self.io.now;
         let mut members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
         repair.asked =
-            members.find(|id| *id != self.io.id && !repair.lacking.contains(id) && !repair.silent.contains(id));
+            members.find(|id| *id != self.io.id && !repair.lacking.contains(id) && !repair.unresponsive.contains(id));
         if let Some(peer) = repair.asked {
             repair.retry_at = now.after(REPLY_TIMEOUT_MICROS);
             return self.io.send_peer(peer, PeerMessage::CopyRead { copy, color, from: number, upto: end });
         }
-        if repair.silent.is_empty() {
+        if repair.unresponsive.is_empty() {
             let Repair { damage, waiting, .. } = self.repairs.running.remove(at);
             let shard = self.io.shard;
             let why =
@@ -309,7 +310,7 @@ impl RepairHandler<'_> {
             self.io.out.push(Output::Lost(Damage { why: why.clone(), ..damage }));
             return self.fail(waiting.into_iter().map(|(_, read)| read), &Failure::Unreadable(why));
         }
-        repair.silent.clear();
+        repair.unresponsive.clear();
         repair.rounds += 1;
         repair.retry_at = now.after(RETRY_MICROS);
         if repair.waiting.is_empty() && repair.rounds >= MAX_IDLE_ROUNDS {
@@ -361,39 +362,42 @@ impl RepairHandler<'_> {
             repair.lacking.push(from);
         }
         if repair.asked == Some(from) {
-            repair.silent.extend((!is_lacking).then_some(from));
+            repair.unresponsive.extend((!is_lacking).then_some(from));
             self.ask_next_member(copy);
         }
     }
 
     /// Handles expired timers, and the loss of messages to `replaced`.
     pub(crate) fn tick(&mut self, replaced: Option<ReplicaId>) {
-        let (now, me) = (self.io.now, self.io.id);
-        let (mut expired, mut due) = (Vec::new(), Vec::new());
+        let now = self.io.now;
+        let me = self.io.id;
+        let mut expired = Vec::new();
+        let mut due = Vec::new();
         for repair in &mut self.repairs.running {
             let Damage { color, number, .. } = repair.damage;
             let late = repair.waiting.extract_if(.., |(deadline, _)| *deadline <= now);
             expired.extend(late.map(|(_, read)| (color, number, read)));
             if repair.retry_at <= now || replaced.is_some() && repair.asked == replaced {
-                repair.silent.extend(repair.asked.take());
+                repair.unresponsive.extend(repair.asked.take());
                 due.push(repair.copy);
             }
         }
         for (color, number, read) in expired {
             let why = format!(
-                "the record {color}/{number} is damaged at replica {me}, and no other member has sent it so far: try again"
+                "the record {color}/{number} is damaged at replica {me}, and no other member has sent it so far: \
+                 try again"
             );
             self.fail([read], &Failure::NotReady(why));
         }
         due.into_iter().for_each(|copy| self.ask_next_member(copy));
         if self.repairs.retry_at.take_if(|at| *at <= now).is_some() {
-            let pause = (self.repairs.pause * 2).clamp(FIRST_PAUSE_MICROS, MAX_PAUSE_MICROS);
+            let backoff = (self.repairs.backoff * 2).clamp(FIRST_BACKOFF_MICROS, MAX_BACKOFF_MICROS);
             for (damage, reported) in std::mem::take(&mut self.repairs.deferred) {
                 self.start_or_defer(damage, reported);
             }
             if self.repairs.retry_at.is_some() {
-                self.repairs.retry_at = Some(now.after(pause));
-                self.repairs.pause = pause;
+                self.repairs.retry_at = Some(now.after(backoff));
+                self.repairs.backoff = backoff;
             }
         }
     }

@@ -5,7 +5,7 @@
 //! are kept outside the ring, since a staged record is removed only by an assignment or with its session.
 //!
 //! Appends to one color are accepted in seq order. After a temporary refusal, later appends are refused until the
-//! refused one arrives or its client gives it up ([`Session::refused_before`]).
+//! refused one arrives or its client abandons it ([`Session::refused_before`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +26,7 @@ const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 pub(crate) struct Refusals(BTreeMap<(Color, u64), AppendRefusal>);
 
 impl Refusals {
-    /// Records a temporary refusal. The client has given up the appends below `base`.
+    /// Records a temporary refusal. The client has abandoned the appends below `base`.
     pub(crate) fn add(&mut self, base: u64, color: Color, seq: u64, why: AppendRefusal) {
         if self.0.len() >= MAX_REFUSED {
             self.0.retain(|(_, seq), _| *seq >= base);
@@ -49,7 +49,9 @@ pub(crate) struct Slot {
 
 impl Slot {
     pub(crate) fn staging(append: &Append) -> Self {
-        let (color, records, digest) = (append.color(), append.count(), append.digest());
+        let color = append.color();
+        let records = append.count();
+        let digest = append.digest();
         Self { color, records, digest, bytes: append.encoded_len() as u32, state: SlotState::Staging }
     }
 
@@ -97,27 +99,27 @@ pub(crate) struct Marked {
 
 /// The append of a session that was numbered last, in the order of the log: all members agree on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Latest {
+pub(crate) struct LatestAppend {
     pub(crate) seq: u64,
     pub(crate) color: Color,
     /// The number of its last record.
     pub(crate) last: SeqNum,
 }
 
-/// One session.
+/// The state of one client session on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Session {
     pub(crate) nonce: Uuid,
     /// The smallest seq that is still answered; the ring starts here.
     base: u64,
     ring: VecDeque<Option<Slot>>,
-    /// Staged below `base`.
+    /// Unnumbered appends whose seq is below `base`.
     below_ring: BTreeMap<u64, Slot>,
     /// The marks of the appends that have any, by seq.
     marked: BTreeMap<u64, Marked>,
     pub(crate) refused: Refusals,
     /// The latest append as of each uncommitted entry, and as of the last entry before those.
-    latest: VecDeque<(Lsn, Latest)>,
+    latest: VecDeque<(Lsn, LatestAppend)>,
 }
 
 impl Session {
@@ -126,11 +128,11 @@ impl Session {
     }
 
     /// Its latest append as of the entry at `lsn`, which is at or above commit.
-    pub(crate) fn latest(&self, lsn: Lsn) -> Option<Latest> {
+    pub(crate) fn latest(&self, lsn: Lsn) -> Option<LatestAppend> {
         self.latest.iter().rfind(|(at, _)| *at <= lsn).map(|(_, latest)| *latest)
     }
 
-    pub(crate) fn set_latest(&mut self, lsn: Lsn, latest: Latest, commit: Lsn) {
+    pub(crate) fn set_latest(&mut self, lsn: Lsn, latest: LatestAppend, commit: Lsn) {
         self.latest.push_back((lsn, latest));
         while self.latest.get(1).is_some_and(|(at, _)| *at <= commit) {
             self.latest.pop_front();
@@ -186,7 +188,7 @@ impl Session {
             if first.1 >= self.base {
                 return Some(why);
             }
-            // Its client has given it up.
+            // Its client has abandoned it.
             self.refused.0.remove(&first);
         }
         None
@@ -213,7 +215,7 @@ impl Session {
         self.slots().filter(|(_, slot)| slot.is_numbered()).map(|(seq, slot)| (slot.color, seq)).collect()
     }
 
-    /// Whether some later append than `seq` is known.
+    /// Whether an append after `seq` is known.
     pub(crate) fn has_later(&self, seq: u64) -> bool {
         seq + 1 < self.base + self.ring.len() as u64
     }
@@ -226,7 +228,7 @@ impl Session {
         }
     }
 
-    /// Puts `slot` at `seq`. A seq more than the window above the base moves the base: the client had given up
+    /// Puts `slot` at `seq`. A seq more than the window above the base moves the base: the client had abandoned
     /// everything below when it sent that seq.
     pub(crate) fn put(&mut self, seq: u64, slot: Slot) {
         if !self.refused.0.is_empty() {
@@ -269,7 +271,7 @@ impl Session {
         }
     }
 
-    /// Remembers the marks of an append that is known.
+    /// Stores the marks of a known append.
     pub(crate) fn mark(&mut self, seq: u64, marks: Marks) {
         if !marks.is_empty() {
             self.marked.insert(seq, Marked { marks, outcome: None });

@@ -99,7 +99,7 @@ impl SessionTable {
     }
 
     /// Drops staged appends that a numbered append of their session and color has overtaken: leaders number in order,
-    /// and this leader has no report of them from here. If a client has given an append up, its successors may be
+    /// and this leader has no report of them from here. If a client has abandoned an append, its successors may be
     /// forgotten here. Such an append is dropped for a new leader, but kept for a leader that has its report and relies
     /// on it.
     pub(crate) fn drop_overtaken(&mut self, is_new_leader: bool, io: &mut Io) {
@@ -151,7 +151,7 @@ impl SessionTable {
 
     /// Undoes the numbering of an append whose entry is truncated. Returns whether the append is staged again.
     ///
-    /// An append whose digest was lost in a restart cannot be reported, and one that its client has given up is
+    /// An append whose digest was lost in a restart cannot be reported, and one that its client has abandoned is
     /// unknown. Both are dropped, and pulled from a member if they are numbered again.
     pub(crate) fn unassign(&mut self, token: Token, records: u32, io: &Io) -> bool {
         let Some(session) = self.open.get_mut(&token.session) else { return false };

@@ -1,4 +1,4 @@
-//! The replicated state: the shard log and all that follows from it. A checkpoint is this state as of the commit.
+//! The replicated state: the shard log and everything derived from it. A checkpoint is this state as of the commit.
 //!
 //! An entry takes effect in two steps. When it is appended, it numbers appends and opens sessions, since clients are
 //! answered as soon as it is persisted; truncation undoes that. When it commits, it settles its numbers permanently.
@@ -16,9 +16,9 @@ use crate::io::{Io, Write};
 use crate::log::ShardLog;
 use crate::message::{Output, Persist, Records};
 use crate::phases::Phases;
-use crate::session::{Latest, Session, Slot, SlotState};
+use crate::session::{LatestAppend, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
-use crate::tags::{self, GuardCheck, Special, Tags};
+use crate::tags::{self, GuardCheck, Hidden, Tags};
 
 /// The marks of the appends that a store has recovered, sorted by token.
 pub(crate) type RecoveredMarks = [(Token, Marks)];
@@ -106,8 +106,9 @@ impl State {
         let mut latest = session.latest(lsn);
         let is_imported = self.phases.newest(color) == Phase::Importing;
         for (token, first) in run.each() {
-            let (seq, last) = (token.seq, first.plus(records.saturating_sub(1)).unwrap_or(first));
-            let previous = latest.replace(Latest { seq, color, last });
+            let seq = token.seq;
+            let last = first.plus(records.saturating_sub(1)).unwrap_or(first);
+            let previous = latest.replace(LatestAppend { seq, color, last });
             let previous_last = previous.filter(|it| it.seq + 1 == seq && it.color == color).map(|it| it.last);
             let staged = session.get(seq).filter(|slot| !slot.is_numbered());
             if staged.is_some_and(|slot| slot.color != color || slot.records != records) {
@@ -139,8 +140,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes an append that the store has recovered as staged. Returns false for an orphan: its number was copied from
-    /// another member, and the crash came before it was dropped.
+    /// Registers an append that the store has recovered as staged. Returns false for an orphan: its number was copied
+    /// from another member, and the crash came before it was dropped.
     pub(crate) fn recover_staged(&mut self, staged: Staged, marks: &mut RecoveredMarks) -> bool {
         let Staged { token, color, records, digest } = staged;
         let session = self.sessions.open.get_mut(&token.session);
@@ -154,7 +155,7 @@ impl State {
 
     /// Undoes every entry above `upto`, which is not below the commit.
     ///
-    /// Returns whether all that they numbered is staged again.
+    /// Returns whether all appends that those entries numbered are staged again.
     pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) -> bool {
         let entries = self.log.truncate(upto);
         if entries.is_empty() {
@@ -178,7 +179,7 @@ impl State {
                 _ => {}
             }
         }
-        // They must not be acknowledged when they become durable.
+        // The truncated entries must not be acknowledged when they become durable.
         for write in io.writes.iter_mut().filter(|write| matches!(write, Write::Entry(lsn) if *lsn > upto)) {
             *write = Write::Other;
         }
@@ -188,35 +189,35 @@ impl State {
         is_all_restaged
     }
 
-    /// Settles the numbers of a committed run. `specials` is from [`Tags::commit`].
+    /// Settles the numbers of a committed run. `hidden_appends` is from [`Tags::commit`].
     pub(crate) fn commit_run(
         &mut self,
         run: &Assign,
-        specials: &BTreeMap<tags::Start, Special>,
+        hidden_appends: &BTreeMap<tags::Start, Hidden>,
         io: &mut Io,
     ) -> Result<(), OutOfOrder> {
         let color = self.colors.entry(run.color);
-        if specials.is_empty() {
+        if hidden_appends.is_empty() {
             color.assign(run.first, run.count())?;
             if let ColorState::Wide(wide) = color
                 && self.phases.committed(run.color) == Phase::Importing
             {
-                // No owner waits for them to settle.
+                // No owner waits for imported numbers to settle.
                 wide.own.clear();
             }
             return Ok(());
         }
-        let parts = tags::parts(run, specials);
-        for &(first, count, special) in &parts {
-            if special == Some(Special::Void) {
+        let parts = tags::parts(run, hidden_appends);
+        for &(first, count, hidden) in &parts {
+            if hidden == Some(Hidden::Void) {
                 color.hole(first, count)?;
                 io.out.push(Output::Void { color: run.color, first, count });
             } else {
                 color.assign(first, count)?;
             }
         }
-        for (first, count, special) in parts {
-            if let Some(Special::Pending(decision)) = special {
+        for (first, count, hidden) in parts {
+            if let Some(Hidden::Pending(decision)) = hidden {
                 self.undecided.add(run.color, first, count, decision);
             }
         }
@@ -225,12 +226,12 @@ impl State {
 
     /// Applies a committed trim. Returns whether the trim point moved.
     pub(crate) fn commit_trim(&mut self, color: Color, upto: SeqNum) -> bool {
-        let moves = self.colors.entry(color).trim(upto);
-        if moves {
+        let has_moved = self.colors.entry(color).trim(upto);
+        if has_moved {
             self.undecided.trim(color, upto);
-            self.tags.trimmed(color, upto);
+            self.tags.on_color_trimmed(color, upto);
         }
-        moves
+        has_moved
     }
 
     /// Applies a committed note. Returns the outcome for its clients, and the affected colors.
@@ -281,20 +282,21 @@ impl State {
         }
     }
 
-    /// The placement of a staged append to a color that is being imported.
-    pub(crate) fn placed(&self, Staged { token, color, .. }: Staged) -> Option<ToLeader> {
+    /// The message that reports a staged append's placement to the leader, if its color is being imported.
+    pub(crate) fn placement_report(&self, Staged { token, color, .. }: Staged) -> Option<ToLeader> {
         let is_imported = self.phases.newest(color) == Phase::Importing;
         let session = is_imported.then(|| self.sessions.open.get(&token.session))??;
         let guard = session.marked(token.seq).and_then(|marked| marked.marks.condition.as_ref());
-        // One without a placement is refused.
+        // An append without a placement is refused.
         let placement = guard.and_then(Placement::of).unwrap_or(Placement { after: SeqNum::MAX, first: SeqNum::MIN });
         Some(ToLeader::Placed { token, color, placement })
     }
 
-    /// Tells the leader of staged appends.
+    /// Reports staged appends to the leader.
     pub(crate) fn report_staged(&self, staged: Vec<Staged>, io: &mut Io) {
         if !staged.is_empty() {
-            staged.iter().filter_map(|staged| self.placed(*staged)).for_each(|placed| _ = io.send_leader(placed));
+            let placements = staged.iter().filter_map(|staged| self.placement_report(*staged));
+            placements.for_each(|message| _ = io.send_leader(message));
             io.send_leader(ToLeader::Persisted(staged));
         }
     }
@@ -302,7 +304,7 @@ impl State {
     /// Commits or voids the records of `color` that wait for this decision.
     fn resolve(&mut self, color: Color, decision: Token, commit: bool, io: &mut Io) {
         let numbers = self.undecided.resolve(color, decision);
-        // A late note must not bring back a forgotten color.
+        // A late note must not recreate a forgotten color.
         if numbers.is_empty() {
             return;
         }
@@ -315,7 +317,7 @@ impl State {
         }
     }
 
-    /// Replaces this state with a donor's, and tells the store of its holes and trims.
+    /// Replaces this state with a donor's, and sends its holes and trims to the store.
     pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
         let old = std::mem::replace(self, snapshot);
         self.sessions.keep_staged_of(old.sessions, io);
@@ -332,7 +334,7 @@ impl State {
         io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
     }
 
-    /// Tells the store all holes and tag trims, which it does not persist.
+    /// Sends all holes and tag trims to the store, which does not persist them.
     pub(crate) fn announce_removed(&self, io: &mut Io) {
         for (color, state) in self.colors.iter() {
             io.out.extend(state.settled().holes.iter().map(|(&first, &count)| Output::Void { color, first, count }));

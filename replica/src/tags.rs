@@ -25,7 +25,7 @@ pub(crate) type ActualValue = Option<SeqNum>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     /// The condition held, or there was none.
-    Counts,
+    Passed,
     /// The condition failed, so the append's numbers are holes.
     Void(ActualValue),
 }
@@ -35,13 +35,13 @@ pub(crate) enum Outcome {
 pub(crate) enum GuardCheck {
     /// Against the tags and the last number of the session's previous append, if that was numbered directly before it.
     After(Option<SeqNum>),
-    /// Not at all: it is a placement, which the leader has checked.
+    /// It is not evaluated: it is a placement, which the leader has checked.
     Placed,
 }
 
 /// The reason why an append's records are not visible after its commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Special {
+pub(crate) enum Hidden {
     /// Its condition did not hold.
     Void,
     /// It waits for this decision.
@@ -56,7 +56,7 @@ pub(crate) type Start = (Color, SeqNum);
 struct ConditionalAppend {
     at: Start,
     condition: Guard,
-    special: Option<Special>,
+    hidden: Option<Hidden>,
 }
 
 /// The number of committed appends whose conditions are kept, for learners that follow closely and lack one of them.
@@ -82,11 +82,11 @@ pub(crate) struct Tags {
     /// The colors that have had an idempotency key since they last had no tags.
     keyed: FxHashSet<Color>,
     /// The undo log of uncommitted entries, in log order.
-    before: VecDeque<UndoRecord>,
+    undo_log: VecDeque<UndoRecord>,
     /// The conditional appends of uncommitted entries.
     conditional_appends: BTreeMap<Lsn, Vec<ConditionalAppend>>,
     /// The conditions of recently committed appends, the newest last.
-    recent: VecDeque<(Start, Guard)>,
+    recent_conditions: VecDeque<(Start, Guard)>,
     /// The inclusive trim point of each tag.
     trims: FxHashMap<Color, BTreeMap<Tag, SeqNum>>,
     trim_count: usize,
@@ -116,7 +116,7 @@ impl Tags {
     }
 
     /// The number of occupied slots, out of [`limits::MAX_TAG_TAILS`].
-    pub(crate) fn taken(&self) -> usize {
+    pub(crate) fn occupied_slots(&self) -> usize {
         // A tag whose last number was forgotten stays with its trim point until its color is trimmed.
         self.count.max(self.trim_count)
     }
@@ -149,12 +149,12 @@ impl Tags {
 
     /// Whether `tag` would occupy another slot.
     pub(crate) fn is_new(&self, color: Color, tag: &Tag) -> bool {
-        takes_slot(color, tag) && self.last(color, tag).is_none()
+        occupies_slot(color, tag) && self.last(color, tag).is_none()
     }
 
-    /// Whether there is room for the tags of an append that are new to `color`.
-    pub(crate) fn have_room(&self, color: Color, marks: &Marks) -> bool {
-        self.taken() + marks.tags.len() <= limits::MAX_TAG_TAILS
+    /// Whether there are free slots for the tags of an append that are new to `color`.
+    pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
+        self.occupied_slots() + marks.tags.len() <= limits::MAX_TAG_TAILS
             || marks.tags.iter().all(|(_, tag)| !self.is_new(color, tag))
     }
 
@@ -163,7 +163,7 @@ impl Tags {
         let of_color = self.lasts.entry(color).or_default();
         let before = of_color.len();
         let previous = match (last, of_color.find(tag)) {
-            (Some(last), Some(id)) => of_color.get_mut(id).map(|there| std::mem::replace(there, last)),
+            (Some(last), Some(id)) => of_color.get_mut(id).map(|slot| std::mem::replace(slot, last)),
             (Some(last), None) => {
                 of_color.insert(tag, last);
                 if tag.as_bytes().starts_with(KEY_PREFIX.as_bytes()) {
@@ -192,29 +192,29 @@ impl Tags {
     ) -> Outcome {
         let outcome = match guard_check {
             GuardCheck::After(previous_last) => self.evaluate(color, first, marks.condition.as_ref(), previous_last),
-            GuardCheck::Placed => Outcome::Counts,
+            GuardCheck::Placed => Outcome::Passed,
         };
         if let Some(condition) = marks.condition.clone() {
-            let special = match (outcome, &condition) {
-                (Outcome::Void(_), _) => Some(Special::Void),
-                (Outcome::Counts, Guard::One(Condition::Decided(decision))) => Some(Special::Pending(*decision)),
-                (Outcome::Counts, _) => None,
+            let hidden = match (outcome, &condition) {
+                (Outcome::Void(_), _) => Some(Hidden::Void),
+                (Outcome::Passed, Guard::One(Condition::Decided(decision))) => Some(Hidden::Pending(*decision)),
+                (Outcome::Passed, _) => None,
             };
             self.conditional_appends.entry(lsn).or_default().push(ConditionalAppend {
                 at: (color, first),
                 condition,
-                special,
+                hidden,
             });
         }
         if let Outcome::Void(_) = outcome {
             return outcome;
         }
-        for (at, tag) in marks.tags.iter().filter(|(_, tag)| takes_slot(color, tag)) {
+        for (at, tag) in marks.tags.iter().filter(|(_, tag)| occupies_slot(color, tag)) {
             let Some(number) = first.plus(*at) else { continue };
             let last = self.put(color, tag, Some(number));
             // An entry is truncated as a whole.
-            if self.before.back().is_none_or(|before| (before.lsn, before.color, &before.tag) != (lsn, color, tag)) {
-                self.before.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
+            if self.undo_log.back().is_none_or(|undo| (undo.lsn, undo.color, &undo.tag) != (lsn, color, tag)) {
+                self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
             }
         }
         outcome
@@ -222,43 +222,39 @@ impl Tags {
 
     /// Evaluates a guard. The first condition that fails supplies the actual value.
     fn evaluate(&self, color: Color, first: SeqNum, guard: Option<&Guard>, previous_last: Option<SeqNum>) -> Outcome {
-        let met = |condition: &Condition| match condition {
-            Condition::Tag { tag, last } => Some(self.last(color, tag)).filter(|met| met != last),
+        let mismatch = |condition: &Condition| match condition {
+            Condition::Tag { tag, last } => Some(self.last(color, tag)).filter(|actual| actual != last),
             Condition::Tail(tail) => (*tail != first).then_some(Some(first)),
             Condition::Decided(_) => None,
         };
-        let met = guard.and_then(|guard| match guard {
+        let actual = guard.and_then(|guard| match guard {
             Guard::Extended(Extended::Chained(tag)) => {
-                Some(self.last(color, tag)).filter(|met| previous_last.is_none() || *met != previous_last)
+                Some(self.last(color, tag)).filter(|actual| previous_last.is_none() || *actual != previous_last)
             }
-            _ => guard.conditions().iter().find_map(met),
+            _ => guard.conditions().iter().find_map(mismatch),
         });
-        met.map_or(Outcome::Counts, Outcome::Void)
+        actual.map_or(Outcome::Passed, Outcome::Void)
     }
 
     /// Commits the entry at `lsn`. Returns its void and pending appends.
-    pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Special> {
-        while self.before.pop_front_if(|before| before.lsn <= lsn).is_some() {}
-        let mut specials = BTreeMap::new();
-        for ConditionalAppend { at, condition, special } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
-            specials.extend(special.map(|special| (at, special)));
-            if self.recent.len() >= MAX_RECENT_CONDITIONS {
-                self.recent.pop_front();
+    pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Hidden> {
+        while self.undo_log.pop_front_if(|undo| undo.lsn <= lsn).is_some() {}
+        let mut hidden_appends = BTreeMap::new();
+        for ConditionalAppend { at, condition, hidden } in self.conditional_appends.remove(&lsn).unwrap_or_default() {
+            hidden_appends.extend(hidden.map(|hidden| (at, hidden)));
+            if self.recent_conditions.len() >= MAX_RECENT_CONDITIONS {
+                self.recent_conditions.pop_front();
             }
-            self.recent.push_back((at, condition));
+            self.recent_conditions.push_back((at, condition));
         }
-        specials
+        hidden_appends
     }
 
     /// The condition of an uncommitted or recently committed append, by its first number.
     pub(crate) fn condition_at(&self, at: Start) -> Option<&Guard> {
-        let open = self
-            .conditional_appends
-            .values()
-            .flatten()
-            .map(|conditional_appends| (&conditional_appends.at, &conditional_appends.condition));
-        let recent = self.recent.iter().map(|(at, condition)| (at, condition));
-        open.chain(recent).find(|(of, _)| **of == at).map(|(_, condition)| condition)
+        let uncommitted = self.conditional_appends.values().flatten().map(|append| (&append.at, &append.condition));
+        let recent_conditions = self.recent_conditions.iter().map(|(at, condition)| (at, condition));
+        uncommitted.chain(recent_conditions).find(|(of, _)| **of == at).map(|(_, condition)| condition)
     }
 
     /// Forgets the tag's last number for the entry at `lsn`, unless it is above `upto`.
@@ -271,7 +267,7 @@ impl Tags {
     /// Sets the tag's last number for the entry at `lsn`.
     pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
         let last = self.put(color, tag, last);
-        self.before.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
+        self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), last });
     }
 
     /// Like [`Tags::trim`], even if the tag has no known records.
@@ -287,7 +283,7 @@ impl Tags {
     pub(crate) fn drop_color(&mut self, color: Color) {
         self.count -= self.lasts.remove(&color).map_or(0, |lasts| lasts.len());
         self.keyed.remove(&color);
-        self.trimmed(color, SeqNum::MAX);
+        self.on_color_trimmed(color, SeqNum::MAX);
     }
 
     /// The committed state of a color's tags, sorted.
@@ -296,8 +292,8 @@ impl Tags {
         if let Some(lasts) = self.lasts.get(&color) {
             all.extend(lasts.iter().filter_map(|(id, last)| Some((lasts.tag(id)?, (Some(*last), None)))));
         }
-        for before in self.before.iter().rev().filter(|before| before.color == color) {
-            all.insert(before.tag.clone(), (before.last, None));
+        for undo in self.undo_log.iter().rev().filter(|undo| undo.color == color) {
+            all.insert(undo.tag.clone(), (undo.last, None));
         }
         for (tag, upto) in self.trims.get(&color).into_iter().flatten() {
             all.entry(tag.clone()).or_default().1 = Some(*upto);
@@ -321,7 +317,7 @@ impl Tags {
     }
 
     /// Drops the tag trim points that a trim of `color` up to `upto` has made redundant.
-    pub(crate) fn trimmed(&mut self, color: Color, upto: SeqNum) {
+    pub(crate) fn on_color_trimmed(&mut self, color: Color, upto: SeqNum) {
         let Some(trims) = self.trims.get_mut(&color) else { return };
         let before = trims.len();
         trims.retain(|_, point| *point > upto);
@@ -368,13 +364,13 @@ impl Tags {
     /// Undoes the entries above `upto`.
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.conditional_appends.split_off(&upto.next());
-        while let Some(UndoRecord { color, tag, last, .. }) = self.before.pop_back_if(|before| before.lsn > upto) {
+        while let Some(UndoRecord { color, tag, last, .. }) = self.undo_log.pop_back_if(|undo| undo.lsn > upto) {
             self.put(color, &tag, last);
         }
     }
 
     pub(crate) fn validate(&self, commit: Lsn, last: Lsn) -> Validity {
-        let undo = [self.before.front(), self.before.back()].map(|before| before.map(|before| &before.lsn));
+        let undo = [self.undo_log.front(), self.undo_log.back()].map(|end| end.map(|record| &record.lsn));
         let mut ends = undo
             .into_iter()
             .chain([self.conditional_appends.keys().next(), self.conditional_appends.keys().next_back()])
@@ -384,16 +380,16 @@ impl Tags {
 
     /// The tag's committed last number.
     fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        let changed = self.before.iter().find(|before| before.color == color && before.tag == *tag);
-        changed.map_or_else(|| self.last(color, tag), |before| before.last)
+        let changed = self.undo_log.iter().find(|undo| undo.color == color && undo.tag == *tag);
+        changed.map_or_else(|| self.last(color, tag), |undo| undo.last)
     }
 
     /// All committed last numbers, sorted.
     pub(crate) fn committed(&self) -> Vec<(Color, Tag, SeqNum)> {
         let mut changed: BTreeMap<(Color, &Tag), Option<SeqNum>> = BTreeMap::new();
         // The committed value is the one before the first change.
-        for before in self.before.iter().rev() {
-            changed.insert((before.color, &before.tag), before.last);
+        for undo in self.undo_log.iter().rev() {
+            changed.insert((undo.color, &undo.tag), undo.last);
         }
         let all = self
             .lasts
@@ -407,24 +403,24 @@ impl Tags {
     }
 }
 
-/// Whether the shard keeps the last number of this tag.
-fn takes_slot(color: Color, tag: &Tag) -> bool {
+/// Whether the shard keeps the last number of this tag, which occupies a slot.
+fn occupies_slot(color: Color, tag: &Tag) -> bool {
     !color.is_wide() && !tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes())
 }
 
-/// Whether a tag concerns no record above `point`. An indexed digest also concerns the record after its own.
+/// Whether a tag applies to no record above `point`. An indexed digest also applies to the record after its own.
 fn is_spent(lasts: &TagMap<SeqNum>, id: TagId, point: SeqNum) -> bool {
     lasts.get(id).is_some_and(|last| *last < point || *last == point && !lasts.starts_with(id, INDEXED_DIGEST_PREFIX))
 }
 
 /// Splits a run at void and pending appends. Each part has its first number, length and status.
-pub(crate) fn parts(assign: &Assign, specials: &BTreeMap<Start, Special>) -> Vec<(SeqNum, u32, Option<Special>)> {
-    let mut parts: Vec<(SeqNum, u32, Option<Special>)> = Vec::new();
+pub(crate) fn parts(assign: &Assign, hidden_appends: &BTreeMap<Start, Hidden>) -> Vec<(SeqNum, u32, Option<Hidden>)> {
+    let mut parts: Vec<(SeqNum, u32, Option<Hidden>)> = Vec::new();
     for (_, first) in assign.each() {
-        let special = specials.get(&(assign.color, first)).copied();
+        let hidden = hidden_appends.get(&(assign.color, first)).copied();
         match parts.last_mut() {
-            Some((_, count, same)) if *same == special => *count += assign.records,
-            _ => parts.push((first, assign.records, special)),
+            Some((_, count, same)) if *same == hidden => *count += assign.records,
+            _ => parts.push((first, assign.records, hidden)),
         }
     }
     parts
@@ -461,7 +457,7 @@ mod tests {
         let numbered = (0..5000).map(|at| (COLOR, Tag::new(format!("{at:04}")).unwrap(), n(at)));
         let tags = Tags::restore(numbered, []);
         assert_eq!(tags.spent(COLOR, n(1)), [tag("0000"), tag("0001")]);
-        assert_eq!((tags.spent(COLOR, n(4999)).len(), tags.taken()), (MAX_LISTED_TAGS, 5000));
+        assert_eq!((tags.spent(COLOR, n(4999)).len(), tags.occupied_slots()), (MAX_LISTED_TAGS, 5000));
         assert_eq!(tags.spent(Color(8), n(9)), []);
     }
 
@@ -469,25 +465,25 @@ mod tests {
     fn only_the_first_of_two_appends_with_the_same_condition_succeeds() {
         let mut tags = Tags::default();
         let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, GuardCheck::After(None));
-        assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Counts);
+        assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Passed);
         assert_eq!(number(2, 2, marks(&["a"], if_last("a", None))), Outcome::Void(Some(n(0))));
-        assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Counts);
+        assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Passed);
         assert_eq!(
             number(3, 4, marks(&["a"], if_last("b", Some(n(1))))),
-            Outcome::Counts,
+            Outcome::Passed,
             "a void append does not change its tags"
         );
         assert_eq!(number(4, 5, marks(&[], if_last("c", Some(n(1))))), Outcome::Void(None));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.last(COLOR, &tag("b"))), (Some(n(4)), Some(n(1))));
         let condition = if_last("a", None).map(Guard::One);
         assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref());
-        assert_eq!(tags.last(Color(8), &tag("a")), None, "each color has its own");
-        let void = |counter| ((COLOR, n(counter)), Special::Void);
+        assert_eq!(tags.last(Color(8), &tag("a")), None, "each color has its own tags");
+        let void = |counter| ((COLOR, n(counter)), Hidden::Void);
         assert_eq!(
             (tags.commit(Lsn(2)), tags.commit(Lsn(3)), tags.commit(Lsn(4))),
             (BTreeMap::from([void(2)]), BTreeMap::new(), BTreeMap::from([void(5)]))
         );
-        assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref(), "it stays known for a while");
+        assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref(), "a recently committed condition is kept");
     }
 
     #[test]
@@ -495,7 +491,7 @@ mod tests {
         let mut tags = Tags::default();
         let mut number =
             |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), GuardCheck::After(None));
-        assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Counts);
+        assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Passed);
         assert_eq!(number(5, Condition::Tail(n(4))), Outcome::Void(Some(n(5))));
     }
 
@@ -512,21 +508,22 @@ mod tests {
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
         tags.truncate(Lsn(2));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(1)), 2));
-        assert!(tags.commit(Lsn(3)).is_empty(), "nothing there is void");
-        let again = Tags::restore(tags.committed(), []);
-        assert_eq!((again.last(COLOR, &tag("b")), again.count), (Some(n(2)), 2));
+        assert!(tags.commit(Lsn(3)).is_empty(), "the truncated entry has no void appends");
+        let restored = Tags::restore(tags.committed(), []);
+        assert_eq!((restored.last(COLOR, &tag("b")), restored.count), (Some(n(2)), 2));
     }
 
     #[test]
     fn a_new_tag_needs_a_free_slot() {
         let tags = Tags { count: limits::MAX_TAG_TAILS, ..Tags::restore([(COLOR, tag("a"), n(0))], []) };
-        assert!(tags.have_room(COLOR, &marks(&["a"], None)) && tags.have_room(COLOR, &marks(&[], None)));
-        assert!(!tags.have_room(COLOR, &marks(&["a", "b"], None)));
+        assert!(tags.has_slots_for(COLOR, &marks(&["a"], None)) && tags.has_slots_for(COLOR, &marks(&[], None)));
+        assert!(!tags.has_slots_for(COLOR, &marks(&["a", "b"], None)));
     }
 
     #[test]
-    fn colors_on_several_shards_have_no_last_numbers() {
-        let (wide, mut tags) = (Color::new(Position(1), true, 7).unwrap(), Tags::default());
+    fn wide_colors_have_no_last_numbers() {
+        let wide = Color::new(Position(1), true, 7).unwrap();
+        let mut tags = Tags::default();
         tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), GuardCheck::After(None));
         assert_eq!((tags.last(wide, &tag("a")), tags.committed()), (None, vec![]));
     }
@@ -536,14 +533,17 @@ mod tests {
         let session = SessionId { epoch: Epoch(1), lsn: Lsn(2) };
         let token = Token { shard: ShardId(0), session, seq: 1 };
         let run = Assign { token, tokens: 5, records: 2, color: COLOR, first: n(10) };
-        let void = Some(Special::Void);
-        let pending = Some(Special::Pending(token));
+        let void = Some(Hidden::Void);
+        let pending = Some(Hidden::Pending(token));
         let at = |counter| (COLOR, n(counter));
-        let specials =
-            BTreeMap::from([(at(12), Special::Void), (at(14), Special::Void), (at(16), Special::Pending(token))]);
-        assert_eq!(parts(&run, &specials), [(n(10), 2, None), (n(12), 4, void), (n(16), 2, pending), (n(18), 2, None)]);
+        let hidden_appends =
+            BTreeMap::from([(at(12), Hidden::Void), (at(14), Hidden::Void), (at(16), Hidden::Pending(token))]);
+        assert_eq!(
+            parts(&run, &hidden_appends),
+            [(n(10), 2, None), (n(12), 4, void), (n(16), 2, pending), (n(18), 2, None)]
+        );
         let other = Assign { color: Color(8), ..run };
-        assert_eq!(parts(&other, &specials), [(n(10), 10, None)], "another color may have the same numbers");
+        assert_eq!(parts(&other, &hidden_appends), [(n(10), 10, None)], "another color may have the same numbers");
         assert_eq!(parts(&run, &BTreeMap::new()), [(n(10), 10, None)]);
     }
 
@@ -559,11 +559,16 @@ mod tests {
         assert!(!tags.trim(COLOR, None, &tag("a"), n(4)) && !tags.trim(COLOR, None, &tag("never used"), n(9)));
         assert_eq!(tags.may_lack_upto(COLOR), Some(n(5)));
         assert_eq!(tags.trim_point(COLOR, &tag("a")), Some(n(5)));
-        let gone = |number, names: &[&'static str]| tags.is_removed(COLOR, number, &record(names));
-        assert!(gone(n(5), &["a"]) && !gone(n(6), &["a"]) && !gone(n(5), &["a", "b"]) && !gone(n(5), &[]));
+        let is_removed = |number, names: &[&'static str]| tags.is_removed(COLOR, number, &record(names));
+        assert!(
+            is_removed(n(5), &["a"])
+                && !is_removed(n(6), &["a"])
+                && !is_removed(n(5), &["a", "b"])
+                && !is_removed(n(5), &[])
+        );
         assert_eq!(tags.trim_points(), [(COLOR, tag("a"), n(5))]);
-        let again = Tags::restore([], tags.trim_points());
-        assert!(again.is_removed(COLOR, n(5), &record(&["a"])));
+        let restored = Tags::restore([], tags.trim_points());
+        assert!(restored.is_removed(COLOR, n(5), &record(&["a"])));
     }
 
     #[test]
@@ -574,18 +579,18 @@ mod tests {
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
         assert_eq!(
             tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), GuardCheck::After(None)),
-            Outcome::Counts
+            Outcome::Passed
         );
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "the entry may be truncated");
         tags.truncate(Lsn(1));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
 
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
-        assert!(tags.trim(COLOR, None, &tag("a"), n(0)), "its records are hidden until they are gone");
+        assert!(tags.trim(COLOR, None, &tag("a"), n(0)), "its records are hidden until they are discarded");
         tags.commit(Lsn(2));
-        assert!(!tags.trim(COLOR, None, &tag("c"), n(0)), "a tag without records takes no room");
+        assert!(!tags.trim(COLOR, None, &tag("c"), n(0)), "a tag without records occupies no slot");
         assert_eq!((tags.committed(), tags.trim_count), (vec![(COLOR, tag("b"), n(1))], 1));
-        tags.trimmed(COLOR, n(0));
+        tags.on_color_trimmed(COLOR, n(0));
         assert_eq!((tags.trim_points(), tags.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
 
         // A request based on an older last number forgets nothing.

@@ -1,4 +1,4 @@
-//! Each test checks one rule by a replica's outputs. The tests play the leader and the store.
+//! Each test checks one rule against a replica's outputs. The tests simulate the leader and the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ fn n(epoch: u32, counter: u32) -> SeqNum {
 }
 
 /// A member, its store, and the leader that it follows.
-struct Bench {
+struct Harness {
     replica: Replica,
     now: Time,
     /// Requested writes that are not durable yet.
@@ -61,7 +61,7 @@ struct Bench {
     damaged: BTreeSet<(Color, SeqNum)>,
     fetches: Vec<Fetch>,
     /// Whether the store keeps removed records, or discards them at once. Readers must not see a difference.
-    keeps: bool,
+    keeps_removed: bool,
     tag_trims: BTreeMap<(Color, Tag), SeqNum>,
     /// Every append that was ever staged.
     appends: BTreeMap<Token, Arc<Append>>,
@@ -74,15 +74,16 @@ struct Bench {
     lsn: u64,
 }
 
-impl Bench {
+impl Harness {
     /// A fresh member without a leader.
     fn fresh() -> Self {
-        Self::over(Recovered::default())
+        Self::from_recovered(Recovered::default())
     }
 
-    fn over(recovered: Recovered) -> Self {
+    fn from_recovered(recovered: Recovered) -> Self {
         let entries: Vec<Arc<Entry>> = recovered.entries.iter().cloned().map(Arc::new).collect();
-        let (fence, committed) = (recovered.fence, recovered.committed);
+        let fence = recovered.fence;
+        let committed = recovered.committed;
         let checkpoint = recovered.checkpoint.clone();
         let lsn = entries.last().map_or(checkpoint.as_ref().map_or(0, |(lsn, _)| lsn.0), |entry| entry.lsn.0);
         let (replica, outputs) = Replica::restore(ME, SHARD, recovered).unwrap();
@@ -91,7 +92,7 @@ impl Bench {
             _ => None,
         });
         Self {
-            keeps: false,
+            keeps_removed: false,
             tag_trims: tag_trims.collect(),
             replica,
             now: Time(0),
@@ -113,11 +114,11 @@ impl Bench {
 
     /// A member that follows the leader of epoch 1, in a committed view, with a session opened by `CLIENT`.
     fn serving() -> (Self, SessionId) {
-        let mut bench = Self::fresh();
-        bench.seal(1);
-        bench.commit(Body::NewView(view(1)));
-        let session = bench.open_session(1);
-        (bench, session)
+        let mut harness = Self::fresh();
+        harness.seal(1);
+        harness.commit(Body::NewView(view(1)));
+        let session = harness.open_session(1);
+        (harness, session)
     }
 
     fn step(&mut self, input: Input) -> Vec<Output> {
@@ -126,13 +127,13 @@ impl Bench {
         let mut rest = Vec::new();
         for output in all {
             match output {
-                Output::Persist(what) => self.written.push(what),
+                Output::Persist(write) => self.written.push(write),
                 Output::Fetch(fetch) => self.fetches.push(fetch),
                 Output::TrimTag { color, tag, upto } => {
                     self.tag_trims.insert((color, tag), upto);
                     self.discard_removed();
                 }
-                Output::Void { color, first, count } if !self.keeps => {
+                Output::Void { color, first, count } if !self.keeps_removed => {
                     let end = first.plus(count).unwrap();
                     self.records.retain(|(of, number), _| *of != color || *number < first || *number >= end);
                 }
@@ -148,18 +149,18 @@ impl Bench {
         let trims = &self.tag_trims;
         let is_trimmed =
             |color, number, tag: &Tag| trims.get(&(color, tag.clone())).is_some_and(|upto| number <= *upto);
-        if !self.keeps {
+        if !self.keeps_removed {
             self.records.retain(|(color, number), record| {
                 record.tags().is_empty() || !record.tags().iter().all(|tag| is_trimmed(*color, *number, tag))
             });
         }
     }
 
-    /// Makes everything written durable.
-    fn fence(&mut self) -> Vec<Output> {
-        for what in std::mem::take(&mut self.written) {
+    /// Makes all requested writes durable.
+    fn sync(&mut self) -> Vec<Output> {
+        for write in std::mem::take(&mut self.written) {
             self.durable += 1;
-            match what {
+            match write {
                 Persist::Stage(append) => {
                     self.appends.insert(append.token(), Arc::clone(&append));
                     self.staged.insert(append.token(), append);
@@ -211,14 +212,15 @@ impl Bench {
     }
 
     /// The store's current result for a fetch.
-    fn look(&self, Fetch { id, query, tag, is_backward }: &Fetch) -> Input {
+    fn read_store(&self, Fetch { id, query, tag, is_backward }: &Fetch) -> Input {
         let Query { color, from, upto, max_records, max_bytes, .. } = *query;
         let mut bytes = 0;
-        let here = self.records.range((color, from)..(color, upto.max(from)));
-        let here = here.filter(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag))).take(max_records);
-        let bad = here.clone().next().map(|(at, _)| *at).filter(|at| self.damaged.contains(at));
-        let here = here.take_while(|(at, _)| !self.damaged.contains(at));
-        let found = here.take_while(|(_, record)| {
+        let in_range = self.records.range((color, from)..(color, upto.max(from)));
+        let in_range =
+            in_range.filter(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag))).take(max_records);
+        let first_damaged = in_range.clone().next().map(|(at, _)| *at).filter(|at| self.damaged.contains(at));
+        let in_range = in_range.take_while(|(at, _)| !self.damaged.contains(at));
+        let found = in_range.take_while(|(_, record)| {
             let fits = bytes == 0 || bytes < max_bytes;
             bytes += record.payload().len().max(1);
             fits
@@ -227,14 +229,14 @@ impl Bench {
         if *is_backward {
             found.drain(..found.len().saturating_sub(1));
         }
-        Input::Fetched { fetch: *id, result: bad.map_or(Ok(found), |at| Err(damage(at))) }
+        Input::Fetched { fetch: *id, result: first_damaged.map_or(Ok(found), |at| Err(damage(at))) }
     }
 
-    /// Answers every fetch, and those that follow from it.
+    /// Answers all fetches, including those that the answers trigger.
     fn fetch(&mut self) -> Vec<Output> {
         let mut all = Vec::new();
         while let Some(fetch) = self.fetches.pop() {
-            all.extend(self.step(self.look(&fetch)));
+            all.extend(self.step(self.read_store(&fetch)));
         }
         all
     }
@@ -246,12 +248,12 @@ impl Bench {
     fn seal(&mut self, epoch: u32) -> SealReport {
         self.epoch = epoch;
         assert_eq!(self.leader(ToMember::Seal), []);
-        let outputs = self.fence();
+        let outputs = self.sync();
         let report = outputs.into_iter().find_map(|output| match output {
             Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. }) => Some(*report),
             _ => None,
         });
-        report.expect("a sealed member reports")
+        report.expect("a sealed member sends a report")
     }
 
     /// The leader writes an entry; it is not persisted yet.
@@ -269,7 +271,7 @@ impl Bench {
     /// The leader writes an entry and commits it.
     fn commit(&mut self, body: Body) -> Vec<Output> {
         self.write(body);
-        self.fence();
+        self.sync();
         self.commit_all()
     }
 
@@ -291,7 +293,7 @@ impl Bench {
     }
 
     fn append_with(&mut self, session: SessionId, seq: u64, low: u64, payloads: &[&str]) -> Vec<Output> {
-        let append = Arc::new(make(session, seq, payloads));
+        let append = Arc::new(new_append(session, seq, payloads));
         let request = AppendRequest { shard: SHARD, session, low, members: vec![ME], appends: vec![append] };
         self.step(Input::Append { from: CLIENT, request: Arc::new(request) })
     }
@@ -299,7 +301,7 @@ impl Bench {
     /// Appends one record that is settled when this returns.
     fn settle(&mut self, session: SessionId, seq: u64, payload: &str, number: SeqNum) {
         self.append(session, seq, payload);
-        self.fence();
+        self.sync();
         self.commit(assign(session, seq, number));
     }
 
@@ -325,7 +327,7 @@ impl Bench {
         outputs
     }
 
-    /// The same member after a crash.
+    /// Restarts the member from its durable state, as after a crash.
     fn restart(self) -> Self {
         let upto = self.checkpoint.as_ref().map_or(Lsn(0), |(lsn, _)| *lsn);
         let entries = self.entries.iter().filter(|entry| entry.lsn > upto).map(|entry| (**entry).clone()).collect();
@@ -340,9 +342,17 @@ impl Bench {
             staged,
             marks,
         };
-        let next = Self::over(recovered);
-        let (staged, appends) = (self.staged, self.appends);
-        Self { keeps: self.keeps, staged, appends, records: self.records, entries: self.entries, ..next }
+        let next = Self::from_recovered(recovered);
+        let staged = self.staged;
+        let appends = self.appends;
+        Self {
+            keeps_removed: self.keeps_removed,
+            staged,
+            appends,
+            records: self.records,
+            entries: self.entries,
+            ..next
+        }
     }
 }
 
@@ -351,14 +361,17 @@ fn damage((color, number): (Color, SeqNum)) -> Damage {
     Damage { color, number, end: number.plus(1).unwrap(), why }
 }
 
-fn make(session: SessionId, seq: u64, payloads: &[&str]) -> Append {
+fn new_append(session: SessionId, seq: u64, payloads: &[&str]) -> Append {
     let token = Token { shard: SHARD, session, seq };
     let records = payloads.iter().map(|p| Record::new(p.to_string()).unwrap()).collect();
     Append::new(token, COLOR, None, records).unwrap()
 }
 
 fn staged_of(append: &Append) -> Staged {
-    let (token, color, records, digest) = (append.token(), append.color(), append.count(), append.digest());
+    let token = append.token();
+    let color = append.color();
+    let records = append.count();
+    let digest = append.digest();
     Staged { token, color, records, digest }
 }
 
@@ -390,341 +403,346 @@ fn record(number: SeqNum, payload: &str) -> Output {
 
 #[test]
 fn a_record_is_reported_once_it_is_durable() {
-    let (mut bench, session) = Bench::serving();
-    assert_eq!(bench.append(session, 1, "a"), []);
-    let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
+    let (mut harness, session) = Harness::serving();
+    assert_eq!(harness.append(session, 1, "a"), []);
+    let staged = staged_of(&new_append(session, 1, &["a"]));
+    assert_eq!(harness.sync(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
 }
 
 #[test]
 fn a_number_is_acknowledged_when_durable_and_readable_when_committed() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.fence();
-    assert_eq!(bench.write(assign(session, 1, n(1, 0))), []);
-    let lsn = Lsn(bench.lsn);
-    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
-    let asked = bench.read(n(1, 0));
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.sync();
+    assert_eq!(harness.write(assign(session, 1, n(1, 0))), []);
+    let lsn = Lsn(harness.lsn);
+    assert_eq!(harness.sync(), [to_leader(1, ToLeader::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
+    let asked = harness.read(n(1, 0));
     assert!(!asked.contains(&record(n(1, 0), "a")), "not settled");
-    assert_eq!(bench.tail(&asked, n(1, 1)), [], "assigned, so the reader waits");
-    bench.commit_all();
-    assert_eq!(bench.fetch(), [record(n(1, 0), "a")]);
-    assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
+    assert_eq!(harness.tail(&asked, n(1, 1)), [], "assigned, so the reader waits");
+    harness.commit_all();
+    assert_eq!(harness.fetch(), [record(n(1, 0), "a")]);
+    assert_eq!(harness.read(n(1, 0)), [record(n(1, 0), "a")]);
 }
 
 #[test]
 fn a_delayed_commit_triggers_a_tail_query_if_a_subscriber_waits() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.fence();
-    bench.write(assign(session, 1, n(1, 0)));
-    bench.fence();
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.sync();
+    harness.write(assign(session, 1, n(1, 0)));
+    harness.sync();
     let subscribe = |id, color| Request::Subscribe { id, color, tag: None, from: n(1, 0), credit: 1 << 20 };
-    bench.ask(subscribe(1, Color(COLOR.0 + 1)));
-    assert_eq!(bench.step(Input::CommitsDelayed), [], "of another color");
-    bench.ask(subscribe(2, COLOR));
-    assert_eq!(bench.step(Input::CommitsDelayed), [to_leader(1, ToLeader::TailAsk { ask: 0, color: COLOR })]);
-    bench.commit_all();
-    assert_eq!(bench.step(Input::CommitsDelayed), []);
+    harness.ask(subscribe(1, Color(COLOR.0 + 1)));
+    assert_eq!(harness.step(Input::CommitsDelayed), [], "the subscriber waits on another color");
+    harness.ask(subscribe(2, COLOR));
+    assert_eq!(harness.step(Input::CommitsDelayed), [to_leader(1, ToLeader::TailAsk { ask: 0, color: COLOR })]);
+    harness.commit_all();
+    assert_eq!(harness.step(Input::CommitsDelayed), []);
 }
 
 #[test]
 fn a_retry_is_answered_with_the_number_it_has() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    assert_eq!(bench.append(session, 1, "a"), [], "in flight");
-    bench.fence();
-    assert_eq!(bench.append(session, 1, "a"), [], "staged");
-    bench.write(assign(session, 1, n(1, 0)));
-    assert_eq!(bench.append(session, 1, "a"), [], "numbered, and not durable");
-    bench.fence();
-    assert_eq!(bench.append(session, 1, "a"), [appended(session, 1, n(1, 0), false)]);
-    bench.commit_all();
-    assert_eq!(bench.append(session, 1, "a"), [appended(session, 1, n(1, 0), true)]);
-    assert!(bench.written.is_empty(), "nothing was staged twice");
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    assert_eq!(harness.append(session, 1, "a"), [], "in flight");
+    harness.sync();
+    assert_eq!(harness.append(session, 1, "a"), [], "staged");
+    harness.write(assign(session, 1, n(1, 0)));
+    assert_eq!(harness.append(session, 1, "a"), [], "numbered, and not durable");
+    harness.sync();
+    assert_eq!(harness.append(session, 1, "a"), [appended(session, 1, n(1, 0), false)]);
+    harness.commit_all();
+    assert_eq!(harness.append(session, 1, "a"), [appended(session, 1, n(1, 0), true)]);
+    assert!(harness.written.is_empty(), "nothing was staged twice");
 }
 
 #[test]
-fn other_records_under_a_used_token_are_a_conflict() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    assert_eq!(bench.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
-    bench.fence();
-    bench.commit(assign(session, 1, n(1, 0)));
-    assert_eq!(bench.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
+fn reusing_a_token_for_different_records_is_a_conflict() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    assert_eq!(harness.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
+    harness.sync();
+    harness.commit(assign(session, 1, n(1, 0)));
+    assert_eq!(harness.append(session, 1, "b"), [refused(session, 1, AppendRefusal::Conflict)]);
 }
 
 #[test]
 fn appends_outside_the_window_or_the_session_are_refused() {
-    let (mut bench, session) = Bench::serving();
-    let full = bench.append(session, TOKEN_WINDOW + 1, "a");
+    let (mut harness, session) = Harness::serving();
+    let full = harness.append(session, TOKEN_WINDOW + 1, "a");
     assert_eq!(full, [refused(session, TOKEN_WINDOW + 1, AppendRefusal::WindowFull)]);
-    bench.append_with(session, 5, 5, &["a"]);
-    assert_eq!(bench.append(session, 4, "a"), [refused(session, 4, AppendRefusal::TooOld)]);
+    harness.append_with(session, 5, 5, &["a"]);
+    assert_eq!(harness.append(session, 4, "a"), [refused(session, 4, AppendRefusal::TooOld)]);
     let other = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
-    assert_eq!(bench.append(other, 1, "a"), [refused(other, 1, AppendRefusal::SessionExpired)]);
+    assert_eq!(harness.append(other, 1, "a"), [refused(other, 1, AppendRefusal::SessionExpired)]);
 }
 
 #[test]
-fn a_stale_replica_does_not_call_a_newer_session_expired() {
-    let (mut bench, _) = Bench::serving();
+fn a_stale_replica_does_not_report_a_newer_session_as_expired() {
+    let (mut harness, _) = Harness::serving();
     let [next, lost, later] =
         [(1, 3), (1, 99), (3, 9)].map(|(epoch, lsn)| SessionId { epoch: Epoch(epoch), lsn: Lsn(lsn) });
     for session in [next, lost, later] {
-        assert_eq!(bench.append(session, 1, "a"), [refused(session, 1, AppendRefusal::NotReady)]);
+        assert_eq!(harness.append(session, 1, "a"), [refused(session, 1, AppendRefusal::NotReady)]);
     }
-    assert_eq!(bench.open_session(2), next);
-    assert_eq!(bench.append(next, 2, "b"), [refused(next, 2, AppendRefusal::NotReady)], "the order is kept");
-    assert_eq!(bench.append(next, 1, "a"), []);
-    bench.fence();
-    bench.seal(2);
-    bench.commit(Body::NewView(view(1)));
-    assert_eq!(bench.append(lost, 1, "a"), [refused(lost, 1, AppendRefusal::SessionExpired)], "its epoch has ended");
+    assert_eq!(harness.open_session(2), next);
+    assert_eq!(harness.append(next, 2, "b"), [refused(next, 2, AppendRefusal::NotReady)], "the order is kept");
+    assert_eq!(harness.append(next, 1, "a"), []);
+    harness.sync();
+    harness.seal(2);
+    harness.commit(Body::NewView(view(1)));
+    assert_eq!(harness.append(lost, 1, "a"), [refused(lost, 1, AppendRefusal::SessionExpired)], "its epoch has ended");
 }
 
 #[test]
 fn staged_bytes_are_bounded_and_freed_by_numbering() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let large = "x".repeat(1 << 20);
     let fit = MAX_STAGED_BYTES / (large.len() as u64 + 1);
     for seq in 1..=fit {
-        assert_eq!(bench.append(session, seq, &large), []);
+        assert_eq!(harness.append(session, seq, &large), []);
     }
-    assert_eq!(bench.append(session, fit + 1, &large), [refused(session, fit + 1, AppendRefusal::Busy)]);
-    bench.fence();
-    bench.commit(assign(session, 1, n(1, 0)));
-    assert_eq!(bench.append(session, fit + 1, &large), []);
+    assert_eq!(harness.append(session, fit + 1, &large), [refused(session, fit + 1, AppendRefusal::Busy)]);
+    harness.sync();
+    harness.commit(assign(session, 1, n(1, 0)));
+    assert_eq!(harness.append(session, fit + 1, &large), []);
 }
 
 #[test]
-fn a_full_store_leaves_nothing_of_the_append() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    let Some(Persist::Stage(append)) = bench.written.pop() else { panic!("the append is staged") };
-    let outputs = bench.step(Input::StageRefused(append.token()));
+fn an_append_refused_by_a_full_store_leaves_no_state() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    let Some(Persist::Stage(append)) = harness.written.pop() else { panic!("expected a staged append") };
+    let outputs = harness.step(Input::StageRefused(append.token()));
     assert_eq!(outputs, [refused(session, 1, AppendRefusal::Full)]);
-    bench.durable += 1;
-    assert_eq!(bench.fence(), [], "there is nothing to report");
-    assert_eq!(bench.append(session, 1, "a"), []);
-    let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
+    harness.durable += 1;
+    assert_eq!(harness.sync(), [], "there is nothing to report");
+    assert_eq!(harness.append(session, 1, "a"), []);
+    let staged = staged_of(&new_append(session, 1, &["a"]));
+    assert_eq!(harness.sync(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
 }
 
 #[test]
 fn an_append_in_flight_is_refused_after_the_store_fails() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.step(Input::StoreFailed("no disk".into()));
-    assert_eq!(bench.append(session, 1, "a"), [refused(session, 1, AppendRefusal::StorageFailed)]);
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.step(Input::StoreFailed("no disk".into()));
+    assert_eq!(harness.append(session, 1, "a"), [refused(session, 1, AppendRefusal::StorageFailed)]);
 }
 
 #[test]
 fn staged_bytes_stay_below_the_share_of_a_small_store() {
-    let (mut bench, session) = Bench::serving();
-    bench.replica = bench.replica.with_staged_limit(10);
-    assert_eq!(bench.append(session, 1, "12345"), []);
-    assert_eq!(bench.append(session, 2, "12345"), [refused(session, 2, AppendRefusal::Busy)]);
+    let (mut harness, session) = Harness::serving();
+    harness.replica = harness.replica.with_staged_limit(10);
+    assert_eq!(harness.append(session, 1, "12345"), []);
+    assert_eq!(harness.append(session, 2, "12345"), [refused(session, 2, AppendRefusal::Busy)]);
 }
 
 #[test]
 fn an_old_leader_changes_nothing() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.fence();
-    bench.seal(2);
-    bench.epoch = 1;
-    assert_eq!(bench.write(assign(session, 1, n(1, 0))), []);
-    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), []);
-    // It is told that there is a newer one.
-    match bench.leader(ToMember::Seal).as_slice() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.sync();
+    harness.seal(2);
+    harness.epoch = 1;
+    assert_eq!(harness.write(assign(session, 1, n(1, 0))), []);
+    assert_eq!(harness.leader(ToMember::Confirm { round: 1 }), []);
+    // The old leader is told that there is a newer one.
+    match harness.leader(ToMember::Seal).as_slice() {
         [Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::Sealed(report) })] => {
             assert_eq!((leader.epoch, report.last.0), (Epoch(1), Epoch(2)));
         }
         other => panic!("{other:?}"),
     }
-    assert!(bench.written.is_empty());
-    bench.epoch = 2;
-    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), [to_leader(2, ToLeader::Confirmed { round: 1 })]);
+    assert!(harness.written.is_empty());
+    harness.epoch = 2;
+    assert_eq!(harness.leader(ToMember::Confirm { round: 1 }), [to_leader(2, ToLeader::Confirmed { round: 1 })]);
 }
 
 #[test]
 fn both_leaders_are_ignored_between_a_seal_and_its_fence() {
-    let (mut bench, _) = Bench::serving();
-    bench.epoch = 2;
-    bench.leader(ToMember::Seal);
+    let (mut harness, _) = Harness::serving();
+    harness.epoch = 2;
+    harness.leader(ToMember::Seal);
     for epoch in [1, 2] {
-        bench.epoch = epoch;
-        assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), []);
+        harness.epoch = epoch;
+        assert_eq!(harness.leader(ToMember::Confirm { round: 1 }), []);
     }
 }
 
 #[test]
 fn the_seal_report_covers_all_that_came_before_it() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.append(session, 2, "b");
-    bench.append(session, 3, "c");
-    bench.fence();
-    bench.write(assign(session, 2, n(1, 1)));
-    let (commit, last) = (Lsn(bench.lsn - 1), Lsn(bench.lsn));
-    let report = bench.seal(2);
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.append(session, 2, "b");
+    harness.append(session, 3, "c");
+    harness.sync();
+    harness.write(assign(session, 2, n(1, 1)));
+    let commit = Lsn(harness.lsn - 1);
+    let last = Lsn(harness.lsn);
+    let report = harness.seal(2);
     assert_eq!((report.last, report.commit), ((Epoch(1), last), commit));
     assert_eq!(report.entries.iter().map(|entry| entry.lsn).collect::<Vec<_>>(), [last]);
-    assert_eq!(report.staged, [staged_of(&make(session, 3, &["c"]))]);
+    assert_eq!(report.staged, [staged_of(&new_append(session, 3, &["c"]))]);
     assert_eq!(report.colors.iter().map(|end| (end.end, end.closed)).collect::<Vec<_>>(), [(n(1, 1), false)]);
     assert_eq!((report.sessions, report.view), (vec![session], Some(view(1))));
 }
 
 #[test]
 fn a_missing_record_is_pulled_from_a_member_that_has_it() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let token = Token { shard: SHARD, session, seq: 1 };
     let from = ReplicaId(1);
     let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token } };
-    assert_eq!(bench.leader(ToMember::Complete { token, from }), [pull]);
-    let append = Arc::new(make(session, 1, &["a"]));
-    bench.step(Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&append)) });
+    assert_eq!(harness.leader(ToMember::Complete { token, from }), [pull]);
+    let append = Arc::new(new_append(session, 1, &["a"]));
+    harness.step(Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&append)) });
     let report = to_leader(1, ToLeader::Persisted(vec![staged_of(&append)]));
-    assert_eq!(bench.fence(), std::slice::from_ref(&report));
-    assert_eq!(bench.leader(ToMember::Complete { token, from }), [report], "told again, it reports again");
-    let outputs = bench.step(Input::Peer { from, message: PeerMessage::Pull { token } });
+    assert_eq!(harness.sync(), std::slice::from_ref(&report));
+    assert_eq!(
+        harness.leader(ToMember::Complete { token, from }),
+        [report],
+        "a repeated request gets a repeated report"
+    );
+    let outputs = harness.step(Input::Peer { from, message: PeerMessage::Pull { token } });
     assert_eq!(outputs, [Output::FetchStaged { token, to: from }]);
     let unknown = Token { seq: 2, ..token };
-    let outputs = bench.step(Input::Peer { from, message: PeerMessage::Pull { token: unknown } });
+    let outputs = harness.step(Input::Peer { from, message: PeerMessage::Pull { token: unknown } });
     let message = PeerMessage::NotHere { token: unknown };
     assert_eq!(outputs, [Output::ToPeer { to: from, message }]);
 }
 
 #[test]
-fn an_append_is_pulled_whole_though_it_takes_two_reads() {
-    let (mut bench, session) = Bench::serving();
-    let append = make(session, 1, &["a", "b"]);
-    bench.append_with(session, 1, 1, &["a", "b"]);
-    bench.fence();
-    bench.commit(Body::Assign(vec![Assign::one(append.token(), COLOR, n(1, 0), 2)]));
+fn a_pulled_append_is_complete_even_if_it_takes_two_reads() {
+    let (mut harness, session) = Harness::serving();
+    let append = new_append(session, 1, &["a", "b"]);
+    harness.append_with(session, 1, 1, &["a", "b"]);
+    harness.sync();
+    harness.commit(Body::Assign(vec![Assign::one(append.token(), COLOR, n(1, 0), 2)]));
     let from = ReplicaId(1);
-    bench.step(Input::Peer { from, message: PeerMessage::Pull { token: append.token() } });
-    let fetch = bench.fetches.pop().unwrap().id;
-    bench.step(Input::Fetched { fetch, result: Ok(vec![(n(1, 0), append.records()[0].clone())]) });
-    assert_eq!(bench.fetch(), [Output::ToPeer { to: from, message: PeerMessage::Pulled(Arc::new(append)) }]);
+    harness.step(Input::Peer { from, message: PeerMessage::Pull { token: append.token() } });
+    let fetch = harness.fetches.pop().unwrap().id;
+    harness.step(Input::Fetched { fetch, result: Ok(vec![(n(1, 0), append.records()[0].clone())]) });
+    assert_eq!(harness.fetch(), [Output::ToPeer { to: from, message: PeerMessage::Pulled(Arc::new(append)) }]);
 }
 
 #[test]
 fn a_nonce_opens_one_session_which_is_acknowledged_on_commit() {
-    let mut bench = Bench::fresh();
-    bench.seal(1);
-    bench.commit(Body::NewView(view(1)));
+    let mut harness = Harness::fresh();
+    harness.seal(1);
+    harness.commit(Body::NewView(view(1)));
     let nonce = Uuid::from_u128(5);
     let open = Request::OpenSession { id: 1, shard: SHARD, nonce };
-    assert_eq!(bench.ask(open.clone()), [to_leader(1, ToLeader::OpenSession { nonce })]);
-    bench.write(Body::OpenSession { nonce });
-    bench.fence();
-    let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };
+    assert_eq!(harness.ask(open.clone()), [to_leader(1, ToLeader::OpenSession { nonce })]);
+    harness.write(Body::OpenSession { nonce });
+    harness.sync();
+    let session = SessionId { epoch: Epoch(1), lsn: Lsn(harness.lsn) };
     let opened = answer(Answer::SessionOpened { id: 1, session });
-    assert_eq!(bench.commit_all(), std::slice::from_ref(&opened));
-    assert_eq!(bench.ask(open), [opened]);
-    bench.commit(Body::OpenSession { nonce });
-    assert_eq!(bench.replica.summary().sessions, 1);
+    assert_eq!(harness.commit_all(), std::slice::from_ref(&opened));
+    assert_eq!(harness.ask(open), [opened]);
+    harness.commit(Body::OpenSession { nonce });
+    assert_eq!(harness.replica.summary().sessions, 1);
 }
 
 #[test]
 fn a_client_may_close_a_session_that_is_open_here() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let close = |shard, session| Request::CloseSession { shard, session };
-    assert_eq!(bench.ask(close(ShardId(9), session)), []);
-    assert_eq!(bench.ask(close(SHARD, SessionId { lsn: Lsn(99), ..session })), []);
-    assert_eq!(bench.ask(close(SHARD, session)), [to_leader(1, ToLeader::CloseSession { session })]);
-    bench.commit(Body::CloseSession(session));
-    assert_eq!(bench.ask(close(SHARD, session)), []);
+    assert_eq!(harness.ask(close(ShardId(9), session)), []);
+    assert_eq!(harness.ask(close(SHARD, SessionId { lsn: Lsn(99), ..session })), []);
+    assert_eq!(harness.ask(close(SHARD, session)), [to_leader(1, ToLeader::CloseSession { session })]);
+    harness.commit(Body::CloseSession(session));
+    assert_eq!(harness.ask(close(SHARD, session)), []);
 }
 
 #[test]
 fn closing_a_session_drops_its_staged_appends() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.append(session, 2, "b");
-    bench.fence();
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.append(session, 2, "b");
+    harness.sync();
     let dropped = Token { shard: SHARD, session, seq: 2 };
-    let told = refused(session, 2, AppendRefusal::SessionExpired);
-    assert_eq!(bench.commit(Body::CloseSession(session)), [told, Output::DropStaged(vec![dropped])]);
-    assert_eq!(bench.append(session, 3, "c"), [refused(session, 3, AppendRefusal::SessionExpired)]);
-    assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
+    let refusal = refused(session, 2, AppendRefusal::SessionExpired);
+    assert_eq!(harness.commit(Body::CloseSession(session)), [refusal, Output::DropStaged(vec![dropped])]);
+    assert_eq!(harness.append(session, 3, "c"), [refused(session, 3, AppendRefusal::SessionExpired)]);
+    assert_eq!(harness.read(n(1, 0)), [record(n(1, 0), "a")]);
 }
 
 #[test]
 fn a_read_beyond_the_tail_is_not_yet_and_a_wait_ends_with_its_deadline() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    let asked = bench.read(n(1, 1));
-    assert_eq!(bench.tail(&asked, n(1, 1)), [answer(Answer::NotYet { id: 9, tail: n(1, 1) })]);
-    let asked = bench.read(n(1, 1));
-    assert_eq!(bench.tail(&asked, n(1, 2)), []);
-    assert_eq!(bench.replica.next_deadline(), Some(Time(SECOND)));
-    bench.now = Time(SECOND);
-    assert_eq!(bench.step(Input::Tick), [answer(Answer::NotYet { id: 9, tail: n(1, 2) })]);
-    assert_eq!(bench.replica.next_deadline(), None);
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    let asked = harness.read(n(1, 1));
+    assert_eq!(harness.tail(&asked, n(1, 1)), [answer(Answer::NotYet { id: 9, tail: n(1, 1) })]);
+    let asked = harness.read(n(1, 1));
+    assert_eq!(harness.tail(&asked, n(1, 2)), []);
+    assert_eq!(harness.replica.next_deadline(), Some(Time(SECOND)));
+    harness.now = Time(SECOND);
+    assert_eq!(harness.step(Input::Tick), [answer(Answer::NotYet { id: 9, tail: n(1, 2) })]);
+    assert_eq!(harness.replica.next_deadline(), None);
 }
 
 #[test]
-fn a_color_that_was_only_asked_about_has_no_numbers() {
-    let (mut bench, session) = Bench::serving();
-    bench.commit(Body::EpochEnd { color: Color(9), end: n(1, 0), next: Epoch(2) });
-    bench.settle(session, 1, "a", n(1, 0));
-    assert_eq!(bench.replica.numbered_colors().collect::<Vec<_>>(), [COLOR]);
+fn a_color_that_was_only_queried_has_no_numbers() {
+    let (mut harness, session) = Harness::serving();
+    harness.commit(Body::EpochEnd { color: Color(9), end: n(1, 0), next: Epoch(2) });
+    harness.settle(session, 1, "a", n(1, 0));
+    assert_eq!(harness.replica.numbered_colors().collect::<Vec<_>>(), [COLOR]);
 }
 
 #[test]
-fn numbers_that_name_no_record_are_holes() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.commit(Body::Hole { color: COLOR, first: n(1, 1), count: 2 });
-    bench.commit(Body::EpochEnd { color: COLOR, end: n(1, 3), next: Epoch(3) });
+fn numbers_without_a_record_are_holes() {
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.commit(Body::Hole { color: COLOR, first: n(1, 1), count: 2 });
+    harness.commit(Body::EpochEnd { color: COLOR, end: n(1, 3), next: Epoch(3) });
     for number in [n(0, 0), n(1, 1), n(1, 2), n(1, 3), n(2, 0)] {
-        assert_eq!(bench.read(number), [answer(Answer::Hole { id: 9 })], "{number}");
+        assert_eq!(harness.read(number), [answer(Answer::Hole { id: 9 })], "{number}");
     }
     let next = Request::ReadNext { id: 9, color: COLOR, tag: None, from: n(1, 1), wait_micros: 0 };
-    let asked = bench.ask(next);
-    assert_eq!(bench.tail(&asked, n(3, 0)), [answer(Answer::NotYet { id: 9, tail: n(3, 0) })]);
-    bench.ask(Request::ReadPrev { id: 9, color: COLOR, tag: None, upto: n(2, 7), wait_micros: 0 });
-    assert_eq!(bench.fetch(), [record(n(1, 0), "a")]);
+    let asked = harness.ask(next);
+    assert_eq!(harness.tail(&asked, n(3, 0)), [answer(Answer::NotYet { id: 9, tail: n(3, 0) })]);
+    harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: None, upto: n(2, 7), wait_micros: 0 });
+    assert_eq!(harness.fetch(), [record(n(1, 0), "a")]);
 }
 
 #[test]
-fn a_previous_record_is_looked_for_below_the_tail() {
-    let (mut bench, session) = Bench::serving();
+fn a_backward_read_searches_below_the_tail() {
+    let (mut harness, session) = Harness::serving();
     let last = Request::ReadPrev { id: 9, color: COLOR, tag: None, upto: SeqNum::MAX, wait_micros: SECOND };
-    let asked = bench.ask(last.clone());
-    assert_eq!(bench.tail(&asked, n(1, 0)), [answer(Answer::NothingBefore { id: 9 })]);
-    bench.settle(session, 1, "a", n(1, 0));
-    let asked = bench.ask(last);
-    assert_eq!(bench.tail(&asked, n(1, 2)), [], "1.1 is assigned and may still settle");
-    bench.settle(session, 2, "b", n(1, 1));
-    assert_eq!(bench.fetch(), [record(n(1, 1), "b")]);
+    let asked = harness.ask(last.clone());
+    assert_eq!(harness.tail(&asked, n(1, 0)), [answer(Answer::NothingBefore { id: 9 })]);
+    harness.settle(session, 1, "a", n(1, 0));
+    let asked = harness.ask(last);
+    assert_eq!(harness.tail(&asked, n(1, 2)), [], "1.1 is assigned and may still settle");
+    harness.settle(session, 2, "b", n(1, 1));
+    assert_eq!(harness.fetch(), [record(n(1, 1), "b")]);
 }
 
 #[test]
 fn a_trim_is_written_by_the_leader_and_takes_effect_when_committed() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.settle(session, 2, "b", n(1, 1));
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.settle(session, 2, "b", n(1, 1));
     let trim = Request::Trim { id: 9, color: COLOR, upto: n(1, 0) };
-    assert_eq!(bench.ask(trim.clone()), [to_leader(1, ToLeader::Trim { color: COLOR, upto: n(1, 0) })]);
-    assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
+    assert_eq!(harness.ask(trim.clone()), [to_leader(1, ToLeader::Trim { color: COLOR, upto: n(1, 0) })]);
+    assert_eq!(harness.read(n(1, 0)), [record(n(1, 0), "a")]);
     let done = answer(Answer::TrimDone { id: 9, point: n(1, 0) });
-    let outputs = bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+    let outputs = harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
     assert_eq!(outputs, [done.clone(), Output::Trim { color: COLOR, upto: n(1, 0) }]);
-    assert_eq!(bench.ask(trim), [done]);
-    assert_eq!(bench.read(n(1, 0)), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
+    assert_eq!(harness.ask(trim), [done]);
+    assert_eq!(harness.read(n(1, 0)), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
     let next = Request::ReadNext { id: 9, color: COLOR, tag: None, from: n(1, 0), wait_micros: 0 };
-    assert_eq!(bench.ask(next), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
-    let beyond = bench.ask(Request::Trim { id: 9, color: COLOR, upto: n(1, 5) });
+    assert_eq!(harness.ask(next), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
+    let beyond = harness.ask(Request::Trim { id: 9, color: COLOR, upto: n(1, 5) });
     let why = Failure::TrimBeyondTail { upto: n(1, 5), tail: n(1, 2) };
-    assert_eq!(bench.tail(&beyond, n(1, 2)), [answer(Answer::Failed { id: 9, why })]);
+    assert_eq!(harness.tail(&beyond, n(1, 2)), [answer(Answer::Failed { id: 9, why })]);
 }
 
-fn subscribe(bench: &mut Bench, from: SeqNum, credit: u64) -> Vec<Output> {
-    let mut outputs = bench.ask(Request::Subscribe { id: 9, color: COLOR, tag: None, from, credit });
-    outputs.extend(bench.fetch());
+fn subscribe(harness: &mut Harness, from: SeqNum, credit: u64) -> Vec<Output> {
+    let mut outputs = harness.ask(Request::Subscribe { id: 9, color: COLOR, tag: None, from, credit });
+    outputs.extend(harness.fetch());
     outputs
 }
 
@@ -735,118 +753,126 @@ fn delivered(records: &[(SeqNum, &str)], upto: SeqNum) -> Output {
 
 #[test]
 fn a_subscription_delivers_old_and_new_records_within_its_credit() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    let outputs = subscribe(&mut bench, SeqNum::MIN, 40);
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    let outputs = subscribe(&mut harness, SeqNum::MIN, 40);
     assert_eq!(outputs, [delivered(&[(n(1, 0), "a")], n(1, 1))]);
-    bench.settle(session, 2, "b", n(1, 1));
-    assert_eq!(bench.fetch(), [delivered(&[(n(1, 1), "b")], n(1, 2))], "7 bytes are left, and one record may go over");
-    bench.settle(session, 3, "c", n(1, 2));
-    assert_eq!(bench.fetch(), [], "nothing is left");
-    bench.ask(Request::Credit { id: 9, bytes: 20 });
-    assert_eq!(bench.fetch(), [], "still owed");
-    bench.ask(Request::Credit { id: 9, bytes: 20 });
-    assert_eq!(bench.fetch(), [delivered(&[(n(1, 2), "c")], n(1, 3))]);
-    bench.ask(Request::Unsubscribe { id: 9 });
-    bench.settle(session, 4, "d", n(1, 3));
-    assert_eq!(bench.fetch(), []);
+    harness.settle(session, 2, "b", n(1, 1));
+    assert_eq!(
+        harness.fetch(),
+        [delivered(&[(n(1, 1), "b")], n(1, 2))],
+        "7 bytes are left, and one record may go over"
+    );
+    harness.settle(session, 3, "c", n(1, 2));
+    assert_eq!(harness.fetch(), [], "no credit is left");
+    harness.ask(Request::Credit { id: 9, bytes: 20 });
+    assert_eq!(harness.fetch(), [], "the credit is not positive yet");
+    harness.ask(Request::Credit { id: 9, bytes: 20 });
+    assert_eq!(harness.fetch(), [delivered(&[(n(1, 2), "c")], n(1, 3))]);
+    harness.ask(Request::Unsubscribe { id: 9 });
+    harness.settle(session, 4, "d", n(1, 3));
+    assert_eq!(harness.fetch(), []);
 }
 
 #[test]
 fn a_subscription_reports_a_trim_once_and_crosses_epoch_ends() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.settle(session, 2, "b", n(1, 1));
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.settle(session, 2, "b", n(1, 1));
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
     let trimmed = answer(Answer::Trimmed { id: 9, point: n(1, 0) });
-    let outputs = subscribe(&mut bench, SeqNum::MIN, 1000);
+    let outputs = subscribe(&mut harness, SeqNum::MIN, 1000);
     assert_eq!(outputs, [trimmed, delivered(&[(n(1, 1), "b")], n(1, 2))]);
     let end = Body::EpochEnd { color: COLOR, end: n(1, 2), next: Epoch(4) };
-    assert_eq!(bench.commit(end), [delivered(&[], n(4, 0))]);
-    bench.settle(session, 3, "c", n(4, 0));
-    assert_eq!(bench.fetch(), [delivered(&[(n(4, 0), "c")], n(4, 1))]);
+    assert_eq!(harness.commit(end), [delivered(&[], n(4, 0))]);
+    harness.settle(session, 3, "c", n(4, 0));
+    assert_eq!(harness.fetch(), [delivered(&[(n(4, 0), "c")], n(4, 1))]);
 }
 
 #[test]
 fn a_disconnected_client_is_forgotten() {
-    let (mut bench, session) = Bench::serving();
-    subscribe(&mut bench, SeqNum::MIN, 1000);
-    bench.read(n(1, 0));
-    bench.append(session, 1, "a");
-    bench.step(Input::Disconnected(CLIENT));
-    assert_eq!(bench.replica.next_deadline(), None);
-    bench.fence();
-    bench.write(assign(session, 1, n(1, 0)));
-    let acked = to_leader(1, ToLeader::Acked(Lsn(bench.lsn)));
-    assert_eq!(bench.fence(), [acked], "its append continues without an answer");
-    assert_eq!(bench.commit_all(), []);
+    let (mut harness, session) = Harness::serving();
+    subscribe(&mut harness, SeqNum::MIN, 1000);
+    harness.read(n(1, 0));
+    harness.append(session, 1, "a");
+    harness.step(Input::Disconnected(CLIENT));
+    assert_eq!(harness.replica.next_deadline(), None);
+    harness.sync();
+    harness.write(assign(session, 1, n(1, 0)));
+    let acked = to_leader(1, ToLeader::Acked(Lsn(harness.lsn)));
+    assert_eq!(harness.sync(), [acked], "its append continues without an answer");
+    assert_eq!(harness.commit_all(), []);
 }
 
 #[test]
 fn queries_are_resent_to_a_new_leader() {
-    let (mut bench, _) = Bench::serving();
-    let asked = bench.read(n(1, 0));
+    let (mut harness, _) = Harness::serving();
+    let asked = harness.read(n(1, 0));
     assert!(matches!(asked[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { .. }, .. })]));
-    bench.epoch = 2;
-    bench.leader(ToMember::Seal);
-    let outputs = bench.fence();
-    let again = bench.tail(&outputs, n(2, 0));
-    assert_eq!(again, [answer(Answer::Hole { id: 9 })], "epoch 1 gave no number");
+    harness.epoch = 2;
+    harness.leader(ToMember::Seal);
+    let outputs = harness.sync();
+    let again = harness.tail(&outputs, n(2, 0));
+    assert_eq!(again, [answer(Answer::Hole { id: 9 })], "epoch 1 assigned no number");
 }
 
 #[test]
 fn a_restart_recovers_the_durable_state() {
     for checkpoint in [false, true] {
-        let (mut bench, session) = Bench::serving();
-        bench.settle(session, 1, "a", n(1, 0));
-        bench.settle(session, 2, "b", n(1, 1));
-        bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+        let (mut harness, session) = Harness::serving();
+        harness.settle(session, 1, "a", n(1, 0));
+        harness.settle(session, 2, "b", n(1, 1));
+        harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
         if checkpoint {
-            bench.step(Input::CheckpointWanted);
-            bench.fence();
-            assert!(bench.checkpoint.is_some());
+            harness.step(Input::CheckpointWanted);
+            harness.sync();
+            assert!(harness.checkpoint.is_some());
         }
-        bench.append(session, 3, "c");
-        bench.append(session, 4, "d");
-        bench.fence();
-        bench.write(assign(session, 3, n(1, 2)));
-        bench.fence();
-        let lsn = bench.lsn;
-        let mut bench = bench.restart();
-        let report = bench.seal(2);
+        harness.append(session, 3, "c");
+        harness.append(session, 4, "d");
+        harness.sync();
+        harness.write(assign(session, 3, n(1, 2)));
+        harness.sync();
+        let lsn = harness.lsn;
+        let mut harness = harness.restart();
+        let report = harness.seal(2);
         assert_eq!(report.last, (Epoch(1), Lsn(lsn)));
-        assert_eq!(report.staged, [staged_of(&make(session, 4, &["d"]))]);
-        bench.commit(Body::NewView(view(2)));
-        let retry = bench.append(session, 3, "c");
+        assert_eq!(report.staged, [staged_of(&new_append(session, 4, &["d"]))]);
+        harness.commit(Body::NewView(view(2)));
+        let retry = harness.append(session, 3, "c");
         let run = Assign::one(Token { shard: SHARD, session, seq: 3 }, COLOR, n(1, 2), 1);
         let answer_3 = Appended { members: vec![ME], view: view(2), settled: true, runs: vec![run], voids: vec![] };
         assert_eq!(retry, [answer(Answer::Appended(answer_3))]);
-        assert_eq!(bench.append(session, 4, "d"), [], "still staged");
-        assert_eq!(bench.read(n(1, 0)), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
-        assert_eq!(bench.read(n(1, 1)), [record(n(1, 1), "b")]);
-        assert_eq!(bench.read(n(1, 2)), [record(n(1, 2), "c")]);
+        assert_eq!(harness.append(session, 4, "d"), [], "still staged");
+        assert_eq!(harness.read(n(1, 0)), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
+        assert_eq!(harness.read(n(1, 1)), [record(n(1, 1), "b")]);
+        assert_eq!(harness.read(n(1, 2)), [record(n(1, 2), "c")]);
     }
 }
 
-/// Discarded records cannot come back, so the only survivor of a restart must know that their trim is committed.
+/// Discarded records cannot be restored, so the only survivor of a restart must know that their trim is committed.
 #[test]
 fn the_commit_is_persisted_before_records_are_discarded() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    assert!(!bench.written.iter().any(|what| matches!(what, Persist::Commit(_))), "appends cost nothing");
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    assert!(
+        !harness.written.iter().any(|write| matches!(write, Persist::Commit(_))),
+        "appends do not persist the commit"
+    );
     let trim = Body::Trim { color: COLOR, upto: n(1, 0) };
     let trimmed = Output::Trim { color: COLOR, upto: n(1, 0) };
-    bench.write(trim);
-    bench.fence();
+    harness.write(trim);
+    harness.sync();
     let mut outputs = Vec::new();
-    let (leader, commit) = (leader(1), Lsn(bench.lsn));
+    let leader = leader(1);
+    let commit = Lsn(harness.lsn);
     let message = ToMember::Entries { entries: vec![], commit };
-    bench.replica.handle(bench.now, Input::Leader(LeaderEnvelope { leader, message }), &mut outputs);
+    harness.replica.handle(harness.now, Input::Leader(LeaderEnvelope { leader, message }), &mut outputs);
     assert_eq!(outputs, [Output::Persist(Persist::Commit(commit)), trimmed.clone()]);
 
-    bench.committed = commit;
-    let entries = bench.entries.iter().map(|entry| (**entry).clone()).collect();
-    let recovered = Recovered { fence: bench.fence, entries, committed: commit, ..Recovered::default() };
+    harness.committed = commit;
+    let entries = harness.entries.iter().map(|entry| (**entry).clone()).collect();
+    let recovered = Recovered { fence: harness.fence, entries, committed: commit, ..Recovered::default() };
     let (replica, outputs) = Replica::restore(ME, SHARD, recovered).unwrap();
     assert_eq!((replica.commit(), outputs), (commit, vec![trimmed]));
 }
@@ -855,34 +881,38 @@ fn the_commit_is_persisted_before_records_are_discarded() {
 /// trim is committed.
 #[test]
 fn a_read_of_a_record_trimmed_before_a_restart_waits_for_the_commit() {
-    let (mut bench, session) = Bench::serving();
-    bench.settle(session, 1, "a", n(1, 0));
-    bench.settle(session, 2, "b", n(1, 1));
-    bench.step(Input::CheckpointWanted);
-    bench.fence();
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
-    bench.records.remove(&(COLOR, n(1, 0)));
-    let mut bench = bench.restart();
-    bench.seal(2);
-    assert_eq!(bench.read(n(1, 0)), [], "it is settled here, and not there");
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.settle(session, 2, "b", n(1, 1));
+    harness.step(Input::CheckpointWanted);
+    harness.sync();
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+    harness.records.remove(&(COLOR, n(1, 0)));
+    let mut harness = harness.restart();
+    harness.seal(2);
+    assert_eq!(harness.read(n(1, 0)), [], "the record is settled, but missing from the store");
     let trimmed = answer(Answer::Trimmed { id: 9, point: n(1, 0) });
-    assert!(bench.commit(Body::NewView(view(2))).contains(&trimmed));
+    assert!(harness.commit(Body::NewView(view(2))).contains(&trimmed));
 }
 
 #[test]
 fn a_checkpoint_holds_nothing_above_commit() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.fence();
-    bench.write(assign(session, 1, n(1, 0)));
-    bench.fence();
-    bench.step(Input::CheckpointWanted);
-    bench.fence();
-    let lost = bench.entries.pop();
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.sync();
+    harness.write(assign(session, 1, n(1, 0)));
+    harness.sync();
+    harness.step(Input::CheckpointWanted);
+    harness.sync();
+    let lost = harness.entries.pop();
     assert!(lost.is_some());
-    bench.staged.insert(Token { shard: SHARD, session, seq: 1 }, Arc::new(make(session, 1, &["a"])));
-    let mut bench = bench.restart();
-    let report = bench.seal(2);
+    harness.staged.insert(Token { shard: SHARD, session, seq: 1 }, Arc::new(new_append(session, 1, &["a"])));
+    let mut harness = harness.restart();
+    let report = harness.seal(2);
     assert_eq!(report.colors, []);
-    assert_eq!(report.staged, [staged_of(&make(session, 1, &["a"]))], "without the entry, the append has no number");
+    assert_eq!(
+        report.staged,
+        [staged_of(&new_append(session, 1, &["a"]))],
+        "without the entry, the append has no number"
+    );
 }

@@ -14,17 +14,17 @@ use crate::message::{CopyPurpose, FetchId, Output, Records};
 use crate::session::{Slot, SlotState};
 use crate::state::State;
 
-/// Bytes of a snapshot in one message.
+/// The maximum number of snapshot bytes in one message.
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// No byte limit, because a pulled append is only useful if it is complete.
 const APPEND_LIMIT: Limit = (COPY_LIMIT.0, usize::MAX);
 
-/// A learner's request for a snapshot at or above `behind`. `runs` has the last lsn of each epoch in its log.
+/// A learner's request for a snapshot at or above `min_commit`. `runs` has the last lsn of each epoch in its log.
 #[derive(Debug)]
 pub(crate) struct SnapshotRequest {
     pub(crate) peer: ReplicaId,
     pub(crate) copy: u64,
-    pub(crate) behind: Lsn,
+    pub(crate) min_commit: Lsn,
     pub(crate) runs: Vec<LogEnd>,
 }
 
@@ -58,13 +58,13 @@ pub(crate) enum PeerFetch {
 /// Serves snapshots, records and staged appends to other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Donor {
-    /// Requests that wait for the local commit to reach their `behind`.
+    /// Requests that wait for the local commit to reach their `min_commit`.
     snapshot_requests: Vec<SnapshotRequest>,
     fetches: FxHashMap<FetchId, PeerFetch>,
     /// Records read so far of appends that need several fetches, by the fetch that reads the rest.
     partial_appends: FxHashMap<FetchId, Records>,
-    /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so they are told from
-    /// here when the numbers are settled.
+    /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so this replica
+    /// notifies them when the numbers are settled.
     pub(crate) pulled: FxHashSet<Token>,
 }
 
@@ -81,7 +81,9 @@ impl Donor {
     /// Answers the snapshot requests that the commit has reached.
     pub(crate) fn send_snapshots(&mut self, state: &State, io: &mut Io) {
         let upto = state.log.commit();
-        for SnapshotRequest { peer, copy, runs, .. } in self.snapshot_requests.extract_if(.., |it| it.behind <= upto) {
+        for SnapshotRequest { peer, copy, runs, .. } in
+            self.snapshot_requests.extract_if(.., |it| it.min_commit <= upto)
+        {
             let same = state.log.common_prefix_end(&runs);
             let mut rest = checkpoint::encode(state);
             // The encoding is never empty, since it includes the version.

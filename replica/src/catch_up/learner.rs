@@ -46,15 +46,15 @@ pub(crate) struct Snapshot {
 }
 
 /// A range of a color: its first number and exclusive end.
-type Span = (Color, SeqNum, SeqNum);
+type CopyRange = (Color, SeqNum, SeqNum);
 
 #[derive(Debug)]
 struct Transfer {
     snapshot: Snapshot,
     /// The ranges still to copy. The first has been requested.
-    remaining: VecDeque<Span>,
+    remaining: VecDeque<CopyRange>,
     /// Ranges whose writes the store may still refuse.
-    written: Vec<Span>,
+    written: Vec<CopyRange>,
     batch: Option<Batch>,
 }
 
@@ -71,10 +71,10 @@ struct Batch {
 }
 
 impl Learner {
-    /// Asks `donor` for a snapshot at or above `behind`.
-    pub(crate) fn start(donor: ReplicaId, behind: Lsn, log: &ShardLog, io: &mut Io) -> Self {
+    /// Asks `donor` for a snapshot at or above `min_commit`.
+    pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, io: &mut Io) -> Self {
         let copy = io.next_copy(CopyPurpose::CatchUp);
-        io.send_peer(donor, PeerMessage::CopyFrom { copy, behind, runs: log.runs().to_vec() });
+        io.send_peer(donor, PeerMessage::CopyFrom { copy, behind: min_commit, runs: log.runs().to_vec() });
         Self { donor, copy, step: Step::Snapshot(BytesMut::new()), retry_at: None }
     }
 
@@ -101,9 +101,9 @@ impl Learner {
     }
 
     /// Adds a chunk of the snapshot. Returns the whole snapshot after the last chunk.
-    pub(crate) fn on_piece(&mut self, piece: &[u8], is_last: bool) -> Option<Bytes> {
+    pub(crate) fn on_snapshot_chunk(&mut self, chunk: &[u8], is_last: bool) -> Option<Bytes> {
         let Step::Snapshot(bytes) = &mut self.step else { return None };
-        bytes.extend_from_slice(piece);
+        bytes.extend_from_slice(chunk);
         is_last.then(|| std::mem::take(bytes).freeze())
     }
 
@@ -116,7 +116,7 @@ impl Learner {
             let from = donor_state.trim_point().map_or(end, |trim| end.max(trim.above()));
             (from < upto).then_some((color, from, upto))
         };
-        let mut remaining: Vec<Span> = snapshot.state.colors.iter().filter_map(missing_range).collect();
+        let mut remaining: Vec<CopyRange> = snapshot.state.colors.iter().filter_map(missing_range).collect();
         remaining.sort_unstable();
         self.step = Step::Records(Box::new(Transfer {
             snapshot,
@@ -128,7 +128,7 @@ impl Learner {
         self.advance(io)
     }
 
-    /// Asks for the next records, or ends the copy if there are none.
+    /// Requests the next records, or ends the copy if there are none.
     fn advance(&mut self, io: &mut Io) -> Option<Snapshot> {
         if let Some(&(color, from, upto)) = self.transfer()?.remaining.front() {
             io.send_peer(self.donor, PeerMessage::CopyRead { copy: self.copy, color, from, upto });
@@ -166,7 +166,7 @@ impl Learner {
         self.check_batch(io)
     }
 
-    /// Looks the next records of the batch up in the store, or writes the missing ones once all are checked.
+    /// Looks up the next records of the batch in the store, or writes the missing ones once all are checked.
     fn check_batch(&mut self, io: &mut Io) -> Option<Snapshot> {
         let Transfer { remaining, written, batch, .. } = self.transfer()?;
         if let Some(Batch { color, covered, unchecked, fetch, .. }) = batch

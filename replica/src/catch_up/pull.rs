@@ -26,7 +26,8 @@ pub(crate) struct Puller {
     /// Appends requested from a peer; for an unnumbered one, the value is the peer whose answer is awaited. They stay
     /// until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
     requested: BTreeMap<Token, Option<ReplicaId>>,
-    /// The pulls that were in flight when a color was last forgotten. Only their answers tell their colors.
+    /// The pulls that were in flight when a color was last forgotten. Their colors are unknown until their answers
+    /// arrive.
     outdated: BTreeSet<Token>,
     /// The append that was last pulled again because a later one arrived first, and until when that is not repeated.
     last_repull: Option<(Token, Time)>,
@@ -50,7 +51,7 @@ impl Puller {
         self.blocked.clear();
     }
 
-    /// Forgets the pulls of a session, or of all.
+    /// Cancels the pulls of one session, or of all sessions if it is `None`.
     pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
         self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
     }
@@ -59,8 +60,8 @@ impl Puller {
         self.outdated = self.requested.keys().copied().collect();
     }
 
-    /// Cancels the pull of an append to a forgotten color, and returns true, if it began before that. A later pull is
-    /// completed, since the leader waits for it.
+    /// Cancels the pull of an append to a forgotten color, and returns true, if the pull began before the color was
+    /// forgotten. A later pull is completed, since the leader waits for it.
     pub(crate) fn cancel_if_outdated(&mut self, token: Token) -> bool {
         self.outdated.remove(&token) && self.requested.remove(&token).is_some()
     }
@@ -167,7 +168,7 @@ impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
         // leader will ask again.
-        match self.overtaken(peer, append.token(), sessions) {
+        match self.overtaken_pull(peer, append.token(), sessions) {
             Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
             Some(token) => {
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
@@ -179,7 +180,7 @@ impl Puller {
 
     /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or
     /// its answer was lost, or the store refused the append.
-    fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
+    fn overtaken_pull(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
         self.requested.get(&token).copied()??;
         let session = sessions.open.get(&token.session)?;
         let mut earlier = self.requested.range(Token { seq: 0, ..token }..token);
@@ -205,7 +206,7 @@ impl Puller {
         self.requested.remove(&token);
     }
 
-    /// A peer forgets a token that its client has given up, but may still have the records under their numbers.
+    /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
     pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &SessionTable, io: &mut Io) {
         if let Some(asked) = self.requested.get_mut(&token) {
             asked.take_if(|asked| *asked == peer);

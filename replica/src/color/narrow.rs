@@ -83,7 +83,7 @@ impl Narrow {
         if !self.settled.raise_trim(upto) {
             return false;
         }
-        // The last span stays: it tells where the next number must be.
+        // The last span stays: it determines the next number.
         let trimmed_spans = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
         self.spans.drain(..trimmed_spans.min(self.spans.len().saturating_sub(1)));
         self.settled.holes.retain(|first, count| first.plus(*count).is_none_or(|end| end > upto));
@@ -92,7 +92,7 @@ impl Narrow {
 
     /// The status of `n`.
     pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
-        if let Some(status) = self.settled.outside(n) {
+        if let Some(status) = self.settled.status_if_outside(n) {
             return status;
         }
         let is_assigned = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
@@ -167,11 +167,11 @@ mod tests {
         assert!(color.assign(n(2, 1), 1).is_err(), "an epoch starts at 0");
         color.assign(n(2, 0), 3).unwrap();
         assert!(color.assign(n(2, 4), 1).is_err(), "no gap");
-        assert!(color.assign(n(2, 2), 1).is_err(), "none twice");
-        assert!(color.assign(n(1, 0), 1).is_err(), "never back");
+        assert!(color.assign(n(2, 2), 1).is_err(), "no number is assigned twice");
+        assert!(color.assign(n(1, 0), 1).is_err(), "numbers never decrease");
         color.end_epoch(n(2, 3), Epoch(4)).unwrap();
         assert!(color.assign(n(2, 3), 1).is_err(), "a closed epoch stays closed");
-        assert!(color.assign(n(3, 0), 1).is_err(), "an epoch that was passed over stays empty");
+        assert!(color.assign(n(3, 0), 1).is_err(), "a skipped epoch stays empty");
         color.assign(n(4, 0), 1).unwrap();
         assert_eq!(color.settled.stable, n(4, 1));
     }
@@ -185,7 +185,7 @@ mod tests {
         color.end_epoch(n(1, 3), Epoch(2)).unwrap();
         assert_eq!(color.settled.stable, n(2, 0));
         assert_eq!(color.status_of(n(1, 3)), NumberStatus::Hole);
-        assert_eq!(color.status_of(n(2, 0)), NumberStatus::Beyond);
+        assert_eq!(color.status_of(n(2, 0)), NumberStatus::Unsettled);
     }
 
     #[test]
@@ -206,14 +206,14 @@ mod tests {
         color.end_epoch(n(1, 3), Epoch(2)).unwrap();
         color.assign(n(2, 0), 2).unwrap();
         assert!(color.trim(n(2, 0)));
-        assert!(!color.trim(n(1, 1)), "trim never goes back");
+        assert!(!color.trim(n(1, 1)), "the trim point never decreases");
         assert_eq!(color.status_of(n(1, 1)), NumberStatus::Trimmed(n(2, 0)));
         assert_eq!(color.status_of(n(2, 1)), NumberStatus::Record);
         assert_eq!(color.spans.len(), 1);
         assert_eq!((color.next_record(SeqNum::MIN), color.prev_record(SeqNum::MAX)), (Some(n(2, 1)), Some(n(2, 1))));
         assert!(color.trim(n(2, 1)));
         assert_eq!(color.next_record(SeqNum::MIN), None);
-        assert_eq!(color.assign(n(2, 2), 1), Ok(()), "numbers go on after everything was trimmed");
+        assert_eq!(color.assign(n(2, 2), 1), Ok(()), "numbers continue after everything was trimmed");
     }
 
     #[test]
@@ -250,7 +250,8 @@ mod tests {
         #[test]
         fn next_and_previous_records_match_a_list_model(steps in prop::collection::vec(step(), 0..40)) {
             let mut color = Narrow::default();
-            let (mut epoch, mut next) = (1, 0);
+            let mut epoch = 1;
+            let mut next = 0;
             let mut records: Vec<SeqNum> = Vec::new();
             let mut all: Vec<SeqNum> = Vec::new();
             for step in steps {
@@ -285,13 +286,13 @@ mod tests {
                     let at = n(epoch, counter);
                     prop_assert_eq!(color.next_record(at), kept.iter().copied().find(|r| *r >= at));
                     prop_assert_eq!(color.prev_record(at), kept.iter().copied().rfind(|r| *r <= at));
-                    let want = match color.settled.trim {
+                    let expected = match color.settled.trim {
                         Some(trim) if at <= trim => NumberStatus::Trimmed(trim),
-                        _ if at >= color.settled.stable => NumberStatus::Beyond,
+                        _ if at >= color.settled.stable => NumberStatus::Unsettled,
                         _ if kept.contains(&at) => NumberStatus::Record,
                         _ => NumberStatus::Hole,
                     };
-                    prop_assert_eq!(color.status_of(at), want);
+                    prop_assert_eq!(color.status_of(at), expected);
                 }
             }
         }

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{NumberStatus, OutOfOrder, Settled, before, insert_merged};
+use super::{NumberStatus, OutOfOrder, Settled, insert_merged, predecessor};
 
 /// A member's state of a wide color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Wide {
-    /// Its stable is the minimum number until the leader sends one.
+    /// Its stable mark is the minimum number until the leader sends one.
     pub(crate) settled: Settled,
     /// The known exclusive epoch ends, each with the color's next epoch. Fully trimmed epochs are omitted.
     pub(crate) ends: BTreeMap<SeqNum, Epoch>,
@@ -40,14 +40,14 @@ impl Wide {
         if first < self.assigned {
             return Err(OutOfOrder::NotNext { first, end: self.assigned });
         }
-        self.assigned = self.take(first, count)?;
+        self.assigned = self.add_range(first, count)?;
         Ok(())
     }
 
     /// Marks `count` numbers, starting at `first`, as a hole. They may lie before or after this log's other numbers,
     /// since numbers that another shard's leader lost can become a hole in any log.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
-        self.take(first, count)?;
+        self.add_range(first, count)?;
         if self.settled.trim.is_none_or(|trim| trim < last_of(first, count)) {
             self.settled.holes.insert(first, count);
         }
@@ -55,7 +55,7 @@ impl Wide {
     }
 
     /// Adds a range to this log's numbers. Returns its exclusive end.
-    fn take(&mut self, first: SeqNum, count: u32) -> Result<SeqNum, OutOfOrder> {
+    fn add_range(&mut self, first: SeqNum, count: u32) -> Result<SeqNum, OutOfOrder> {
         let end = first.plus(count).filter(|end| first >= self.settled.stable && self.is_free(first, *end));
         let end = end.ok_or(OutOfOrder::NotFree { first })?;
         insert_merged(&mut self.own, first, count);
@@ -84,7 +84,7 @@ impl Wide {
         if conflicts {
             return Err(OutOfOrder::ConflictingEnd { end });
         }
-        if self.settled.trim.is_none_or(|trim| trim < before(SeqNum::first_of(next))) {
+        if self.settled.trim.is_none_or(|trim| trim < predecessor(SeqNum::first_of(next))) {
             self.ends.insert(end, next);
         }
         if self.last.is_none_or(|(last, _)| last <= end) {
@@ -116,18 +116,18 @@ impl Wide {
             return false;
         }
         self.settled.holes.retain(|first, count| last_of(*first, *count) > upto);
-        self.ends.retain(|_, next| before(SeqNum::first_of(*next)) > upto);
+        self.ends.retain(|_, next| predecessor(SeqNum::first_of(*next)) > upto);
         true
     }
 
-    /// Whether this log says that `n` names no record.
+    /// Whether `n` is in one of this log's holes.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
         self.settled.holes.range(..=n).next_back().is_some_and(|(first, count)| n <= last_of(*first, *count))
     }
 
     /// The status of `n`.
     pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
-        if let Some(status) = self.settled.outside(n) {
+        if let Some(status) = self.settled.status_if_outside(n) {
             return status;
         }
         let ended = self.ends.range(..=n).next_back().is_some_and(|(_, next)| n < SeqNum::first_of(*next));
@@ -156,14 +156,14 @@ mod tests {
     fn numbers_of_records_ascend_with_gaps() {
         let mut wide = Wide::default();
         wide.assign(n(1, 5), 2).unwrap();
-        assert!(wide.clone().assign(n(1, 6), 1).is_err(), "none twice");
-        assert!(wide.clone().assign(n(1, 3), 1).is_err(), "never back");
+        assert!(wide.clone().assign(n(1, 6), 1).is_err(), "no number is assigned twice");
+        assert!(wide.clone().assign(n(1, 3), 1).is_err(), "numbers never decrease");
         wide.assign(n(1, 7), 1).unwrap();
         wide.assign(n(1, 20), 1).unwrap();
         wide.assign(n(3, 4), 2).unwrap();
         assert_eq!(own(&wide), [(n(1, 5), 3), (n(1, 20), 1), (n(3, 4), 2)], "adjacent ranges are merged");
         assert_eq!(wide.last, Some((n(3, 6), false)));
-        assert!(wide.clone().assign(n(1, 30), 1).is_err(), "an earlier epoch is over");
+        assert!(wide.clone().assign(n(1, 30), 1).is_err(), "an earlier epoch has ended");
         assert!(wide.assign(n(3, u32::MAX), 1).is_err(), "an epoch has no such number");
     }
 
@@ -194,7 +194,7 @@ mod tests {
         wide.assign(n(1, 5), 4).unwrap();
         wide.end_epoch(n(1, 9), Epoch(2)).unwrap();
         wide.assign(n(2, 0), 1).unwrap();
-        assert_eq!((wide.settled.stable, wide.status_of(n(1, 5))), (SeqNum::MIN, NumberStatus::Beyond));
+        assert_eq!((wide.settled.stable, wide.status_of(n(1, 5))), (SeqNum::MIN, NumberStatus::Unsettled));
         assert!(wide.settle(n(1, 7)));
         assert!(!wide.settle(n(1, 6)) && !wide.settle(n(1, 7)));
         assert_eq!((wide.settled.stable, own(&wide)), (n(1, 7), vec![(n(1, 7), 2), (n(2, 0), 1)]));
@@ -238,7 +238,7 @@ mod tests {
         wide.end_epoch(n(1, 7), Epoch(2)).unwrap();
         wide.settle(n(2, 5));
         assert!(wide.trim(n(1, 5)));
-        assert!(!wide.trim(n(1, 5)) && !wide.trim(n(1, 0)), "trim never goes back");
+        assert!(!wide.trim(n(1, 5)) && !wide.trim(n(1, 0)), "the trim point never decreases");
         assert_eq!((wide.settled.holes.len(), wide.ends.len()), (1, 1));
         assert_eq!(
             (wide.status_of(n(1, 5)), wide.status_of(n(1, 6))),

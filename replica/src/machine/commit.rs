@@ -28,7 +28,7 @@ impl Batch {
 }
 
 impl Replica {
-    /// Applies what the leader says is committed.
+    /// Applies the entries up to the leader's commit index.
     pub(super) fn commit_upto(&mut self, commit: Lsn) {
         let start = self.io.out.len();
         self.apply_upto(commit);
@@ -63,10 +63,10 @@ impl Replica {
         let Self { state, readers, io, .. } = self;
         match &entry.body {
             Body::Assign(runs) => {
-                let specials = state.tags.commit(entry.lsn);
-                state.colors.count_holes(specials.len());
+                let hidden_appends = state.tags.commit(entry.lsn);
+                state.colors.count_holes(hidden_appends.len());
                 for run in runs {
-                    state.commit_run(run, &specials, io)?;
+                    state.commit_run(run, &hidden_appends, io)?;
                     batch.touch(run.color, readers);
                 }
                 self.acknowledge_pulled(runs);
@@ -102,7 +102,7 @@ impl Replica {
             Body::OpenSession { nonce } => {
                 let session = state.sessions.by_nonce(*nonce);
                 if session.is_none_or(|id| id.lsn <= entry.lsn) {
-                    // If a later entry closes it, the client asks again and gets another.
+                    // If a later entry closes it, the client retries and gets a new session.
                     let closed = || {
                         Failure::NotReady(
                             "the session was closed as idle before its opening was acknowledged: try again".into(),
@@ -125,7 +125,7 @@ impl Replica {
         match change {
             Some(change) if change.is_forget() => self.forget_color(change.color),
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
-                self.reads().end_all(color, &Failure::deleted(color));
+                self.reads().fail_all(color, &Failure::deleted(color));
                 for staged in self.state.sessions.staged(self.io.shard).iter().filter(|it| it.color == color) {
                     self.appenders.refuse(staged.token, AppendRefusal::NoSuchColor, &mut self.io);
                 }

@@ -68,9 +68,9 @@ impl Replica {
         self.commit_upto(commit);
     }
 
-    /// Asks for a tail if a reader waits for an entry to commit: a tail query reaches the leader and every member.
+    /// Requests a tail if a reader waits for an entry to commit: a tail query reaches the leader and every member.
     pub(super) fn ask_for_commit(&mut self) {
-        let mut colors = self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color);
+        let mut colors = self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).map(|run| run.color);
         if let Some(color) = colors.find(|color| self.readers.are_waiting_on(*color)) {
             self.io.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color });
         }
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// Called when `peer` has trimmed records that an entry waits for. A replica that is catching up reports again, and
-    /// is told to start a new copy.
+    /// the leader starts a new copy.
     ///
     /// Otherwise the next member is asked after a delay. If no member has the records, immediate retries would keep all
     /// of them busy until the leader intervenes.
@@ -97,7 +97,7 @@ impl Replica {
         if !self.role.is_member() && self.puller.last_donor.is_none_or(|donor| donor == peer) {
             self.puller.drop_blocked();
             if let Seal::Following(leader) = self.io.seal {
-                self.report(leader);
+                self.send_seal_report(leader);
             }
         }
     }
@@ -112,9 +112,9 @@ impl Replica {
                 if self.follower.rejected.is_none_or(|older| older.epoch <= leader.epoch) {
                     self.follower.rejected = Some(leader);
                 }
-                self.reject(leader, newest);
+                self.reject_seal(leader, newest);
             }
-            Seal::Following(same) if same == leader => self.report(leader),
+            Seal::Following(same) if same == leader => self.send_seal_report(leader),
             Seal::Sealing(same) if same == leader && self.io.writes.contains(&Write::Fence(leader)) => {}
             _ => {
                 self.io.seal = Seal::Sealing(leader);
@@ -128,11 +128,11 @@ impl Replica {
 
     /// Tells a leader that this member follows a newer one, with an empty report in the newer epoch. If both have the
     /// same epoch, only a later epoch can replace either, so the report has the next one.
-    fn reject(&mut self, leader: Incarnation, newest: Incarnation) {
+    fn reject_seal(&mut self, leader: Incarnation, newest: Incarnation) {
         let (epoch, lsn) = self.state.log.last();
-        let same = u32::from(newest.epoch == leader.epoch);
+        let increment = u32::from(newest.epoch == leader.epoch);
         let report = SealReport {
-            last: (epoch.max(Epoch(newest.epoch.0.saturating_add(same))), lsn),
+            last: (epoch.max(Epoch(newest.epoch.0.saturating_add(increment))), lsn),
             commit: self.commit(),
             view: None,
             entries: Vec::new(),
@@ -148,16 +148,16 @@ impl Replica {
     /// may be lost.
     pub(super) fn on_leader_replaced(&mut self, position: Position) {
         if let Some(leader) = self.io.seal.leader().filter(|it| it.position == position && !self.io.is_stopped()) {
-            self.report(leader);
+            self.send_seal_report(leader);
         }
         let rejected = self.follower.rejected.filter(|leader| leader.position == position);
         if let Some((leader, newest)) = rejected.zip(self.io.seal.newest()) {
-            self.reject(leader, newest);
+            self.reject_seal(leader, newest);
         }
     }
 
     /// Sends the seal report to a leader whose fence is durable.
-    fn report(&mut self, leader: Incarnation) {
+    fn send_seal_report(&mut self, leader: Incarnation) {
         let is_learning = self.is_learning();
         let Self { state, follower, io, .. } = self;
         if std::mem::replace(&mut io.seal, Seal::Following(leader)) != Seal::Following(leader) {
@@ -167,25 +167,26 @@ impl Replica {
         // Numbers settled under an earlier leader are in the log, but this leader may still have to announce their
         // commit.
         follower.await_commit(state.log.last().1);
-        // A repeated report must not count entries that are not durable yet: they are acknowledged when they are. A
-        // learner's log does not count at all.
+        // A repeated report must not include entries that are not durable yet: they are acknowledged once they are
+        // durable. A learner reports an empty log.
         let last = if is_learning { (Epoch(0), Lsn(0)) } else { state.log.durable_end() };
         let report = SealReport {
             last,
             commit: state.log.commit(),
             view: state.log.view().cloned(),
-            entries: state.log.open().take_while(|entry| entry.lsn <= last.1).cloned().collect(),
+            entries: state.log.uncommitted().take_while(|entry| entry.lsn <= last.1).cloned().collect(),
             staged: state.sessions.staged(io.shard),
             colors: state.colors.ends(),
             sessions: state.sessions.committed(state.log.commit()).into_iter().map(|(id, _)| id).collect(),
             phases: state.phases.list(),
         };
-        let placed: Vec<ToLeader> = report.staged.iter().filter_map(|staged| state.placed(*staged)).collect();
+        let placements: Vec<ToLeader> =
+            report.staged.iter().filter_map(|staged| state.placement_report(*staged)).collect();
         let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
         in_use.extend(self.readers.subscriptions.by_color.colors());
         in_use.sort_unstable();
         io.send_leader(ToLeader::Sealed(Box::new(report)));
-        placed.into_iter().for_each(|placed| _ = io.send_leader(placed));
+        placements.into_iter().for_each(|message| _ = io.send_leader(message));
         // Resend all requests that an earlier leader left unanswered.
         io.watched.clear();
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
@@ -207,7 +208,7 @@ impl Replica {
                     staged.extend(self.state.sessions.on_staged(token));
                 }
                 Write::Entry(lsn) => {
-                    self.state.log.persisted_upto(lsn);
+                    self.state.log.mark_persisted(lsn);
                     acked = Some(lsn);
                     answers.add(lsn, &self.appenders, &self.state);
                 }
@@ -216,7 +217,7 @@ impl Replica {
                     staged.clear();
                     acked = None;
                     if self.io.seal.newest() == Some(leader) {
-                        self.report(leader);
+                        self.send_seal_report(leader);
                     }
                 }
                 Write::Copy => has_copied = true,
@@ -235,7 +236,7 @@ impl Replica {
         answers.send(&self.state.sessions, &mut self.io);
         if has_copied {
             self.io.send_leader(ToLeader::Learning);
-            self.learn(Learner::on_durable);
+            self.step_learner(Learner::on_durable);
         }
         if let Some(upto) = checkpoint {
             self.on_checkpoint_durable(upto);

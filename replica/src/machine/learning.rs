@@ -16,45 +16,47 @@ use crate::message::Persist;
 
 impl Replica {
     /// Handles the leader's instruction to catch up from `donor`.
-    pub(super) fn on_learn(&mut self, donor: ReplicaId, behind: Lsn) {
+    pub(super) fn on_learn(&mut self, donor: ReplicaId, min_commit: Lsn) {
         if self.io.is_stopped() || donor == self.io.id {
             return;
         }
         self.puller.drop_blocked();
-        self.leave();
+        self.leave_view();
         // The leader does not start watching colors for a learner.
         self.io.watched.clear();
-        let (log, commit) = (&self.state.log, self.commit());
-        if !self.is_learning() && commit >= behind && log.last().1 == commit {
+        let log = &self.state.log;
+        let commit = self.commit();
+        if !self.is_learning() && commit >= min_commit && log.last().1 == commit {
             // Nothing is missing. If `Learn` arrives twice, the leader may admit the replica on its first answer, and a
             // needless copy would drop the entries sent meanwhile. Their records are pulled from this donor, since an
             // earlier one may have lost them.
             self.puller.last_donor = Some(donor);
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
-            self.role = Role::Learner(Learner::start(donor, behind, log, &mut self.io));
+            self.role = Role::Learner(Learner::start(donor, min_commit, log, &mut self.io));
         }
     }
 
-    /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `same`.
-    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, same: Lsn, upto: Lsn, bytes: Bytes) {
-        let (same, commit) = (same.min(upto).min(self.state.log.persisted()), self.commit());
-        if same < commit {
+    /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `common_end`.
+    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, bytes: Bytes) {
+        let common_end = common_end.min(upto).min(self.state.log.persisted());
+        let commit = self.commit();
+        if common_end < commit {
             return self.io.stop(format!(
-                "its shard log is committed up to {commit}, but only up to {same} it is that of replica {donor}: its store is \
-                 not of this history; replace the replica"
+                "its shard log is committed up to {commit}, but matches that of replica {donor} only up to \
+                 {common_end}: its store has a different history; replace the replica"
             ));
         }
         let snapshot = match checkpoint::decode(upto, &bytes) {
             Ok(state) => Snapshot { bytes, state },
             Err(error) => return self.io.stop(format!("the state of replica {donor}: {error}")),
         };
-        if !self.state.truncate(same, &mut self.io) {
-            // Later appends would be numbered before those that are gone (I13).
+        if !self.state.truncate(common_end, &mut self.io) {
+            // Later appends would be numbered before the dropped ones (I13).
             self.drop_staged(|_| true);
         }
         // The remaining entries are also in the donor's log, where they are committed.
-        self.commit_upto(same);
+        self.commit_upto(common_end);
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
         {
@@ -63,7 +65,7 @@ impl Replica {
     }
 
     /// Runs a step of the learner, if the replica is one.
-    pub(super) fn learn(&mut self, step: impl FnOnce(&mut Learner, &mut Io) -> Option<Snapshot>) {
+    pub(super) fn step_learner(&mut self, step: impl FnOnce(&mut Learner, &mut Io) -> Option<Snapshot>) {
         if let Role::Learner(learner) = &mut self.role
             && let Some(snapshot) = step(learner, &mut self.io)
         {
@@ -77,10 +79,10 @@ impl Replica {
         if self.is_learning() {
             self.drop_staged(|_| true);
         }
-        self.learn(Learner::on_refused);
+        self.step_learner(Learner::on_refused);
     }
 
-    /// The leader counts none of a learner's staged appends.
+    /// Drops and refuses the staged appends of some colors. The leader relies on none of a learner's staged appends.
     fn drop_staged(&mut self, is_dropped: impl Fn(Color) -> bool) {
         for token in self.state.sessions.drop_staged(is_dropped, &mut self.io) {
             self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
@@ -94,7 +96,8 @@ impl Replica {
         let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
         closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id));
         if upto > self.commit() {
-            // The shard may have forgotten these colors meanwhile. If they are new instead, their clients send again.
+            // The shard may have forgotten these colors meanwhile. If they are new instead, their clients resend the
+            // appends.
             self.drop_staged(|color| state.colors.get(color).is_none());
         }
         self.state.install(state, &mut self.io);

@@ -1,13 +1,13 @@
 //! A replica's role in its shard, and the changes between roles.
 //!
 //! ```text
-//!         a view without it commits, LeftOut, Learn             Learn, and it lacks something
+//!         a view without it commits, LeftOut, Learn             Learn, and it is not up to date
 //! Member ------------------------------------------> Outside ---------------------------------> Learner
 //!        <------------------------------------------         <---------------------------------
-//!                  a view with it commits                     the copy is durable or broken off
+//!                  a view with it commits                     the copy is durable or aborted
 //! ```
 //!
-//! Two more things vary, in any role: the [`Seal`](crate::io::Seal) of its leader, and whether it is stopped.
+//! The [`Seal`](crate::io::Seal) of its leader, and whether it is stopped, are independent of the role.
 
 use flexlog_protocol::{Lsn, View};
 
@@ -55,15 +55,15 @@ impl Replica {
                 // No committed entry numbers these appends, so the leader must learn of them now.
                 self.state.report_staged(self.state.sessions.staged(self.io.shard), &mut self.io);
             }
-            (Role::Member, false) => self.leave(),
+            (Role::Member, false) => self.leave_view(),
             // The views that a learner commits are outdated.
             (Role::Learner(_), _) | (Role::Member, true) | (Role::Outside, false) => {}
         }
         self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
     }
 
-    /// Stops serving clients: the local state may have diverged, and they can ask another member.
-    pub(super) fn leave(&mut self) {
+    /// Stops serving clients: the local state may have diverged, and they can use another member.
+    pub(super) fn leave_view(&mut self) {
         if self.role.is_member() {
             self.role = Role::Outside;
         }

@@ -9,7 +9,7 @@ impl Replica {
     /// The number of occupied tag slots.
     #[must_use]
     pub fn tag_slots(&self) -> usize {
-        self.state.tags.taken()
+        self.state.tags.occupied_slots()
     }
 
     /// The number of tag slots that `color` occupies.
@@ -30,7 +30,7 @@ impl Replica {
         self.state.sessions.slot(token).is_some()
     }
 
-    /// The colors that have idempotency keys, in no order.
+    /// The colors that have idempotency keys, in no particular order.
     pub fn keyed_colors(&self) -> impl Iterator<Item = Color> {
         self.state.tags.keyed_colors()
     }

@@ -16,9 +16,9 @@ use crate::message::ConnId;
 /// The maximum number of store reads in flight for one client.
 const MAX_READS: usize = 8;
 
-/// A request that waits for its turn to read.
+/// A request that is queued until its client may start another read.
 #[derive(Debug)]
-pub(crate) enum Turn {
+pub(crate) enum QueuedRead {
     Query(Box<Query>),
     Subscription(RequestId),
 }
@@ -28,12 +28,12 @@ struct Client {
     reads_in_flight: usize,
     is_full: bool,
     /// Oldest first.
-    waiting: VecDeque<Turn>,
+    waiting: VecDeque<QueuedRead>,
 }
 
 /// The clients that have reads in flight or queued, or whose send queue is full.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct Backpressure {
     clients: FxHashMap<ConnId, Client>,
 }
 
@@ -43,15 +43,15 @@ impl Client {
     }
 }
 
-impl Turns {
+impl Backpressure {
     /// Whether a read may start for this client.
     pub(crate) fn may_read(&self, client: ConnId) -> bool {
         self.clients.get(&client).is_none_or(Client::may_read)
     }
 
-    /// Queues a request until [`Turns::next`] returns it.
-    pub(crate) fn wait(&mut self, client: ConnId, turn: Turn) {
-        self.clients.entry(client).or_default().waiting.push_back(turn);
+    /// Queues a request until [`Backpressure::dequeue`] returns it.
+    pub(crate) fn enqueue(&mut self, client: ConnId, read: QueuedRead) {
+        self.clients.entry(client).or_default().waiting.push_back(read);
     }
 
     /// The number of the client's queued requests.
@@ -60,17 +60,17 @@ impl Turns {
     }
 
     /// Removes the client's oldest queued request, if a read may start.
-    pub(crate) fn next(&mut self, client: ConnId) -> Option<Turn> {
+    pub(crate) fn dequeue(&mut self, client: ConnId) -> Option<QueuedRead> {
         self.clients.get_mut(&client).filter(|client| client.may_read())?.waiting.pop_front()
     }
 
     /// Counts a read as in flight.
-    pub(crate) fn begin(&mut self, client: ConnId) {
+    pub(crate) fn on_read_started(&mut self, client: ConnId) {
         self.clients.entry(client).or_default().reads_in_flight += 1;
     }
 
     /// Counts a read as finished, so that another may start.
-    pub(crate) fn end(&mut self, client: ConnId) {
+    pub(crate) fn on_read_finished(&mut self, client: ConnId) {
         self.change(client, |client| client.reads_in_flight = client.reads_in_flight.saturating_sub(1));
     }
 
@@ -80,9 +80,9 @@ impl Turns {
     }
 
     /// Removes an ended subscription from the queue.
-    pub(crate) fn forget(&mut self, (client, id): Caller) {
+    pub(crate) fn remove_subscription(&mut self, (client, id): Caller) {
         self.change(client, |client| {
-            client.waiting.retain(|turn| !matches!(turn, Turn::Subscription(other) if *other == id));
+            client.waiting.retain(|read| !matches!(read, QueuedRead::Subscription(other) if *other == id));
         });
     }
 
@@ -93,8 +93,9 @@ impl Turns {
 
     /// Empties all queues. Returns the callers of the queries, sorted by connection.
     pub(crate) fn take_queries(&mut self) -> Vec<Caller> {
-        let turns = self.clients.values_mut().flat_map(|client| client.waiting.drain(..));
-        let queries = turns.filter_map(|turn| if let Turn::Query(query) = turn { Some(query.caller) } else { None });
+        let queued = self.clients.values_mut().flat_map(|client| client.waiting.drain(..));
+        let queries =
+            queued.filter_map(|read| if let QueuedRead::Query(query) = read { Some(query.caller) } else { None });
         let mut callers: Vec<Caller> = queries.collect();
         callers.sort_by_key(|(conn, _)| *conn);
         callers

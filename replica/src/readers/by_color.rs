@@ -3,7 +3,7 @@
 use flexlog_protocol::Color;
 use rustc_hash::FxHashMap;
 
-/// The keys of each color that has any, oldest first.
+/// The keys of the readers of each color, oldest first. Colors without readers have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct ByColor<K>(FxHashMap<Color, Vec<K>>);
 

@@ -1,4 +1,4 @@
-//! Carries out the verdicts on queries: asks the leader, or reads from the store.
+//! Acts on the verdicts of queries: sends requests to the leader, or reads from the store.
 //!
 //! For a narrow color, a member knows which numbers have records. Only a search of the store can tell which settled
 //! numbers have a tag, or belong to this shard in a wide color. Its result is valid only if no trim intervened, because
@@ -9,10 +9,10 @@ use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
 
-use super::backpressure::Turn;
-use super::query::{Kind, Query, Requested, Verdict};
+use super::backpressure::QueuedRead;
+use super::query::{Query, QueryKind, Requested, Verdict};
 use super::{ClientFetch, ReadHandler};
-use crate::color::before;
+use crate::color::predecessor;
 use crate::io::Caller;
 use crate::message::Records;
 
@@ -22,27 +22,27 @@ const DEFAULT_TIMEOUT_MICROS: u64 = 10_000_000;
 const SKIP_BYTES: usize = 64 << 10;
 
 impl ReadHandler<'_> {
-    pub(crate) fn query(&mut self, caller: Caller, color: Color, kind: Kind, tag: Option<Tag>, wait_micros: u64) {
+    pub(crate) fn query(&mut self, caller: Caller, color: Color, kind: QueryKind, tag: Option<Tag>, wait_micros: u64) {
         if self.readers.queries.count_of(caller.0) >= limits::MAX_WAITING_READS_PER_CONNECTION {
             return self.io.fail(caller, Failure::TooMany("requests that wait".into()));
         }
-        let queued = self.readers.turns.queued(caller.0);
+        let queued = self.readers.backpressure.queued(caller.0);
         if queued >= limits::MAX_WAITING_READS_PER_CONNECTION {
             let why = format!("replica {} has {queued} reads of this client to do first", self.io.id);
             return self.io.fail(caller, Failure::NotReady(why));
         }
-        let until = self.io.now.after(wait_micros);
-        let deadline = until.max(self.io.now.after(DEFAULT_TIMEOUT_MICROS));
+        let client_deadline = self.io.now.after(wait_micros);
+        let deadline = client_deadline.max(self.io.now.after(DEFAULT_TIMEOUT_MICROS));
         self.serve(Query {
             caller,
             color,
             kind,
             tag,
-            until,
+            client_deadline,
             deadline,
             tail: None,
             requested: None,
-            searched: SeqNum::MIN,
+            searched_upto: SeqNum::MIN,
             skips: 0,
         });
     }
@@ -58,7 +58,7 @@ impl ReadHandler<'_> {
             }
             // The trim must end below the tail, and an acknowledged append may not be settled here yet.
             Note::TrimTag { color, tag, upto, forget } => {
-                self.query(caller, color, Kind::TrimTag { upto, forget }, Some(tag), 0);
+                self.query(caller, color, QueryKind::TrimTag { upto, forget }, Some(tag), 0);
             }
             Note::Decide { commit, .. } if self.state.decisions.is_full(commit) => {
                 self.io.fail(caller, Failure::TooMany("decisions that nobody has forgotten".into()));
@@ -71,9 +71,9 @@ impl ReadHandler<'_> {
         self.state.phases.committed(color) == Phase::Dropped
     }
 
-    /// Whether the query asks for a tag's next record, and no trim can have removed that.
-    fn misses_nothing(&self, query: &Query) -> bool {
-        matches!(query.kind, Kind::Next(from) if self.state.tag_ends_below(query.color, query.tag.as_ref(), from))
+    /// Whether the query asks for a tag's next record, and no trim can have removed that record.
+    fn is_unaffected_by_trim(&self, query: &Query) -> bool {
+        matches!(query.kind, QueryKind::Next(from) if self.state.tag_ends_below(query.color, query.tag.as_ref(), from))
     }
 
     /// Answers a query, or keeps it until more is known.
@@ -83,15 +83,17 @@ impl ReadHandler<'_> {
             return self.io.fail(query.caller, Failure::deleted(query.color));
         }
         match query.verdict(self.state) {
-            Verdict::Answer(Answer::Trimmed { point, .. }) if self.misses_nothing(&query) && point < SeqNum::MAX => {
-                self.serve(Query { kind: Kind::Next(point.above()), requested: None, ..query });
+            Verdict::Answer(Answer::Trimmed { point, .. })
+                if self.is_unaffected_by_trim(&query) && point < SeqNum::MAX =>
+            {
+                self.serve(Query { kind: QueryKind::Next(point.above()), requested: None, ..query });
             }
             Verdict::Answer(answer) => self.io.answer(conn, answer),
-            Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.turns.may_read(conn) => {
-                self.readers.turns.wait(conn, Turn::Query(Box::new(query)));
+            Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.backpressure.may_read(conn) => {
+                self.readers.backpressure.enqueue(conn, QueuedRead::Query(Box::new(query)));
             }
             Verdict::Fetch(number) => self.fetch_record(query, number, false),
-            Verdict::Search { upto, .. } if matches!(query.kind, Kind::Stats(_)) => self.count(query, upto),
+            Verdict::Search { upto, .. } if matches!(query.kind, QueryKind::Stats(_)) => self.count(query, upto),
             Verdict::Search { from, upto } => self.search(query, from, upto),
             verdict => {
                 let id = self.readers.queries.insert(query);
@@ -125,11 +127,11 @@ impl ReadHandler<'_> {
     pub(crate) fn expire(&mut self) {
         while let Some(query) = self.readers.queries.expired(self.io.now).and_then(|id| self.readers.queries.remove(id))
         {
-            self.io.answer(query.caller.0, query.give_up(self.state.colors.stable(query.color)));
+            self.io.answer(query.caller.0, query.timeout_answer(self.state.colors.stable(query.color)));
         }
     }
 
-    /// Asks the leader, once, for what a waiting query needs of it.
+    /// Sends the leader the request that a waiting query needs, once.
     fn ask_leader(&mut self, id: u64, verdict: Verdict) {
         let Some(query) = self.readers.queries.get_mut(id) else { return };
         // The color may continue on another shard before this member knows. Its next phase change wakes the query.
@@ -190,30 +192,31 @@ impl ReadHandler<'_> {
     /// its neighbours may be too, and a search skips those that the store has discarded.
     fn skip_removed_record(&mut self, query: Query, number: SeqNum) {
         match query.kind {
-            Kind::Next(_) => {
+            QueryKind::Next(_) => {
                 let from = number.above();
                 let stable = self.state.colors.stable(query.color);
                 let upto = self.state.undecided.first(query.color).map_or(stable, |(first, ..)| stable.min(first));
-                let query = Query { kind: Kind::Next(from), ..query };
+                let query = Query { kind: QueryKind::Next(from), ..query };
                 if from < upto { self.search(query, from, upto) } else { self.serve(query) }
             }
-            Kind::Prev(_) if number > SeqNum::MIN => {
-                self.search(Query { kind: Kind::Prev(before(number)), ..query }, SeqNum::MIN, number);
+            QueryKind::Prev(_) if number > SeqNum::MIN => {
+                self.search(Query { kind: QueryKind::Prev(predecessor(number)), ..query }, SeqNum::MIN, number);
             }
             _ => self.io.answer(query.caller.0, Answer::Hole { id: query.caller.1 }),
         }
     }
 
-    /// Looks for the answer in `from..upto`, all of it settled.
+    /// Searches the store for the answer in `from..upto`, all of which is settled.
     fn search(&mut self, mut query: Query, from: SeqNum, upto: SeqNum) {
         // The query has left the waiting list, so the leader's answer would not reach it.
         query.requested = None;
-        let (color, tag) = (query.color, query.tag.clone());
+        let color = query.color;
+        let tag = query.tag.clone();
         let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));
         let from = trim.map_or(from, |trim| from.max(trim.above())).min(upto);
         let limit = if query.skips == 0 { (1, 1) } else { (1 << query.skips.min(8), SKIP_BYTES) };
         let fetch = match query.kind {
-            Kind::Prev(_) => self.io.fetch_prev(color, tag, upto),
+            QueryKind::Prev(_) => self.io.fetch_prev(color, tag, upto),
             _ => self.io.fetch(color, tag, from..upto, limit),
         };
         self.readers.start_fetch(fetch, ClientFetch::Search { query, upto });
@@ -227,32 +230,39 @@ impl ReadHandler<'_> {
         let ends = records.first().zip(records.last()).map(|((first, _), (last, _))| (*first, *last));
         let mut records = state.visible(color, query.tag.as_ref(), records).into_iter();
         // Another member may have sent more records than were requested.
-        let found = if let Kind::Prev(_) = query.kind { records.next_back() } else { records.next() };
+        let found = if let QueryKind::Prev(_) = query.kind { records.next_back() } else { records.next() };
         if let Some((first, last)) = ends.filter(|_| found.is_none()) {
             // None of them is visible: the answer may lie beyond.
             query.skips += 1;
             let tag_trim = query.tag.as_ref().and_then(|tag| state.tags.trim_point(color, tag));
             match query.kind {
-                Kind::Prev(_) if Some(first) > tag_trim => return self.search(query, SeqNum::MIN, first),
-                Kind::Next(_) => return self.search(query, last.above(), upto.max(last.above())),
+                QueryKind::Prev(_) if Some(first) > tag_trim => return self.search(query, SeqNum::MIN, first),
+                QueryKind::Next(_) => return self.search(query, last.above(), upto.max(last.above())),
                 _ => {}
             }
         }
         let trim = state.colors.trim_point(color);
         let horizon = state.trim_horizon(color);
         let answer = match (query.kind, found) {
-            (Kind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
+            (QueryKind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
             _ if query.starts_at_or_below(trim) => return self.serve(query),
             _ if query.starts_at_or_below(horizon) => return self.park(query),
-            (Kind::Next(_), None) => return self.serve(Query { searched: upto, ..query }),
-            (Kind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
-            (Kind::Prev(_), Some((number, record))) if Some(number) > horizon => Answer::Record { id, number, record },
-            // A later record may have been discarded by an uncommitted trim.
-            (Kind::Prev(_), _) if horizon > trim => return self.park(query),
-            (Kind::Prev(_), _) => trim.map_or(Answer::NothingBefore { id }, |point| Answer::Trimmed { id, point }),
-            (Kind::Read(_) | Kind::Tail | Kind::Stats(_) | Kind::Trim(_) | Kind::TrimTag { .. }, _) => {
-                Answer::Elsewhere { id }
+            (QueryKind::Next(_), None) => return self.serve(Query { searched_upto: upto, ..query }),
+            (QueryKind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
+            (QueryKind::Prev(_), Some((number, record))) if Some(number) > horizon => {
+                Answer::Record { id, number, record }
             }
+            // A later record may have been discarded by an uncommitted trim.
+            (QueryKind::Prev(_), _) if horizon > trim => return self.park(query),
+            (QueryKind::Prev(_), _) => trim.map_or(Answer::NothingBefore { id }, |point| Answer::Trimmed { id, point }),
+            (
+                QueryKind::Read(_)
+                | QueryKind::Tail
+                | QueryKind::Stats(_)
+                | QueryKind::Trim(_)
+                | QueryKind::TrimTag { .. },
+                _,
+            ) => Answer::Elsewhere { id },
         };
         self.io.answer(conn, answer);
     }

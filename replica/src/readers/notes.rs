@@ -9,7 +9,7 @@ use flexlog_protocol::{Color, Note, Time};
 use crate::io::{Caller, Io};
 use crate::message::ConnId;
 
-/// The most requests that wait at one member.
+/// The maximum number of waiting requests on one member.
 const MAX_WAITING: usize = 4096;
 
 /// The requests for each note, with their deadlines.

@@ -1,4 +1,4 @@
-//! Queries: reads, tails and trims, and the verdict that the state gives on each.
+//! Queries: reads, tails and trims, and their evaluation against the state.
 //!
 //! A query is answered from the locally settled state if that suffices. Otherwise it asks the leader for the tail, and
 //! is then answered or waits until stable covers it.
@@ -10,7 +10,7 @@ use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
 use super::by_color::ByColor;
-use crate::color::{ColorState, NumberStatus, before};
+use crate::color::{ColorState, NumberStatus, predecessor};
 use crate::io::Caller;
 use crate::message::ConnId;
 use crate::state::State;
@@ -18,7 +18,7 @@ use crate::{Validity, ensure};
 
 /// The operation of a query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum QueryKind {
     Read(SeqNum),
     Next(SeqNum),
     Prev(SeqNum),
@@ -38,11 +38,11 @@ pub(crate) enum Kind {
 pub(crate) struct Query {
     pub(crate) caller: Caller,
     pub(crate) color: Color,
-    pub(crate) kind: Kind,
+    pub(crate) kind: QueryKind,
     /// Only records with this tag.
     pub(crate) tag: Option<Tag>,
-    /// The deadline that applies once the tail is known.
-    pub(crate) until: Time,
+    /// The client's own deadline, which applies once the tail is known.
+    pub(crate) client_deadline: Time,
     /// The current deadline.
     pub(crate) deadline: Time,
     /// The owner's confirmed tail, and the lsn that must be committed before it is valid here.
@@ -50,7 +50,7 @@ pub(crate) struct Query {
     /// The request that was sent to the current leader for this query.
     pub(crate) requested: Option<Requested>,
     /// A search for the next record has found none below this number. For statistics: the start of the last read.
-    pub(crate) searched: SeqNum,
+    pub(crate) searched_upto: SeqNum,
     /// The number of reads that found only invisible records; each makes the next read larger. For statistics: the
     /// number of reads.
     pub(crate) skips: u32,
@@ -92,7 +92,7 @@ impl Verdict {
 impl Query {
     /// Whether it reads from a number at or below `trim`.
     pub(super) fn starts_at_or_below(&self, trim: Option<SeqNum>) -> bool {
-        matches!(self.kind, Kind::Read(n) | Kind::Next(n) if Some(n) <= trim)
+        matches!(self.kind, QueryKind::Read(n) | QueryKind::Next(n) if Some(n) <= trim)
     }
 
     pub(super) fn verdict(&self, state: &State) -> Verdict {
@@ -127,32 +127,33 @@ impl Query {
             tail => tail.map(|(tail, _)| tail),
         };
         match self.kind {
-            Kind::Read(n) => match color.status_of(n) {
+            QueryKind::Read(n) => match color.status_of(n) {
                 NumberStatus::Trimmed(point) => Verdict::Answer(Answer::Trimmed { id, point }),
                 NumberStatus::Record if first_pending.is_some_and(|first_pending| first_pending <= n) => Verdict::Wait,
                 NumberStatus::Record => Verdict::Fetch(n),
                 NumberStatus::Settled => Verdict::Search { from: n, upto: n.above() },
                 NumberStatus::Hole => Verdict::Answer(Answer::Hole { id }),
-                NumberStatus::Beyond => match tail {
+                NumberStatus::Unsettled => match tail {
                     None => Verdict::NeedTail,
                     Some(tail) if n >= tail => Verdict::Answer(Answer::NotYet { id, tail }),
                     Some(_) => Verdict::Wait,
                 },
             },
-            Kind::Next(from) => {
+            QueryKind::Next(from) => {
                 if let Some(point) = color.trim_point().filter(|point| *point >= from) {
                     return Verdict::Answer(Answer::Trimmed { id, point });
                 }
                 let local_verdict = match color {
-                    ColorState::Narrow(state) if self.tag.is_none() => {
-                        state.next_record(from.max(self.searched)).filter(|next| *next < stable).map(Verdict::Fetch)
-                    }
+                    ColorState::Narrow(state) if self.tag.is_none() => state
+                        .next_record(from.max(self.searched_upto))
+                        .filter(|next| *next < stable)
+                        .map(Verdict::Fetch),
                     // The store may or may not have applied the trim already.
                     _ if Some(from) <= trim_in_flight => return Verdict::Wait,
                     // Searching again whenever a number settles would lose the tail that is in flight.
                     _ if tail.is_none() && self.requested == Some(Requested::Tail) => None,
                     _ => {
-                        let from = from.max(self.searched);
+                        let from = from.max(self.searched_upto);
                         (from < stable).then_some(Verdict::Search { from, upto: stable })
                     }
                 };
@@ -165,13 +166,13 @@ impl Query {
                     (None, Some(_)) => Verdict::Wait,
                 }
             }
-            Kind::Prev(upto) => {
+            QueryKind::Prev(upto) => {
                 if stable <= upto && tail.is_none_or(|tail| stable < tail) {
                     return if tail.is_none() { Verdict::NeedTail } else { Verdict::Wait };
                 }
                 let local_verdict = match color {
                     ColorState::Narrow(state) if self.tag.is_none() => {
-                        state.prev_record(upto.min(before(stable))).map(Verdict::Fetch)
+                        state.prev_record(upto.min(predecessor(stable))).map(Verdict::Fetch)
                     }
                     _ if color.trim_point().is_some_and(|point| upto <= point) => None,
                     _ => Some(Verdict::Search { from: SeqNum::MIN, upto: stable.min(upto.above()) }),
@@ -181,22 +182,22 @@ impl Query {
                     None => Answer::NothingBefore { id },
                 }))
             }
-            Kind::Tail => match tail {
+            QueryKind::Tail => match tail {
                 None => Verdict::NeedTail,
                 Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
             },
-            Kind::Stats(upto) => match tail.map(|tail| tail.min(upto)) {
+            QueryKind::Stats(upto) => match tail.map(|tail| tail.min(upto)) {
                 None => Verdict::NeedTail,
                 Some(upto) if stable < upto => Verdict::Wait,
                 Some(upto) => Verdict::Search { from: SeqNum::MIN, upto },
             },
-            Kind::Trim(upto) => {
+            QueryKind::Trim(upto) => {
                 if let Some(point) = color.trim_point().filter(|point| *point >= upto) {
                     return Verdict::Answer(Answer::TrimDone { id, point });
                 }
                 self.trim(upto, Verdict::Trim(upto), color.stable(), tail)
             }
-            Kind::TrimTag { upto, forget } => {
+            QueryKind::TrimTag { upto, forget } => {
                 let Some(tag) = self.tag.clone() else { return Verdict::Wait };
                 let trim = Verdict::TrimTag(Note::TrimTag { color: self.color, tag, upto, forget });
                 self.trim(upto, trim, color.stable(), tail)
@@ -217,16 +218,18 @@ impl Query {
     }
 
     /// The answer to a query whose deadline has passed, which is not an error. `stable` is the color's stable mark.
-    pub(crate) fn give_up(&self, stable: SeqNum) -> Answer {
+    pub(crate) fn timeout_answer(&self, stable: SeqNum) -> Answer {
         let id = self.caller.1;
         match (self.kind, self.tail) {
             // The client merges this with other shards' answers, and assumes that this shard has no record below the
             // tail.
-            (Kind::Next(from), Some((tail, _))) if self.color.is_wide() => {
-                let tail = tail.min(stable).min(self.searched.max(from));
+            (QueryKind::Next(from), Some((tail, _))) if self.color.is_wide() => {
+                let tail = tail.min(stable).min(self.searched_upto.max(from));
                 Answer::NotYet { id, tail }
             }
-            (Kind::Read(_) | Kind::Next(_) | Kind::Prev(_), Some((tail, _))) => Answer::NotYet { id, tail },
+            (QueryKind::Read(_) | QueryKind::Next(_) | QueryKind::Prev(_), Some((tail, _))) => {
+                Answer::NotYet { id, tail }
+            }
             _ => {
                 let why = Failure::NotReady("the shard did not answer in time: try again".into());
                 Answer::Failed { id, why }
@@ -235,7 +238,7 @@ impl Query {
     }
 }
 
-/// The queries that wait, by id.
+/// The waiting queries, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Queries {
     all: FxHashMap<u64, Query>,
@@ -278,9 +281,9 @@ impl Queries {
     pub(crate) fn set_tail(&mut self, id: u64, tail: SeqNum, after: Lsn) -> Option<Color> {
         let query = self.all.get_mut(&id)?;
         query.tail = Some((tail, after));
-        if matches!(query.kind, Kind::Read(_) | Kind::Next(_) | Kind::Prev(_)) {
+        if matches!(query.kind, QueryKind::Read(_) | QueryKind::Next(_) | QueryKind::Prev(_)) {
             self.deadlines.remove(&(query.deadline, id));
-            query.deadline = query.until;
+            query.deadline = query.client_deadline;
             self.deadlines.insert((query.deadline, id));
         }
         Some(query.color)

@@ -1,8 +1,8 @@
 //! Statistics of a color: its visible records are counted on demand, and the sums are cached by ranges of numbers.
 //!
-//! A query therefore reads only what no range covers: new records, and the rest of a range that a trim has cut. Appends
-//! pay nothing, and no stored sum can differ from the records. Each query reads a bounded amount, and its client asks
-//! again to continue.
+//! A query therefore reads only what no range covers: new records, and the rest of a range that a trim has cut. This
+//! adds no cost to appends, and no stored sum can differ from the records. Each query reads a bounded amount, and its
+//! client repeats it to continue.
 
 use std::ops::Range;
 
@@ -15,11 +15,11 @@ use super::{ClientFetch, ReadHandler};
 use crate::io::Limit;
 use crate::message::Records;
 
-/// Records, and bytes of them, that are read at once.
+/// The maximum number of records, and of bytes, in one read.
 const READ_LIMIT: Limit = (4096, 1 << 20);
-/// The most reads for one query.
+/// The maximum number of reads for one query.
 const MAX_READS: u32 = 4;
-/// The most chunks of a color.
+/// The maximum number of chunks of a color.
 const MAX_CHUNKS: usize = 256;
 /// The cost of reading a record in addition to its payload, in bytes.
 const RECORD_COST: u64 = 256;
@@ -46,7 +46,7 @@ impl Chunk {
 struct Chunks(Vec<Chunk>);
 
 impl Chunks {
-    /// The first numbers among `within` that are not counted.
+    /// The first range in `within` that no chunk covers.
     fn gap(&self, within: Range<SeqNum>) -> Option<Range<SeqNum>> {
         let Range { mut start, mut end } = within;
         for chunk in &self.0 {
@@ -62,7 +62,8 @@ impl Chunks {
     /// Counts `records`, which are all records in `numbers`, except those that another query has counted.
     fn add(&mut self, numbers: Range<SeqNum>, records: &Records) {
         let Some(numbers) = self.gap(numbers) else { return };
-        let (mut tally, mut is_tagged) = (Tally::default(), false);
+        let mut tally = Tally::default();
+        let mut is_tagged = false;
         for (number, record) in records.iter().filter(|(number, _)| numbers.contains(number)) {
             tally = tally.plus(Tally::of(*number, record));
             is_tagged |= !record.tags().is_empty();
@@ -79,9 +80,10 @@ impl Chunks {
         }
     }
 
-    /// The cost of the chunk at `at` with the one before it, if they touch.
+    /// The combined cost of the chunk at `at` and its predecessor, if they are adjacent.
     fn joint_cost(&self, at: usize) -> Option<u64> {
-        let (before, chunk) = (self.0.get(at.checked_sub(1)?)?, self.0.get(at)?);
+        let before = self.0.get(at.checked_sub(1)?)?;
+        let chunk = self.0.get(at)?;
         (before.numbers.end == chunk.numbers.start).then(|| before.cost() + chunk.cost())
     }
 
@@ -96,7 +98,8 @@ impl Chunks {
     /// Merges the two adjacent chunks that are smallest relative to all before them, so that chunks stay small where
     /// the next trim will cut.
     fn shrink(&mut self) {
-        let (mut before, mut shares) = (MERGE_COST, Vec::new());
+        let mut before = MERGE_COST;
+        let mut shares = Vec::new();
         for (at, chunk) in self.0.iter().enumerate() {
             before += chunk.cost();
             shares.extend(self.joint_cost(at).map(|cost| ((u128::from(cost) << 32) / u128::from(before), at)));
@@ -154,7 +157,7 @@ impl ReadHandler<'_> {
             None => StatsReport::Counted(chunks.total()),
             Some(_) if query.skips >= MAX_READS => StatsReport::Counting(upto),
             Some(gap) => {
-                query.searched = gap.start;
+                query.searched_upto = gap.start;
                 query.skips += 1;
                 let fetch = self.io.fetch(color, None, gap.clone(), READ_LIMIT);
                 return self.readers.start_fetch(fetch, ClientFetch::Search { query, upto: gap.end });
@@ -167,7 +170,7 @@ impl ReadHandler<'_> {
     pub(super) fn on_counted(&mut self, query: Query, upto: SeqNum, records: Records) {
         let color = query.color;
         let end = records.last().map_or(upto, |(last, _)| upto.min(last.above()));
-        let numbers = query.searched.max(self.first_untrimmed(color))..end;
+        let numbers = query.searched_upto.max(self.first_untrimmed(color))..end;
         self.readers.tallies.0.entry(color).or_default().add(numbers, &self.state.visible(color, None, records));
         self.serve(query);
     }
@@ -189,15 +192,17 @@ mod tests {
         SeqNum::from_raw(raw)
     }
 
-    /// Counts what is missing among `within`, a record at a time, and returns how many it has read.
+    /// Counts the uncovered numbers in `within`, one record at a time, and returns the number of reads.
     fn count(tallies: &mut Tallies, within: Range<u64>, record: &Record) -> u64 {
-        let (chunks, mut reads) = (tallies.0.entry(COLOR).or_default(), 0);
+        let chunks = tallies.0.entry(COLOR).or_default();
+        let mut reads = 0;
         while let Some(Range { start, .. }) = chunks.gap(n(within.start)..n(within.end)) {
             chunks.add(start..start.above(), &vec![(start, record.clone())]);
             assert!(chunks.0.len() <= MAX_CHUNKS);
             reads += 1;
         }
-        let (total, records) = (chunks.total(), within.end - within.start);
+        let total = chunks.total();
+        let records = within.end - within.start;
         assert_eq!((total.records, total.bytes), (records, records * record.payload().len() as u64));
         assert_eq!((total.first, total.last), (Some((n(within.start), None)), Some((n(within.end - 1), None))));
         reads
@@ -205,7 +210,8 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_a_trim_near_the_front_costs_little() {
-        let (mut tallies, record) = (Tallies::default(), Record::new(vec![0; 1 << 20]).unwrap());
+        let mut tallies = Tallies::default();
+        let record = Record::new(vec![0; 1 << 20]).unwrap();
         assert_eq!(count(&mut tallies, 0..3000, &record), 3000);
         assert_eq!(count(&mut tallies, 0..3002, &record), 2);
         tallies.trim(COLOR, n(10));
@@ -220,7 +226,8 @@ mod tests {
     fn a_tag_trim_rereads_only_tagged_records_since_the_previous_trim() {
         let payload = bytes::Bytes::from(vec![0; 1 << 20]);
         for (tags, reads) in [(Vec::new(), 0), (vec![Tag::new("t").unwrap()], 3)] {
-            let (mut tallies, record) = (Tallies::default(), Record::with_tags(payload.clone(), tags).unwrap());
+            let mut tallies = Tallies::default();
+            let record = Record::with_tags(payload.clone(), tags).unwrap();
             count(&mut tallies, 0..10, &record);
             tallies.trim_tag(COLOR, Some(n(3)), n(6));
             assert_eq!(count(&mut tallies, 0..10, &record), reads);

@@ -1,4 +1,4 @@
-//! Subscriptions: everything stable of a color or a tag, in order, within the subscriber's credit.
+//! Subscriptions: deliver all settled records of a color or a tag, in order, within the subscriber's credit.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -6,14 +6,14 @@ use std::ops::RangeInclusive;
 use flexlog_protocol::api::{Answer, Failure, RequestId, delivered_cost};
 use flexlog_protocol::{Color, SeqNum, Tag, limits};
 
-use super::backpressure::Turn;
+use super::backpressure::QueuedRead;
 use super::by_color::ByColor;
 use super::{ClientFetch, ReadHandler};
 use crate::color::ColorState;
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Records};
 
-/// The most records, and bytes of them, in one delivery.
+/// The maximum number of records, and of bytes, in one delivery.
 pub(super) const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
 /// A subscriber to a tag gets an empty delivery only after this many numbers without a matching record.
 const PROGRESS_INTERVAL: u64 = 4096;
@@ -30,12 +30,12 @@ pub(crate) struct Subscription {
     /// The bytes that may be sent. Negative after a record that exceeded the remaining credit.
     credit: i64,
     pub(super) is_fetching: bool,
-    /// The subscription waits for its turn to read.
+    /// The subscription is queued until its client may start another read.
     pub(super) is_queued: bool,
     /// The pending number that the subscriber was last told of.
     undecided: Option<SeqNum>,
     /// Records with one of these tags are sent without their payloads.
-    pub(crate) omitted: Vec<Tag>,
+    pub(crate) omitted_tags: Vec<Tag>,
 }
 
 impl Subscription {
@@ -47,7 +47,7 @@ impl Subscription {
     /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
     fn send(&mut self, (conn, id): Caller, mut records: Records, upto: SeqNum, io: &mut Io) {
         for (_, record) in &mut records {
-            record.omit_payload_of(&self.omitted);
+            record.omit_payload_of(&self.omitted_tags);
             self.credit -= delivered_cost(record) as i64;
         }
         self.next = upto;
@@ -88,7 +88,7 @@ impl Subscriptions {
 }
 
 impl ReadHandler<'_> {
-    /// Starts a subscription, in place of one with the same id.
+    /// Starts a subscription, which replaces any with the same id.
     pub(crate) fn subscribe(&mut self, caller: Caller, color: Color, tag: Option<Tag>, from: SeqNum, credit: u64) {
         if self.readers.subscriptions.all.range(callers_of(caller.0)).count()
             >= limits::MAX_SUBSCRIPTIONS_PER_CONNECTION
@@ -123,9 +123,9 @@ impl ReadHandler<'_> {
         if subscription.is_fetching || subscription.credit <= 0 || subscription.is_queued {
             return;
         }
-        if !self.readers.turns.may_read(conn) {
+        if !self.readers.backpressure.may_read(conn) {
             subscription.is_queued = true;
-            return self.readers.turns.wait(conn, Turn::Subscription(id));
+            return self.readers.backpressure.enqueue(conn, QueuedRead::Subscription(id));
         }
         if let Some(point) = color.trim_point().filter(|point| *point >= subscription.next) {
             let has_missed_nothing =
@@ -155,7 +155,8 @@ impl ReadHandler<'_> {
             if let Some(first) = first {
                 subscription.is_fetching = true;
                 let credit = subscription.credit as usize;
-                // The smallest record costs 32: small ones alone must not run far over the credit.
+                // A record costs at least 32 bytes of credit. Limit the count too, so that many small records do not
+                // far exceed the credit.
                 let limit = (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit));
                 let fetch = self.io.fetch(subscription.color, subscription.tag.clone(), first..upto, limit);
                 return self.readers.start_fetch(fetch, ClientFetch::Subscription { caller, upto });
@@ -174,7 +175,8 @@ impl ReadHandler<'_> {
         let state = self.state;
         let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
         subscription.is_fetching = false;
-        let (color, next) = (subscription.color, subscription.next);
+        let color = subscription.color;
+        let next = subscription.next;
         let is_search = color.is_wide() || subscription.tag.is_some();
         // After a trim, records may be missing between those that were read. Tell the subscriber of the trim, and read
         // again.
@@ -201,11 +203,12 @@ impl ReadHandler<'_> {
             return;
         } else if next_in_range(next).is_some() {
             // Records up to there may be trimmed under their tags, and discarded by the store.
-            match next_in_range(state.tags.may_lack_upto(color).map_or(next, |gone| gone.above().max(next))) {
+            match next_in_range(state.tags.may_lack_upto(color).map_or(next, |trim_point| trim_point.above().max(next)))
+            {
                 None => subscription.send(caller, Vec::new(), upto, self.io),
-                Some(lost) if Some(lost) <= state.log.uncommitted_tag_trim(color) => return,
-                Some(lost) => {
-                    return self.fail(&ClientFetch::Subscription { caller, upto }, self.not_found(color, lost));
+                Some(missing) if Some(missing) <= state.log.uncommitted_tag_trim(color) => return,
+                Some(missing) => {
+                    return self.fail(&ClientFetch::Subscription { caller, upto }, self.not_found(color, missing));
                 }
             }
         }

@@ -16,25 +16,25 @@ struct Walk {
     now: Time,
     epoch: u32,
     writes: u64,
-    /// The lsn of the last entry that it was sent, and the next counter of each color.
+    /// The lsn of the last entry sent to the replica, and the next counter of each color.
     lsn: u64,
     next: BTreeMap<Color, u32>,
     session: SessionId,
-    /// The last seq that was appended, and that was numbered.
+    /// The last appended seq, and the last numbered seq.
     seqs: (u64, u64),
     snapshots: Vec<(Lsn, Bytes)>,
     /// Outputs that can be answered.
-    open: Vec<Output>,
+    unanswered: Vec<Output>,
 }
 
 impl Walk {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.seed >> 33) % bound
     }
 
-    fn one_in(&mut self, many: u64) -> bool {
-        self.below(many) == 0
+    fn one_in(&mut self, odds: u64) -> bool {
+        self.random_below(odds) == 0
     }
 
     fn color(&mut self) -> Color {
@@ -43,19 +43,19 @@ impl Walk {
 
     fn number(&mut self, color: Color) -> SeqNum {
         let next = self.next.get(&color).copied().unwrap_or_default();
-        n(1, (next + 1).saturating_sub(self.below(8) as u32))
+        n(1, (next + 1).saturating_sub(self.random_below(8) as u32))
     }
 
     fn peer(&mut self) -> ReplicaId {
-        ReplicaId(1 + 2 * self.below(2) as u32)
+        ReplicaId(1 + 2 * self.random_below(2) as u32)
     }
 
     fn tag(&mut self) -> Tag {
-        Tag::new(format!("{}", self.below(2))).unwrap()
+        Tag::new(format!("{}", self.random_below(2))).unwrap()
     }
 
     fn token(&mut self) -> Token {
-        Token { shard: SHARD, session: self.session, seq: (self.seqs.1 + 2).saturating_sub(self.below(4)) }
+        Token { shard: SHARD, session: self.session, seq: (self.seqs.1 + 2).saturating_sub(self.random_below(4)) }
     }
 
     fn record(&mut self) -> Record {
@@ -65,12 +65,12 @@ impl Walk {
 
     fn records(&mut self, from: SeqNum, upto: SeqNum) -> Vec<(SeqNum, Record)> {
         let first = from.max(n(1, 0)).plus(self.one_in(6).into());
-        let numbers = (0..self.below(4) as u32).filter_map(|i| first?.plus(i)).filter(|number| *number < upto);
+        let numbers = (0..self.random_below(4) as u32).filter_map(|i| first?.plus(i)).filter(|number| *number < upto);
         numbers.map(|number| (number, self.record())).collect()
     }
 
     fn append(&mut self, token: Token) -> Arc<Append> {
-        let condition = match self.below(10) {
+        let condition = match self.random_below(10) {
             0 => Some(Condition::Decided(self.token())),
             1 => Some(Condition::Tag { tag: self.tag(), last: None }),
             _ => None,
@@ -79,8 +79,9 @@ impl Walk {
     }
 
     fn note(&mut self) -> Note {
-        let (decision, commit) = (self.token(), self.one_in(2));
-        match self.below(4) {
+        let decision = self.token();
+        let commit = self.one_in(2);
+        match self.random_below(4) {
             0 => Note::Decide { decision, commit },
             1 => Note::Resolve { color: COLOR, decision, commit },
             2 => Note::Forget { decision },
@@ -96,16 +97,19 @@ impl Walk {
 
     fn entry(&mut self) -> Arc<Entry> {
         self.lsn += 1;
-        let (lsn, epoch, color) = (Lsn(self.lsn), Epoch(self.epoch), self.color());
-        let body = match if self.session.lsn == Lsn(0) { 0 } else { self.below(40) } {
+        let lsn = Lsn(self.lsn);
+        let epoch = Epoch(self.epoch);
+        let color = self.color();
+        let body = match if self.session.lsn == Lsn(0) { 0 } else { self.random_below(40) } {
             0 => {
-                (self.session, self.seqs) = (SessionId { epoch, lsn }, (0, 0));
+                self.session = SessionId { epoch, lsn };
+                self.seqs = (0, 0);
                 Body::OpenSession { nonce: Uuid::from_u128(self.lsn.into()) }
             }
             1 => Body::CloseSession(std::mem::take(&mut self.session)),
             2..=6 => {
                 let members = [1, 3, 2].into_iter().take(if self.one_in(8) { 2 } else { 3 }).map(ReplicaId).collect();
-                Body::NewView(View { number: ViewNumber(self.below(3) as u32), members })
+                Body::NewView(View { number: ViewNumber(self.random_below(3) as u32), members })
             }
             7..=8 => Body::Trim { color, upto: n(1, self.number(color).counter().saturating_sub(3)) },
             9..=11 => Body::Hole { color, first: self.take_number(color), count: 1 },
@@ -120,8 +124,8 @@ impl Walk {
     }
 
     fn leader_message(&mut self) -> ToMember {
-        let commit = Lsn(self.lsn.saturating_sub(self.below(3)));
-        match self.below(100) {
+        let commit = Lsn(self.lsn.saturating_sub(self.random_below(3)));
+        match self.random_below(100) {
             0..=3 => {
                 self.epoch += u32::from(self.one_in(2));
                 ToMember::Seal
@@ -139,9 +143,12 @@ impl Walk {
     }
 
     fn request(&mut self) -> Request {
-        let (id, color, wait_micros) = (self.below(3), self.color(), self.below(2) * SECOND);
-        let (number, tag) = (self.number(color), self.one_in(3).then(|| self.tag()));
-        match self.below(12) {
+        let id = self.random_below(3);
+        let color = self.color();
+        let wait_micros = self.random_below(2) * SECOND;
+        let number = self.number(color);
+        let tag = self.one_in(3).then(|| self.tag());
+        match self.random_below(12) {
             0..=1 => Request::Read { id, color, number, wait_micros },
             2..=3 => Request::ReadNext { id, color, tag, from: number, wait_micros },
             4..=5 => Request::ReadPrev { id, color, tag, upto: number, wait_micros },
@@ -155,8 +162,9 @@ impl Walk {
     }
 
     fn peer_message(&mut self) -> PeerMessage {
-        let (color, copy) = (self.color(), [0, 1, 1 << 63][self.below(3) as usize]);
-        match self.below(4) {
+        let color = self.color();
+        let copy = [0, 1, 1 << 63][self.random_below(3) as usize];
+        match self.random_below(4) {
             0 => PeerMessage::Pull { token: self.token() },
             1 => PeerMessage::CopyFrom { copy, behind: Lsn(self.lsn), runs: vec![(Epoch(1), Lsn(3))] },
             _ => PeerMessage::CopyRead { copy, color, from: self.number(color), upto: self.number(color) },
@@ -171,7 +179,7 @@ impl Walk {
             PeerMessage::CopyFrom { copy, .. } => {
                 let commit = self.replica.commit();
                 let (upto, piece) = self.snapshots.iter().rfind(|(upto, _)| *upto >= commit)?.clone();
-                PeerMessage::CopyState { copy, same: Lsn(commit.0 + self.below(2)), upto, piece, whole: true }
+                PeerMessage::CopyState { copy, same: Lsn(commit.0 + self.random_below(2)), upto, piece, whole: true }
             }
             PeerMessage::CopyRead { copy, .. } if self.one_in(8) => {
                 PeerMessage::CannotCopy { copy, why: String::new(), damaged: self.one_in(2) }
@@ -185,10 +193,10 @@ impl Walk {
 
     /// An answer to one of the outputs so far.
     fn answer(&mut self) -> Option<Input> {
-        let at = self.below(self.open.len().max(1) as u64) as usize;
-        Some(match (at < self.open.len()).then(|| self.open.remove(at))? {
+        let at = self.random_below(self.unanswered.len().max(1) as u64) as usize;
+        Some(match (at < self.unanswered.len()).then(|| self.unanswered.remove(at))? {
             Output::Fetch(Fetch { id: fetch, query: Query { color, from, upto, .. }, is_backward, .. }) => {
-                let last = crate::color::before(upto);
+                let last = crate::color::predecessor(upto);
                 let result = match is_backward {
                     true => Ok(self.records(last, last.above())),
                     false if self.one_in(6) => Err(damage((color, from))),
@@ -206,8 +214,9 @@ impl Walk {
     }
 
     fn fault(&mut self) -> Input {
-        let (conn, color) = (ConnId(self.below(2)), self.color());
-        match self.below(40) {
+        let conn = ConnId(self.random_below(2));
+        let color = self.color();
+        match self.random_below(40) {
             0..=1 => Input::Disconnected(conn),
             2..=3 => Input::Full(conn),
             4..=11 => Input::Taken(conn),
@@ -227,16 +236,17 @@ impl Walk {
     }
 
     fn input(&mut self) -> Option<Input> {
-        let from = ConnId(self.below(2));
-        Some(match self.below(100) {
+        let from = ConnId(self.random_below(2));
+        Some(match self.random_below(100) {
             0..=19 => {
                 let message = self.leader_message();
                 Input::Leader(LeaderEnvelope { leader: leader(self.epoch - u32::from(self.one_in(200))), message })
             }
-            20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
+            20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.random_below(3)) },
             35..=42 => {
                 self.seqs.0 += u64::from(!self.one_in(4));
-                let (session, (seq, low)) = (self.session, self.seqs);
+                let session = self.session;
+                let (seq, low) = self.seqs;
                 let appends = vec![self.append(Token { shard: SHARD, session, seq })];
                 let request = AppendRequest { shard: SHARD, session, low: low / 2, members: vec![ME], appends };
                 Input::Append { from, request: Arc::new(request) }
@@ -245,7 +255,7 @@ impl Walk {
             55..=57 => Input::Peer { from: self.peer(), message: self.peer_message() },
             58..=62 => self.fault(),
             63..=66 => {
-                self.now = self.now.after(self.below(SECOND));
+                self.now = self.now.after(self.random_below(SECOND));
                 Input::Tick
             }
             _ => self.answer()?,
@@ -271,7 +281,7 @@ impl Walk {
                     }
                 }
                 Output::Persist(_) | Output::Answer { .. } => {}
-                other => self.open.push(other.clone()),
+                other => self.unanswered.push(other.clone()),
             }
         }
         out
@@ -287,8 +297,19 @@ fn walk(seeds: u64, mut inspect: impl FnMut(&Replica, Vec<Output>)) {
     let mut snapshots = Vec::new();
     for seed in 0..seeds {
         let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
-        let (now, next, session, seqs, open) = Default::default();
-        let mut walk = Walk { replica, seed, now, epoch: 1, writes: 0, lsn: 0, next, session, seqs, snapshots, open };
+        let mut walk = Walk {
+            replica,
+            seed,
+            now: Time::default(),
+            epoch: 1,
+            writes: 0,
+            lsn: 0,
+            next: BTreeMap::new(),
+            session: SessionId::default(),
+            seqs: (0, 0),
+            snapshots,
+            unanswered: Vec::new(),
+        };
         walk.step(Input::Leader(LeaderEnvelope { leader: leader(1), message: ToMember::Seal }));
         walk.step(Input::Durable { upto: 1 });
         for _ in 0..1000 {

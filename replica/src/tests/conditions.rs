@@ -23,10 +23,11 @@ pub fn tagged(session: SessionId, seq: u64, condition: Option<Condition>, tags: 
     Append::new(token(session, seq), COLOR, condition, vec![record]).unwrap()
 }
 
-pub fn send(bench: &mut Bench, append: &Append) -> Vec<Output> {
-    let (session, append) = (append.token().session, Arc::new(append.clone()));
+pub fn send(harness: &mut Harness, append: &Append) -> Vec<Output> {
+    let session = append.token().session;
+    let append = Arc::new(append.clone());
     let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends: vec![append] };
-    bench.step(Input::Append { from: CLIENT, request: Arc::new(request) })
+    harness.step(Input::Append { from: CLIENT, request: Arc::new(request) })
 }
 
 pub fn run(session: SessionId, first: u64, tokens: u32, number: SeqNum) -> Assign {
@@ -38,29 +39,29 @@ fn acknowledgement(run: Assign, settled: bool, voids: Vec<(Token, Option<SeqNum>
 }
 
 /// Three appends in one entry: two that both require tag "a" to be unused, and one that follows the first.
-fn contested() -> (Bench, SessionId) {
-    let (mut bench, session) = Bench::serving();
-    for append in contest(session) {
-        send(&mut bench, &append);
+fn with_conflicting_appends() -> (Harness, SessionId) {
+    let (mut harness, session) = Harness::serving();
+    for append in conflicting_appends(session) {
+        send(&mut harness, &append);
     }
-    bench.fence();
-    bench.write(Body::Assign(vec![run(session, 1, 3, n(1, 0))]));
-    (bench, session)
+    harness.sync();
+    harness.write(Body::Assign(vec![run(session, 1, 3, n(1, 0))]));
+    (harness, session)
 }
 
 /// Restarts the member, optionally after a checkpoint, and commits its view again.
-pub fn after_a_crash(mut bench: Bench, with_checkpoint: bool) -> Bench {
+pub fn crash_and_recover(mut harness: Harness, with_checkpoint: bool) -> Harness {
     if with_checkpoint {
-        bench.step(Input::CheckpointWanted);
-        bench.fence();
+        harness.step(Input::CheckpointWanted);
+        harness.sync();
     }
-    let mut bench = bench.restart();
-    bench.seal(2);
-    bench.commit(Body::NewView(view(1)));
-    bench
+    let mut harness = harness.restart();
+    harness.seal(2);
+    harness.commit(Body::NewView(view(1)));
+    harness
 }
 
-fn contest(session: SessionId) -> [Append; 3] {
+fn conflicting_appends(session: SessionId) -> [Append; 3] {
     let none = if_last("a", None);
     [
         tagged(session, 1, none.clone(), &["a"]),
@@ -71,26 +72,26 @@ fn contest(session: SessionId) -> [Append; 3] {
 
 #[test]
 fn the_loser_of_two_conflicting_appends_is_void_for_all_readers() {
-    let (mut bench, session) = contested();
+    let (mut harness, session) = with_conflicting_appends();
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    let emitted = bench.fence();
+    let emitted = harness.sync();
     assert!(emitted.contains(&acknowledgement(run(session, 1, 3, n(1, 0)), false, voids.clone())), "{emitted:?}");
-    bench.commit_all();
-    assert_eq!(bench.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
-    assert!(matches!(&bench.read(n(1, 2))[..], [Output::Answer { answer: Answer::Record { .. }, .. }]));
-    let retry = send(&mut bench, &contest(session)[1]);
+    harness.commit_all();
+    assert_eq!(harness.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
+    assert!(matches!(&harness.read(n(1, 2))[..], [Output::Answer { answer: Answer::Record { .. }, .. }]));
+    let retry = send(&mut harness, &conflicting_appends(session)[1]);
     assert_eq!(retry, [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)]);
 
     // Reads by tag and subscriptions skip it too.
-    let mut next = bench.ask(Request::ReadNext { id: 9, color: COLOR, tag: None, from: n(1, 1), wait_micros: 0 });
-    next.extend(bench.fetch());
+    let mut next = harness.ask(Request::ReadNext { id: 9, color: COLOR, tag: None, from: n(1, 1), wait_micros: 0 });
+    next.extend(harness.fetch());
     assert_eq!(numbers(&next), [n(1, 2)]);
     let all = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
-    let mut emitted = bench.ask(all);
-    emitted.extend(bench.fetch());
+    let mut emitted = harness.ask(all);
+    emitted.extend(harness.fetch());
     assert_eq!(numbers(&emitted), [n(1, 0), n(1, 2)]);
-    bench.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag("b")), upto: n(1, 2), wait_micros: 0 });
-    assert_eq!(bench.fetch(), [answer(Answer::NothingBefore { id: 9 })]);
+    harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag("b")), upto: n(1, 2), wait_micros: 0 });
+    assert_eq!(harness.fetch(), [answer(Answer::NothingBefore { id: 9 })]);
 }
 
 /// The numbers of the records in these answers.
@@ -106,21 +107,21 @@ pub fn numbers(outputs: &[Output]) -> Vec<SeqNum> {
 #[test]
 fn outcomes_survive_a_crash_with_and_without_a_checkpoint() {
     for with_checkpoint in [false, true] {
-        let (mut bench, session) = contested();
-        bench.fence();
-        bench.commit_all();
-        let mut bench = after_a_crash(bench, with_checkpoint);
+        let (mut harness, session) = with_conflicting_appends();
+        harness.sync();
+        harness.commit_all();
+        let mut harness = crash_and_recover(harness, with_checkpoint);
         let voids = vec![(token(session, 2), Some(n(1, 0)))];
-        let retry = send(&mut bench, &contest(session)[1]);
+        let retry = send(&mut harness, &conflicting_appends(session)[1]);
         assert_eq!(retry, [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)], "checkpoint: {with_checkpoint}");
-        assert_eq!(bench.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
-        // The last number of the tag is known still.
-        send(&mut bench, &tagged(session, 4, if_last("a", Some(n(1, 2))), &["a"]));
-        send(&mut bench, &tagged(session, 5, if_last("a", Some(n(1, 2))), &["a"]));
-        bench.fence();
-        bench.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
+        assert_eq!(harness.read(n(1, 1)), [answer(Answer::Hole { id: 9 })]);
+        // The tag's last number is still known.
+        send(&mut harness, &tagged(session, 4, if_last("a", Some(n(1, 2))), &["a"]));
+        send(&mut harness, &tagged(session, 5, if_last("a", Some(n(1, 2))), &["a"]));
+        harness.sync();
+        harness.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
         let voids = vec![(token(session, 5), Some(n(2, 0)))];
-        let emitted = bench.fence();
+        let emitted = harness.sync();
         assert!(emitted.contains(&acknowledgement(run(session, 4, 2, n(2, 0)), false, voids)), "{emitted:?}");
     }
 }
@@ -128,20 +129,20 @@ fn outcomes_survive_a_crash_with_and_without_a_checkpoint() {
 #[test]
 fn a_forgotten_tag_stays_forgotten_after_a_crash() {
     for with_checkpoint in [false, true] {
-        let (mut bench, session) = contested();
-        bench.fence();
-        bench.commit_all();
+        let (mut harness, session) = with_conflicting_appends();
+        harness.sync();
+        harness.commit_all();
         let forget = |upto| Body::Note(Note::TrimTag { color: COLOR, tag: tag("a"), upto, forget: true });
-        bench.commit(forget(n(1, 0)));
-        bench.commit(forget(n(1, 2)));
-        let mut bench = after_a_crash(bench, with_checkpoint);
+        harness.commit(forget(n(1, 0)));
+        harness.commit(forget(n(1, 2)));
+        let mut harness = crash_and_recover(harness, with_checkpoint);
         for seq in [4, 5] {
-            send(&mut bench, &tagged(session, seq, if_last("a", None), &["a"]));
+            send(&mut harness, &tagged(session, seq, if_last("a", None), &["a"]));
         }
-        bench.fence();
-        bench.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
+        harness.sync();
+        harness.write(Body::Assign(vec![run(session, 4, 2, n(2, 0))]));
         let voids = vec![(token(session, 5), Some(n(2, 0)))];
-        let emitted = bench.fence();
+        let emitted = harness.sync();
         assert!(
             emitted.contains(&acknowledgement(run(session, 4, 2, n(2, 0)), false, voids)),
             "{with_checkpoint}: {emitted:?}"
@@ -151,22 +152,22 @@ fn a_forgotten_tag_stays_forgotten_after_a_crash() {
 
 #[test]
 fn a_checkpoint_has_no_uncommitted_outcomes() {
-    let (mut bench, session) = contested();
-    bench.fence();
-    bench.step(Input::CheckpointWanted);
-    bench.fence();
-    let (upto, state) = bench.checkpoint.clone().unwrap();
-    let recovered = Recovered { checkpoint: Some((upto, state)), fence: bench.fence, ..Recovered::default() };
-    let mut bench = Bench { appends: bench.appends, ..Bench::over(recovered) };
-    bench.seal(2);
+    let (mut harness, session) = with_conflicting_appends();
+    harness.sync();
+    harness.step(Input::CheckpointWanted);
+    harness.sync();
+    let (upto, state) = harness.checkpoint.clone().unwrap();
+    let recovered = Recovered { checkpoint: Some((upto, state)), fence: harness.fence, ..Recovered::default() };
+    let mut harness = Harness { appends: harness.appends, ..Harness::from_recovered(recovered) };
+    harness.seal(2);
     // This time another of the three is numbered first.
-    for append in contest(session) {
-        send(&mut bench, &append);
+    for append in conflicting_appends(session) {
+        send(&mut harness, &append);
     }
-    bench.fence();
-    bench.commit(Body::NewView(view(1)));
-    bench.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
-    let emitted = bench.fence();
+    harness.sync();
+    harness.commit(Body::NewView(view(1)));
+    harness.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
+    let emitted = harness.sync();
     let voids = emitted.iter().find_map(|output| match output {
         Output::Answer { answer: Answer::Appended(appended), .. } => Some(appended.voids.clone()),
         _ => None,
@@ -176,20 +177,20 @@ fn a_checkpoint_has_no_uncommitted_outcomes() {
 
 #[test]
 fn a_truncated_append_is_evaluated_again_when_it_is_renumbered() {
-    let (mut member, _) = Bench::serving();
-    let (mut learner, session) = contested();
-    learner.fence();
+    let (mut member, _) = Harness::serving();
+    let (mut learner, session) = with_conflicting_appends();
+    learner.sync();
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     member.know_color();
     learner.seal(2);
     let emitted = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, emitted);
-    learner.fence();
+    learner.sync();
     learner.lsn = member.lsn;
     learner.write(Body::Assign(vec![run(session, 2, 1, n(2, 0)), run(session, 1, 1, n(2, 1))]));
     let voids = vec![(token(session, 1), Some(n(2, 0)))];
-    let emitted = learner.fence();
+    let emitted = learner.sync();
     let found = emitted.iter().any(
         |output| matches!(output, Output::Answer { answer: Answer::Appended(appended), .. } if appended.voids == voids),
     );
@@ -198,46 +199,49 @@ fn a_truncated_append_is_evaluated_again_when_it_is_renumbered() {
 
 #[test]
 fn a_learner_copies_last_numbers_of_tags_and_outcomes() {
-    let (mut member, session) = contested();
-    member.fence();
+    let (mut member, session) = with_conflicting_appends();
+    member.sync();
     member.commit_all();
-    let mut learner = Bench::fresh();
+    let mut learner = Harness::fresh();
     learner.seal(1);
     let emitted = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, emitted);
-    learner.fence();
-    learner.fence();
+    learner.sync();
+    learner.sync();
     learner.lsn = member.lsn;
     learner.commit(Body::NewView(view(1)));
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    assert_eq!(send(&mut learner, &contest(session)[1]), [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)]);
+    assert_eq!(
+        send(&mut learner, &conflicting_appends(session)[1]),
+        [acknowledgement(run(session, 2, 1, n(1, 1)), true, voids)]
+    );
     send(&mut learner, &tagged(session, 4, if_last("a", Some(n(1, 1))), &["a"]));
-    learner.fence();
+    learner.sync();
     learner.write(Body::Assign(vec![run(session, 4, 1, n(1, 3))]));
     let voids = vec![(token(session, 4), Some(n(1, 2)))];
-    let emitted = learner.fence();
+    let emitted = learner.sync();
     assert!(emitted.contains(&acknowledgement(run(session, 4, 1, n(1, 3)), false, voids)), "{emitted:?}");
 }
 
 #[test]
 fn a_pulled_append_includes_its_condition() {
-    let (mut bench, session) = contested();
+    let (mut harness, session) = with_conflicting_appends();
     // A void append can be read until its segment is reused.
-    bench.keeps = true;
-    bench.fence();
-    let whole = contest(session)[1].clone();
-    let mut asked = bench.step(peer(PeerMessage::Pull { token: token(session, 2) }));
-    asked.extend(bench.fetch());
-    assert_eq!(asked, [Output::ToPeer { to: OTHER, message: PeerMessage::Pulled(Arc::new(whole.clone())) }]);
-    // It is copied by its numbers if its client gave it up before it was settled.
+    harness.keeps_removed = true;
+    harness.sync();
+    let original = conflicting_appends(session)[1].clone();
+    let mut asked = harness.step(peer(PeerMessage::Pull { token: token(session, 2) }));
+    asked.extend(harness.fetch());
+    assert_eq!(asked, [Output::ToPeer { to: OTHER, message: PeerMessage::Pulled(Arc::new(original.clone())) }]);
+    // It is copied by its numbers if its client abandoned it before it was settled.
     let low = AppendRequest { low: 4, ..request_of(&tagged(session, 4, None, &[])) };
-    bench.step(Input::Append { from: CLIENT, request: Arc::new(low) });
-    let asked = bench.step(peer(PeerMessage::Pull { token: token(session, 2) }));
+    harness.step(Input::Append { from: CLIENT, request: Arc::new(low) });
+    let asked = harness.step(peer(PeerMessage::Pull { token: token(session, 2) }));
     assert_eq!(asked, [Output::ToPeer { to: OTHER, message: PeerMessage::NotHere { token: token(session, 2) } }]);
     let read = || PeerMessage::CopyRead { copy: 0, color: COLOR, from: n(1, 1), upto: n(1, 2) };
-    let copied = |bench: &mut Bench| {
-        let mut asked = bench.step(peer(read()));
-        asked.extend(bench.fetch());
+    let copied = |harness: &mut Harness| {
+        let mut asked = harness.step(peer(read()));
+        asked.extend(harness.fetch());
         match asked.pop() {
             Some(Output::ToPeer { message: PeerMessage::Copied { condition, records, .. }, .. }) => {
                 (condition, records)
@@ -245,23 +249,23 @@ fn a_pulled_append_includes_its_condition() {
             other => panic!("{other:?}"),
         }
     };
-    let (condition, records) = copied(&mut bench);
-    assert_eq!((condition.as_ref(), records.len()), (whole.guard(), 1));
-    bench.commit_all();
-    assert_eq!(copied(&mut bench), (condition.clone(), records.clone()));
+    let (condition, records) = copied(&mut harness);
+    assert_eq!((condition.as_ref(), records.len()), (original.guard(), 1));
+    harness.commit_all();
+    assert_eq!(copied(&mut harness), (condition.clone(), records.clone()));
     // Much later, a learner has to copy a snapshot with the outcomes.
     let (_, state) = {
-        bench.step(Input::CheckpointWanted);
-        bench.fence();
-        bench.checkpoint.clone().unwrap()
+        harness.step(Input::CheckpointWanted);
+        harness.sync();
+        harness.checkpoint.clone().unwrap()
     };
     assert!(!state.is_empty());
-    let mut later = bench.restart();
+    let mut later = harness.restart();
     later.seal(2);
     later.commit(Body::NewView(view(1)));
     assert_eq!(copied(&mut later), (None, vec![]));
 
-    let mut other = Bench::fresh();
+    let mut other = Harness::fresh();
     other.seal(1);
     other.commit(Body::NewView(view(1)));
     let session = other.open_session(1);
@@ -270,107 +274,107 @@ fn a_pulled_append_includes_its_condition() {
     other.step(peer(PeerMessage::NotHere { token: token(session, 2) }));
     let copied = PeerMessage::Copied { copy: 0, color: COLOR, records, covered: n(1, 2), condition };
     other.step(peer(copied));
-    other.fence();
+    other.sync();
     let voids = vec![(token(session, 2), Some(n(1, 0)))];
-    let emitted = other.fence();
+    let emitted = other.sync();
     let void =
         |output: &Output| matches!(output, Output::Answer { answer: Answer::Appended(it), .. } if it.voids == voids);
     assert!(emitted.iter().any(void), "{emitted:?}");
 }
 
 #[test]
-fn a_condition_is_evaluated_after_its_client_has_given_up() {
-    let (mut bench, session) = Bench::serving();
-    send(&mut bench, &tagged(session, 1, None, &["a"]));
-    send(&mut bench, &tagged(session, 5, if_last("a", None), &[]));
-    send(&mut bench, &tagged(session, 2, None, &[]));
-    send(&mut bench, &tagged(session, 3, None, &["a"]));
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
+fn a_condition_is_evaluated_after_its_client_abandons_the_append() {
+    let (mut harness, session) = Harness::serving();
+    send(&mut harness, &tagged(session, 1, None, &["a"]));
+    send(&mut harness, &tagged(session, 5, if_last("a", None), &[]));
+    send(&mut harness, &tagged(session, 2, None, &[]));
+    send(&mut harness, &tagged(session, 3, None, &["a"]));
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
     for seq in 9..=10 {
         let low = AppendRequest { low: 9, ..request_of(&tagged(session, seq, None, &["b"])) };
-        bench.step(Input::Append { from: CLIENT, request: Arc::new(low) });
-        bench.fence();
+        harness.step(Input::Append { from: CLIENT, request: Arc::new(low) });
+        harness.sync();
     }
-    bench.commit(Body::Assign(vec![run(session, 2, 2, n(1, 1)), run(session, 5, 1, n(1, 3))]));
-    assert_eq!(bench.read(n(1, 3)), [answer(Answer::Hole { id: 9 })]);
+    harness.commit(Body::Assign(vec![run(session, 2, 2, n(1, 1)), run(session, 5, 1, n(1, 3))]));
+    assert_eq!(harness.read(n(1, 3)), [answer(Answer::Hole { id: 9 })]);
 }
 
 #[test]
 fn the_same_number_of_another_color_is_not_void() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let other = Color(COLOR.0 + 1);
-    send(&mut bench, &tagged(session, 1, if_last("a", Some(n(1, 7))), &["a"]));
+    send(&mut harness, &tagged(session, 1, if_last("a", Some(n(1, 7))), &["a"]));
     let append = tagged(session, 2, None, &[]);
-    send(&mut bench, &Append::new(append.token(), other, None, append.records().to_vec()).unwrap());
-    bench.fence();
-    bench.commit(Body::Assign(vec![
+    send(&mut harness, &Append::new(append.token(), other, None, append.records().to_vec()).unwrap());
+    harness.sync();
+    harness.commit(Body::Assign(vec![
         run(session, 1, 1, n(1, 0)),
         Assign { color: other, ..run(session, 2, 1, n(1, 0)) },
     ]));
-    assert_eq!(bench.read(n(1, 0)), [answer(Answer::Hole { id: 9 })]);
-    let mut emitted = bench.ask(Request::Read { id: 9, color: other, number: n(1, 0), wait_micros: 0 });
-    emitted.extend(bench.fetch());
+    assert_eq!(harness.read(n(1, 0)), [answer(Answer::Hole { id: 9 })]);
+    let mut emitted = harness.ask(Request::Read { id: 9, color: other, number: n(1, 0), wait_micros: 0 });
+    emitted.extend(harness.fetch());
     assert_eq!(numbers(&emitted), [n(1, 0)]);
 }
 
 #[test]
 fn a_void_record_fetched_before_a_trim_is_not_delivered() {
-    let (mut bench, _) = contested();
-    bench.fence();
-    bench.commit_all();
+    let (mut harness, _) = with_conflicting_appends();
+    harness.sync();
+    harness.commit_all();
     let all = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
-    assert_eq!(bench.ask(all), []);
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
-    let emitted = bench.fetch();
+    assert_eq!(harness.ask(all), []);
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
+    let emitted = harness.fetch();
     assert_eq!(emitted[0], answer(Answer::Trimmed { id: 9, point: n(1, 1) }));
     assert_eq!(numbers(&emitted), [n(1, 2)]);
 }
 
 #[test]
 fn a_condition_on_the_tail_needs_no_tag() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     for seq in [1, 2] {
-        send(&mut bench, &tagged(session, seq, Some(Condition::Tail(n(1, 0))), &[]));
+        send(&mut harness, &tagged(session, seq, Some(Condition::Tail(n(1, 0))), &[]));
     }
-    bench.fence();
-    bench.write(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
+    harness.sync();
+    harness.write(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
     let voids = vec![(token(session, 2), Some(n(1, 1)))];
-    let emitted = bench.fence();
+    let emitted = harness.sync();
     assert!(emitted.contains(&acknowledgement(run(session, 1, 2, n(1, 0)), false, voids)), "{emitted:?}");
 }
 
 #[test]
-fn a_condition_on_a_tag_is_refused_in_a_color_on_several_shards() {
-    let (mut bench, session) = Bench::serving();
+fn a_condition_on_a_tag_is_refused_in_a_wide_color() {
+    let (mut harness, session) = Harness::serving();
     let wide = Color::new(Position(1), true, 7).unwrap();
     let append = tagged(session, 1, if_last("a", None), &["a"]);
     let append = Append::new(append.token(), wide, append.condition().cloned(), append.records().to_vec()).unwrap();
-    assert_eq!(send(&mut bench, &append), [refused(session, 1, AppendRefusal::Unsupported)]);
+    assert_eq!(send(&mut harness, &append), [refused(session, 1, AppendRefusal::Unsupported)]);
 }
 
 #[test]
 fn reads_by_tag_skip_other_records() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     for (seq, tags) in (1..).zip([&["a"][..], &["b"], &["a", "b"], &[]]) {
-        send(&mut bench, &tagged(session, seq, None, tags));
+        send(&mut harness, &tagged(session, seq, None, tags));
     }
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 4, n(1, 0))]));
     let mut next = |name, from| {
         let request = Request::ReadNext { id: 9, color: COLOR, tag: Some(tag(name)), from, wait_micros: 0 };
-        let mut emitted = bench.ask(request);
-        emitted.extend(bench.fetch());
+        let mut emitted = harness.ask(request);
+        emitted.extend(harness.fetch());
         emitted
     };
     assert_eq!(numbers(&next("a", n(1, 1))), [n(1, 2)]);
     assert_eq!(numbers(&next("b", n(1, 0))), [n(1, 1)]);
     let none = next("a", n(1, 3));
-    assert_eq!(bench.tail(&none, n(1, 4)), [answer(Answer::NotYet { id: 9, tail: n(1, 4) })]);
+    assert_eq!(harness.tail(&none, n(1, 4)), [answer(Answer::NotYet { id: 9, tail: n(1, 4) })]);
     let mut prev = |name, upto| {
         let request = Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag(name)), upto, wait_micros: 0 };
-        let mut emitted = bench.ask(request);
-        emitted.extend(bench.fetch());
+        let mut emitted = harness.ask(request);
+        emitted.extend(harness.fetch());
         emitted
     };
     assert_eq!(numbers(&prev("a", n(1, 1))), [n(1, 0)]);
@@ -380,21 +384,21 @@ fn reads_by_tag_skip_other_records() {
 
 #[test]
 fn a_subscription_by_tag_reports_progress_only_at_intervals() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let request = Request::Subscribe { id: 9, color: COLOR, tag: Some(tag("a")), from: n(1, 0), credit: 1 << 20 };
-    assert_eq!(bench.ask(request), []);
+    assert_eq!(harness.ask(request), []);
     let mut emitted = Vec::new();
-    let mut number = |bench: &mut Bench, seq: u64, tags: &[&'static str]| {
+    let mut number = |harness: &mut Harness, seq: u64, tags: &[&'static str]| {
         let low = AppendRequest { low: seq, ..request_of(&tagged(session, seq, None, tags)) };
-        bench.step(Input::Append { from: CLIENT, request: Arc::new(low) });
-        bench.fence();
-        bench.commit(Body::Assign(vec![run(session, seq, 1, n(1, seq as u32 - 1))]));
-        emitted.extend(bench.fetch());
+        harness.step(Input::Append { from: CLIENT, request: Arc::new(low) });
+        harness.sync();
+        harness.commit(Body::Assign(vec![run(session, seq, 1, n(1, seq as u32 - 1))]));
+        emitted.extend(harness.fetch());
     };
     for seq in 1..=5000 {
-        number(&mut bench, seq, &["b"]);
+        number(&mut harness, seq, &["b"]);
     }
-    number(&mut bench, 5001, &["a"]);
+    number(&mut harness, 5001, &["a"]);
     assert_eq!(numbers(&emitted), [n(1, 5000)]);
     let upto = |output: &Output| match output {
         Output::Answer { answer: Answer::Delivered { upto, .. }, .. } => Some(*upto),
@@ -405,43 +409,44 @@ fn a_subscription_by_tag_reports_progress_only_at_intervals() {
 }
 
 fn request_of(append: &Append) -> AppendRequest {
-    let (session, appends) = (append.token().session, vec![Arc::new(append.clone())]);
+    let session = append.token().session;
+    let appends = vec![Arc::new(append.clone())];
     AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends }
 }
 
 #[test]
 fn a_chain_survives_a_restart_and_ends_at_a_gap() {
     for with_checkpoint in [false, true] {
-        let (mut bench, session) = Bench::serving();
-        send(&mut bench, &tagged(session, 1, None, &["a"]));
-        bench.fence();
-        bench.commit(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
-        let mut bench = after_a_crash(bench, with_checkpoint);
-        for (seq, number, counts) in [(2, n(1, 1), true), (4, n(1, 2), false), (5, n(1, 3), false)] {
+        let (mut harness, session) = Harness::serving();
+        send(&mut harness, &tagged(session, 1, None, &["a"]));
+        harness.sync();
+        harness.commit(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
+        let mut harness = crash_and_recover(harness, with_checkpoint);
+        for (seq, number, commits) in [(2, n(1, 1), true), (4, n(1, 2), false), (5, n(1, 3), false)] {
             let guard = Some(Guard::Extended(Extended::Chained(tag("a"))));
             let records = tagged(session, seq, None, &["a"]).records().to_vec();
             let append = Append::guarded(token(session, seq), COLOR, guard, records).unwrap();
-            send(&mut bench, &append);
-            bench.fence();
-            bench.commit(Body::Assign(vec![run(session, seq, 1, number)]));
-            let voids = if counts { vec![] } else { vec![(append.token(), Some(n(1, 1)))] };
-            assert_eq!(send(&mut bench, &append), [acknowledgement(run(session, seq, 1, number), true, voids)]);
+            send(&mut harness, &append);
+            harness.sync();
+            harness.commit(Body::Assign(vec![run(session, seq, 1, number)]));
+            let voids = if commits { vec![] } else { vec![(append.token(), Some(n(1, 1)))] };
+            assert_eq!(send(&mut harness, &append), [acknowledgement(run(session, seq, 1, number), true, voids)]);
         }
     }
 }
 
 #[test]
-fn a_subscription_leaves_out_the_payloads_of_some_tags() {
-    let (mut bench, session) = Bench::serving();
-    send(&mut bench, &tagged(session, 1, None, &["a", "large"]));
-    send(&mut bench, &tagged(session, 2, None, &["a"]));
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
+fn a_subscription_omits_the_payloads_of_some_tags() {
+    let (mut harness, session) = Harness::serving();
+    send(&mut harness, &tagged(session, 1, None, &["a", "large"]));
+    send(&mut harness, &tagged(session, 2, None, &["a"]));
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
     for (id, only) in [(1, None), (2, Some(tag("a")))] {
-        bench.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
-        bench.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
-        bench.ask(Request::Credit { id, bytes: 1000 });
-        let fetched = bench.fetch();
+        harness.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
+        harness.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
+        harness.ask(Request::Credit { id, bytes: 1000 });
+        let fetched = harness.fetch();
         let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &fetched[..] else {
             panic!("{fetched:?}")
         };

@@ -1,16 +1,16 @@
-//! A client that asks is told when its appends are staged.
+//! A client that queries its appends gets a report once they are staged.
 
 use flexlog_protocol::api::{StagedQuery, StagedReport};
 
 use super::*;
 
-impl Bench {
+impl Harness {
     fn ask_staged(&mut self, session: SessionId, seqs: &[u64]) -> Vec<Output> {
         self.ask(StagedQuery { shard: SHARD, session, seqs: seqs.to_vec() }.to_request(COLOR))
     }
 
-    fn reports_at_fence(&mut self) -> Vec<Output> {
-        self.fence().into_iter().filter(|output| matches!(output, Output::Staged { .. })).collect()
+    fn reports_after_sync(&mut self) -> Vec<Output> {
+        self.sync().into_iter().filter(|output| matches!(output, Output::Staged { .. })).collect()
     }
 }
 
@@ -21,24 +21,24 @@ fn report(session: SessionId, seqs: &[u64], number: u32) -> Output {
 
 #[test]
 fn only_queried_appends_are_reported_and_only_once_durable() {
-    let (mut bench, session) = Bench::serving();
-    (1..=2).for_each(|seq| _ = bench.append(session, seq, "a"));
-    assert_eq!(bench.ask_staged(session, &[2, 3, TOKEN_WINDOW + 1]), []);
-    assert_eq!(bench.reports_at_fence(), [report(session, &[2], 1)]);
-    assert_eq!(bench.ask_staged(session, &[1]), [report(session, &[1], 1)], "asked late");
-    bench.append(session, 3, "a");
-    assert_eq!(bench.reports_at_fence(), [report(session, &[3], 1)], "asked early");
+    let (mut harness, session) = Harness::serving();
+    (1..=2).for_each(|seq| _ = harness.append(session, seq, "a"));
+    assert_eq!(harness.ask_staged(session, &[2, 3, TOKEN_WINDOW + 1]), []);
+    assert_eq!(harness.reports_after_sync(), [report(session, &[2], 1)]);
+    assert_eq!(harness.ask_staged(session, &[1]), [report(session, &[1], 1)], "queried after staging");
+    harness.append(session, 3, "a");
+    assert_eq!(harness.reports_after_sync(), [report(session, &[3], 1)], "queried before staging");
 }
 
 #[test]
 fn nothing_is_reported_while_the_view_or_the_leader_changes() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.ask_staged(session, &[1]);
-    bench.write(Body::NewView(view(2)));
-    assert_eq!(bench.reports_at_fence(), []);
-    bench.commit_all();
-    assert_eq!(bench.ask_staged(session, &[1]), [report(session, &[1], 2)]);
-    bench.seal(bench.epoch + 1);
-    assert_eq!(bench.ask_staged(session, &[1]), []);
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.ask_staged(session, &[1]);
+    harness.write(Body::NewView(view(2)));
+    assert_eq!(harness.reports_after_sync(), []);
+    harness.commit_all();
+    assert_eq!(harness.ask_staged(session, &[1]), [report(session, &[1], 2)]);
+    harness.seal(harness.epoch + 1);
+    assert_eq!(harness.ask_staged(session, &[1]), []);
 }

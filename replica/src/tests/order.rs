@@ -9,7 +9,7 @@ fn blue(session: SessionId, seq: u64, payload: &str) -> Arc<Append> {
     Arc::new(Append::new(token, BLUE, None, vec![Record::new(payload.to_owned()).unwrap()]).unwrap())
 }
 
-impl Bench {
+impl Harness {
     fn append_blue(&mut self, session: SessionId, seq: u64, payload: &str) -> Vec<Output> {
         let appends = vec![blue(session, seq, payload)];
         let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends };
@@ -18,7 +18,7 @@ impl Bench {
 
     /// Makes the store refuse its last write for lack of space.
     fn refuse_last(&mut self) -> Vec<Output> {
-        let Some(Persist::Stage(append)) = self.written.pop() else { panic!("an append is staged") };
+        let Some(Persist::Stage(append)) = self.written.pop() else { panic!("expected a staged append") };
         self.durable += 1;
         self.step(Input::StageRefused(append.token()))
     }
@@ -26,118 +26,120 @@ impl Bench {
 
 #[test]
 fn a_refusal_blocks_later_appends_to_its_color() {
-    let (mut bench, session) = Bench::serving();
-    bench.replica = bench.replica.with_staged_limit(10);
+    let (mut harness, session) = Harness::serving();
+    harness.replica = harness.replica.with_staged_limit(10);
     let busy = |seq| [refused(session, seq, AppendRefusal::Busy)];
-    assert_eq!(bench.append(session, 1, "12345678901"), busy(1));
-    assert_eq!(bench.append(session, 2, "1"), busy(2));
-    assert_eq!(bench.append_blue(session, 3, "1"), [], "another color waits for nobody");
-    assert_eq!(bench.append(session, 4, "1"), busy(4));
+    assert_eq!(harness.append(session, 1, "12345678901"), busy(1));
+    assert_eq!(harness.append(session, 2, "1"), busy(2));
+    assert_eq!(harness.append_blue(session, 3, "1"), [], "another color is not blocked");
+    assert_eq!(harness.append(session, 4, "1"), busy(4));
     // An append is refused for as long as an earlier one is missing.
-    bench.replica = bench.replica.with_staged_limit(u64::MAX);
-    assert_eq!(bench.append(session, 1, "12345678901"), []);
-    assert_eq!(bench.append(session, 4, "1"), busy(4));
-    assert_eq!(bench.append(session, 2, "1"), []);
-    assert_eq!(bench.append(session, 4, "1"), []);
+    harness.replica = harness.replica.with_staged_limit(u64::MAX);
+    assert_eq!(harness.append(session, 1, "12345678901"), []);
+    assert_eq!(harness.append(session, 4, "1"), busy(4));
+    assert_eq!(harness.append(session, 2, "1"), []);
+    assert_eq!(harness.append(session, 4, "1"), []);
 }
 
 #[test]
 fn an_abandoned_append_blocks_nothing() {
-    let (mut bench, session) = Bench::serving();
-    bench.replica = bench.replica.with_staged_limit(3);
-    assert_eq!(bench.append(session, 1, "1234"), [refused(session, 1, AppendRefusal::Busy)]);
-    assert_eq!(bench.append(session, 2, "1"), [refused(session, 2, AppendRefusal::Busy)]);
-    assert_eq!(bench.append_with(session, 2, 2, &["1"]), []);
+    let (mut harness, session) = Harness::serving();
+    harness.replica = harness.replica.with_staged_limit(3);
+    assert_eq!(harness.append(session, 1, "1234"), [refused(session, 1, AppendRefusal::Busy)]);
+    assert_eq!(harness.append(session, 2, "1"), [refused(session, 2, AppendRefusal::Busy)]);
+    assert_eq!(harness.append_with(session, 2, 2, &["1"]), []);
 }
 
 #[test]
 fn appends_after_one_refused_as_full_get_the_same_refusal() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    assert_eq!(bench.refuse_last(), [refused(session, 1, AppendRefusal::Full)]);
-    assert_eq!(bench.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Full)]);
-    assert_eq!(bench.append(session, 1, "a"), []);
-    assert_eq!(bench.append(session, 2, "b"), []);
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    assert_eq!(harness.refuse_last(), [refused(session, 1, AppendRefusal::Full)]);
+    assert_eq!(harness.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Full)]);
+    assert_eq!(harness.append(session, 1, "a"), []);
+    assert_eq!(harness.append(session, 2, "b"), []);
 }
 
 #[test]
 fn an_append_overtaken_by_a_numbered_one_is_too_old() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     // Another member has the first append, which never reached this one.
-    bench.settle(session, 2, "b", n(1, 0));
-    assert_eq!(bench.append(session, 1, "a"), [refused(session, 1, AppendRefusal::TooOld)]);
-    assert_eq!(bench.append_blue(session, 1, "a"), [], "in another color it is not");
+    harness.settle(session, 2, "b", n(1, 0));
+    assert_eq!(harness.append(session, 1, "a"), [refused(session, 1, AppendRefusal::TooOld)]);
+    assert_eq!(harness.append_blue(session, 1, "a"), [], "an append to another color is not overtaken");
 }
 
 #[test]
 fn overtaken_appends_are_not_reported_to_a_new_leader() {
-    let (mut bench, session) = Bench::serving();
-    (1..=3).for_each(|seq| _ = bench.append(session, seq, "a"));
-    bench.fence();
-    bench.commit(assign(session, 2, n(1, 0)));
-    bench.epoch = 2;
-    assert_eq!(bench.leader(ToMember::Seal), []);
-    let outputs = bench.fence();
-    let passed = Token { shard: SHARD, session, seq: 1 };
-    assert_eq!(outputs.first(), Some(&Output::DropStaged(vec![passed])));
+    let (mut harness, session) = Harness::serving();
+    (1..=3).for_each(|seq| _ = harness.append(session, seq, "a"));
+    harness.sync();
+    harness.commit(assign(session, 2, n(1, 0)));
+    harness.epoch = 2;
+    assert_eq!(harness.leader(ToMember::Seal), []);
+    let outputs = harness.sync();
+    let overtaken = Token { shard: SHARD, session, seq: 1 };
+    assert_eq!(outputs.first(), Some(&Output::DropStaged(vec![overtaken])));
     let report = outputs.into_iter().find_map(|output| match output {
         Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. }) => Some(report),
         _ => None,
     });
-    assert_eq!(report.unwrap().staged, [staged_of(&make(session, 3, &["a"]))]);
+    assert_eq!(report.unwrap().staged, [staged_of(&new_append(session, 3, &["a"]))]);
 }
 
 #[test]
 fn a_late_request_on_an_older_connection_does_not_redirect_answers() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    let (older, appends) = (ConnId(CLIENT.0 - 1), vec![blue(session, 2, "b")]);
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    let older = ConnId(CLIENT.0 - 1);
+    let appends = vec![blue(session, 2, "b")];
     let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends };
-    bench.step(Input::Append { from: older, request: Arc::new(request) });
-    bench.step(Input::Disconnected(older));
-    assert_eq!(bench.refuse_last(), [refused(session, 2, AppendRefusal::Full)]);
+    harness.step(Input::Append { from: older, request: Arc::new(request) });
+    harness.step(Input::Disconnected(older));
+    assert_eq!(harness.refuse_last(), [refused(session, 2, AppendRefusal::Full)]);
 }
 
 #[test]
 fn pulled_appends_are_staged_in_order() {
-    let (mut bench, session) = Bench::serving();
-    let (from, token) = (ReplicaId(1), |seq| Token { shard: SHARD, session, seq });
+    let (mut harness, session) = Harness::serving();
+    let from = ReplicaId(1);
+    let token = |seq| Token { shard: SHARD, session, seq };
     let pulled = |seq| Input::Peer { from, message: PeerMessage::Pulled(blue(session, seq, "a")) };
     let pull = |seq| [Output::ToPeer { to: from, message: PeerMessage::Pull { token: token(seq) } }];
-    (1..=3).for_each(|seq| _ = bench.leader(ToMember::Complete { token: token(seq), from }));
-    let written = bench.written.len();
-    assert_eq!(bench.step(pulled(2)), pull(1), "the answer to the first was lost");
-    assert_eq!(bench.written.len(), written);
-    bench.step(pulled(1));
-    assert_eq!(bench.step(pulled(3)), pull(2));
-    bench.step(Input::Peer { from, message: PeerMessage::NotHere { token: token(2) } });
-    bench.step(pulled(3));
-    assert_eq!(bench.written.len(), written + 2, "nothing waits for what the peer does not have");
+    (1..=3).for_each(|seq| _ = harness.leader(ToMember::Complete { token: token(seq), from }));
+    let written = harness.written.len();
+    assert_eq!(harness.step(pulled(2)), pull(1), "the answer to the first was lost");
+    assert_eq!(harness.written.len(), written);
+    harness.step(pulled(1));
+    assert_eq!(harness.step(pulled(3)), pull(2));
+    harness.step(Input::Peer { from, message: PeerMessage::NotHere { token: token(2) } });
+    harness.step(pulled(3));
+    assert_eq!(harness.written.len(), written + 2, "an append that the peer lacks blocks no later one");
 }
 
 #[test]
 fn a_pulled_append_does_not_overtake_one_that_the_store_refused() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     let from = ReplicaId(1);
     let appends = [1, 2, 3].map(|seq| blue(session, seq, "a"));
-    appends.iter().for_each(|append| _ = bench.leader(ToMember::Complete { token: append.token(), from }));
+    appends.iter().for_each(|append| _ = harness.leader(ToMember::Complete { token: append.token(), from }));
     let pulled = |nth: usize| Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&appends[nth])) };
-    bench.step(pulled(0));
-    bench.refuse_last();
-    let written = bench.written.len();
+    harness.step(pulled(0));
+    harness.refuse_last();
+    let written = harness.written.len();
     let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token: appends[0].token() } };
-    assert_eq!(bench.step(pulled(1)), [pull]);
-    assert_eq!(bench.step(pulled(2)), [], "one pull is enough");
-    assert_eq!(bench.written.len(), written);
-    (0..3).for_each(|nth| _ = bench.step(pulled(nth)));
-    assert_eq!(bench.written.len(), written + 3);
+    assert_eq!(harness.step(pulled(1)), [pull]);
+    assert_eq!(harness.step(pulled(2)), [], "one pull is enough");
+    assert_eq!(harness.written.len(), written);
+    (0..3).for_each(|nth| _ = harness.step(pulled(nth)));
+    assert_eq!(harness.written.len(), written + 3);
 }
 
 #[test]
 fn appends_are_not_refused_as_full_while_the_store_frees_space() {
-    let (mut bench, session) = Bench::serving();
-    bench.append(session, 1, "a");
-    bench.step(Input::Room(flexlog_protocol::media::Room::Soon));
-    assert_eq!(bench.refuse_last(), [refused(session, 1, AppendRefusal::Busy)]);
-    assert_eq!(bench.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Busy)]);
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "a");
+    harness.step(Input::Room(flexlog_protocol::media::Room::Soon));
+    assert_eq!(harness.refuse_last(), [refused(session, 1, AppendRefusal::Busy)]);
+    assert_eq!(harness.append(session, 2, "b"), [refused(session, 2, AppendRefusal::Busy)]);
 }

@@ -1,4 +1,4 @@
-//! Removed records: a member answers the same whether or not its store has discarded them.
+//! Removed records: a member gives the same answers whether or not its store has discarded them.
 
 use flexlog_protocol::Note;
 
@@ -11,58 +11,58 @@ fn trim(upto: SeqNum) -> Body {
 }
 
 /// Thirty records, all tagged except the 1st and the 29th. The tag is trimmed up to the 27th.
-fn mostly_removed(keeps: bool) -> Bench {
-    let (mut bench, session) = Bench::serving();
-    bench.keeps = keeps;
+fn mostly_removed(keeps_removed: bool) -> Harness {
+    let (mut harness, session) = Harness::serving();
+    harness.keeps_removed = keeps_removed;
     for seq in 1..=30 {
-        send(&mut bench, &tagged(session, seq, None, if seq == 1 || seq == 29 { &[] } else { &["a"] }));
+        send(&mut harness, &tagged(session, seq, None, if seq == 1 || seq == 29 { &[] } else { &["a"] }));
     }
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 1, 30, n(1, 0))]));
-    bench.commit(trim(n(1, 26)));
-    bench
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 30, n(1, 0))]));
+    harness.commit(trim(n(1, 26)));
+    harness
 }
 
-fn next(bench: &mut Bench, from: SeqNum) -> Vec<Output> {
-    let mut outputs = bench.ask(Request::ReadNext { id: 9, color: COLOR, tag: None, from, wait_micros: 0 });
-    outputs.extend(bench.fetch());
+fn next(harness: &mut Harness, from: SeqNum) -> Vec<Output> {
+    let mut outputs = harness.ask(Request::ReadNext { id: 9, color: COLOR, tag: None, from, wait_micros: 0 });
+    outputs.extend(harness.fetch());
     outputs
 }
 
 #[test]
 fn readers_skip_removed_records_whether_or_not_they_are_stored() {
-    for keeps in [true, false] {
-        let mut bench = mostly_removed(keeps);
-        assert_eq!(bench.records.len(), if keeps { 30 } else { 4 });
-        assert_eq!(numbers(&next(&mut bench, n(1, 1))), [n(1, 27)]);
+    for keeps_removed in [true, false] {
+        let mut harness = mostly_removed(keeps_removed);
+        assert_eq!(harness.records.len(), if keeps_removed { 30 } else { 4 });
+        assert_eq!(numbers(&next(&mut harness, n(1, 1))), [n(1, 27)]);
         let mut outputs =
-            bench.ask(Request::ReadPrev { id: 9, color: COLOR, tag: None, upto: n(1, 26), wait_micros: 0 });
-        outputs.extend(bench.fetch());
+            harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: None, upto: n(1, 26), wait_micros: 0 });
+        outputs.extend(harness.fetch());
         assert_eq!(numbers(&outputs), [n(1, 0)]);
-        assert_eq!(bench.read(n(1, 5)), [answer(Answer::Hole { id: 9 })]);
-        bench.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 1), credit: 1 << 20 });
-        let outputs = bench.fetch();
+        assert_eq!(harness.read(n(1, 5)), [answer(Answer::Hole { id: 9 })]);
+        harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 1), credit: 1 << 20 });
+        let outputs = harness.fetch();
         assert_eq!(numbers(&outputs), [n(1, 27), n(1, 28), n(1, 29)]);
     }
 }
 
 #[test]
 fn readers_reach_the_tail_if_only_removed_records_follow() {
-    for keeps in [true, false] {
-        let mut bench = mostly_removed(keeps);
-        bench.commit(trim(n(1, 29)));
-        let asked = next(&mut bench, n(1, 29));
-        assert_eq!(bench.tail(&asked, n(1, 30)), [answer(Answer::NotYet { id: 9, tail: n(1, 30) })]);
-        bench.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 29), credit: 1 << 20 });
-        assert_eq!(bench.fetch(), [answer(Answer::Delivered { id: 8, records: vec![], upto: n(1, 30) })]);
+    for keeps_removed in [true, false] {
+        let mut harness = mostly_removed(keeps_removed);
+        harness.commit(trim(n(1, 29)));
+        let asked = next(&mut harness, n(1, 29));
+        assert_eq!(harness.tail(&asked, n(1, 30)), [answer(Answer::NotYet { id: 9, tail: n(1, 30) })]);
+        harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 29), credit: 1 << 20 });
+        assert_eq!(harness.fetch(), [answer(Answer::Delivered { id: 8, records: vec![], upto: n(1, 30) })]);
     }
 }
 
 #[test]
 fn a_missing_record_above_all_tag_trims_is_an_error() {
-    let mut bench = mostly_removed(false);
-    bench.records.remove(&(COLOR, n(1, 28)));
-    let outputs = bench.read(n(1, 28));
+    let mut harness = mostly_removed(false);
+    harness.records.remove(&(COLOR, n(1, 28)));
+    let outputs = harness.read(n(1, 28));
     assert!(matches!(&outputs[..], [Output::Answer { answer: Answer::Failed { .. }, .. }]), "{outputs:?}");
 }
 
@@ -70,49 +70,50 @@ fn a_missing_record_above_all_tag_trims_is_an_error() {
 /// that the entry is committed.
 #[test]
 fn a_read_waits_for_the_commit_of_a_tag_trim_after_a_restart() {
-    let (mut bench, session) = Bench::serving();
+    let (mut harness, session) = Harness::serving();
     for seq in 1..=2 {
-        send(&mut bench, &tagged(session, seq, None, &["a"]));
+        send(&mut harness, &tagged(session, seq, None, &["a"]));
     }
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
-    bench.step(Input::CheckpointWanted);
-    bench.fence();
-    bench.commit(trim(n(1, 0)));
-    assert_eq!(bench.records.len(), 1);
-    let mut bench = bench.restart();
-    bench.seal(2);
-    assert_eq!(bench.read(n(1, 0)), []);
-    bench.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 });
-    assert_eq!(numbers(&bench.fetch()), [n(1, 1)]);
-    let mut outputs = bench.commit(Body::NewView(view(2)));
-    outputs.extend(bench.fetch());
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
+    harness.step(Input::CheckpointWanted);
+    harness.sync();
+    harness.commit(trim(n(1, 0)));
+    assert_eq!(harness.records.len(), 1);
+    let mut harness = harness.restart();
+    harness.seal(2);
+    assert_eq!(harness.read(n(1, 0)), []);
+    harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 });
+    assert_eq!(numbers(&harness.fetch()), [n(1, 1)]);
+    let mut outputs = harness.commit(Body::NewView(view(2)));
+    outputs.extend(harness.fetch());
     assert!(outputs.contains(&answer(Answer::Hole { id: 9 })), "{outputs:?}");
 }
 
 #[test]
 fn a_damaged_record_that_others_discarded_is_a_hole() {
-    let mut bench = mostly_removed(true);
-    bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME] }));
-    bench.damaged.insert((COLOR, n(1, 5)));
-    let asked = bench.read(n(1, 5));
+    let mut harness = mostly_removed(true);
+    harness.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME] }));
+    harness.damaged.insert((COLOR, n(1, 5)));
+    let asked = harness.read(n(1, 5));
     let copy = asked.iter().find_map(|output| match output {
         Output::ToPeer { message: PeerMessage::CopyRead { copy, .. }, .. } => Some(*copy),
         _ => None,
     });
-    let (copy, covered) = (copy.expect("another member is asked"), n(1, 6));
+    let copy = copy.expect("another member is asked");
+    let covered = n(1, 6);
     let message = PeerMessage::Copied { copy, color: COLOR, records: vec![], covered, condition: None };
-    let mut outputs = bench.step(Input::Peer { from: OTHER, message });
-    outputs.extend(bench.fetch());
+    let mut outputs = harness.step(Input::Peer { from: OTHER, message });
+    outputs.extend(harness.fetch());
     assert_eq!(outputs, [answer(Answer::Hole { id: 9 })]);
-    assert_eq!(bench.written, []);
+    assert_eq!(harness.written, []);
 }
 
 #[test]
 fn a_record_trimmed_during_a_read_is_not_a_hole() {
-    let mut bench = mostly_removed(true);
-    assert_eq!(bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 0), wait_micros: 0 }), []);
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
-    bench.records.remove(&(COLOR, n(1, 0)));
-    assert_eq!(bench.fetch(), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
+    let mut harness = mostly_removed(true);
+    assert_eq!(harness.ask(Request::Read { id: 9, color: COLOR, number: n(1, 0), wait_micros: 0 }), []);
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+    harness.records.remove(&(COLOR, n(1, 0)));
+    assert_eq!(harness.fetch(), [answer(Answer::Trimmed { id: 9, point: n(1, 0) })]);
 }

@@ -7,13 +7,13 @@ const OTHER: ReplicaId = ReplicaId(1);
 const THIRD: ReplicaId = ReplicaId(3);
 
 /// A member of a view of three with three settled records.
-fn view_of_three() -> (Bench, SessionId) {
-    let (mut bench, session) = Bench::serving();
-    bench.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME, THIRD] }));
+fn view_of_three() -> (Harness, SessionId) {
+    let (mut harness, session) = Harness::serving();
+    harness.commit(Body::NewView(View { number: ViewNumber(2), members: vec![OTHER, ME, THIRD] }));
     for counter in 0..3 {
-        bench.settle(session, u64::from(counter) + 1, &format!("p{counter}"), n(1, counter));
+        harness.settle(session, u64::from(counter) + 1, &format!("p{counter}"), n(1, counter));
     }
-    (bench, session)
+    (harness, session)
 }
 
 fn damage(counter: u32) -> Damage {
@@ -21,7 +21,7 @@ fn damage(counter: u32) -> Damage {
 }
 
 /// The id, recipient and range of the only copy request in `outputs`.
-fn asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
+fn copy_request(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
     let mut asked = outputs.iter().filter_map(|output| match output {
         Output::ToPeer { to, message: PeerMessage::CopyRead { copy, color, from, upto } } => {
             assert_eq!(*color, COLOR);
@@ -29,12 +29,12 @@ fn asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
         }
         _ => None,
     });
-    let one = asked.next().unwrap_or_else(|| panic!("nobody is asked in {outputs:?}"));
+    let one = asked.next().unwrap_or_else(|| panic!("no copy request in {outputs:?}"));
     assert_eq!(asked.next(), None);
     one
 }
 
-fn from(from: ReplicaId, message: PeerMessage) -> Input {
+fn from_peer(from: ReplicaId, message: PeerMessage) -> Input {
     Input::Peer { from, message }
 }
 
@@ -54,51 +54,51 @@ fn assert_has_record(outputs: &[Output], counter: u32, payload: &str) {
 
 #[test]
 fn a_damaged_record_is_answered_from_another_member_and_written_again() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let outputs = bench.read(n(1, 1));
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let outputs = harness.read(n(1, 1));
     assert_eq!(outputs.len(), 2, "no answer yet: {outputs:?}");
     assert_eq!(outputs[0], Output::Damaged(damage(1)));
-    let (copy, to, first, upto) = asked(&outputs);
+    let (copy, to, first, upto) = copy_request(&outputs);
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 2)));
     // Other readers wait for the same repair.
-    assert_eq!(bench.read(n(1, 1)), []);
-    let outputs = bench.step(from(OTHER, copied(copy, 1, "p1")));
+    assert_eq!(harness.read(n(1, 1)), []);
+    let outputs = harness.step(from_peer(OTHER, copied(copy, 1, "p1")));
     assert_has_record(&outputs, 1, "p1");
     assert_eq!(outputs.len(), 2, "both are answered: {outputs:?}");
     let record = Record::new("p1").unwrap();
-    assert_eq!(bench.written, [Persist::Repair { color: COLOR, number: n(1, 1), record }]);
-    bench.fence();
-    assert_has_record(&bench.read(n(1, 1)), 1, "p1");
-    assert_eq!(bench.step(from(OTHER, copied(copy, 1, "p1"))), [], "once is enough");
+    assert_eq!(harness.written, [Persist::Repair { color: COLOR, number: n(1, 1), record }]);
+    harness.sync();
+    assert_has_record(&harness.read(n(1, 1)), 1, "p1");
+    assert_eq!(harness.step(from_peer(OTHER, copied(copy, 1, "p1"))), [], "a duplicate answer is ignored");
 }
 
 /// The other members may have lost the record by the end of the read, so they are not asked for one that is intact
 /// here.
 #[test]
 fn a_record_repaired_during_a_read_is_read_again() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    assert_eq!(bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 }), []);
-    let fetch = bench.fetches.pop().unwrap().id;
-    let (copy, ..) = asked(&bench.read(n(1, 1)));
-    bench.step(from(OTHER, copied(copy, 1, "p1")));
-    bench.fence();
-    assert_eq!(bench.step(Input::Fetched { fetch, result: Err(damage(1)) }), []);
-    assert_has_record(&bench.fetch(), 1, "p1");
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    assert_eq!(harness.ask(Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 }), []);
+    let fetch = harness.fetches.pop().unwrap().id;
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    harness.step(from_peer(OTHER, copied(copy, 1, "p1")));
+    harness.sync();
+    assert_eq!(harness.step(Input::Fetched { fetch, result: Err(damage(1)) }), []);
+    assert_has_record(&harness.fetch(), 1, "p1");
 }
 
 #[test]
 fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let (copy, to, ..) = asked(&bench.read(n(1, 1)));
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, to, ..) = copy_request(&harness.read(n(1, 1)));
     assert_eq!(to, OTHER);
-    let (again, to, ..) = asked(&bench.step(from(OTHER, damaged_reply(copy))));
+    let (again, to, ..) = copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy))));
     assert_eq!((again, to), (copy, THIRD));
     // A member that lacks a settled record has no intact copy either.
     let none = PeerMessage::Copied { copy, color: COLOR, records: vec![], covered: n(1, 2), condition: None };
-    let outputs = bench.step(from(THIRD, none));
+    let outputs = harness.step(from_peer(THIRD, none));
     let [Output::Lost(lost), Output::Answer { answer: Answer::Failed { id: 9, why: Failure::Unreadable(why) }, .. }] =
         &outputs[..]
     else {
@@ -106,22 +106,22 @@ fn a_record_is_lost_only_when_no_member_has_an_intact_copy() {
     };
     assert!(why.contains("1/1.1") && why.contains("no other member"), "{why}");
     assert_eq!((lost.number, &lost.why), (n(1, 1), why));
-    assert_eq!(bench.written, []);
+    assert_eq!(harness.written, []);
     // The next read starts another repair.
-    asked(&bench.read(n(1, 1)));
+    copy_request(&harness.read(n(1, 1)));
 }
 
 #[test]
 fn the_client_is_told_to_retry_while_a_member_has_not_answered() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let (copy, ..) = asked(&bench.read(n(1, 1)));
-    assert_eq!(asked(&bench.step(from(OTHER, damaged_reply(copy)))).1, THIRD);
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    assert_eq!(copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy)))).1, THIRD);
     let mut seen = Vec::new();
     while seen.is_empty() {
-        bench.now = bench.replica.next_deadline().unwrap();
-        assert!(bench.now < Time(20 * SECOND));
-        let outputs = bench.step(Input::Tick);
+        harness.now = harness.replica.next_deadline().unwrap();
+        assert!(harness.now < Time(20 * SECOND));
+        let outputs = harness.step(Input::Tick);
         seen.extend(outputs.into_iter().filter(|output| matches!(output, Output::Answer { .. })));
     }
     let [Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(why) }, .. }] = &seen[..] else {
@@ -130,34 +130,34 @@ fn the_client_is_told_to_retry_while_a_member_has_not_answered() {
     assert!(why.contains("1/1.1"), "{why}");
     // With no reader waiting, the retries end.
     for _ in 0..20 {
-        let Some(next) = bench.replica.next_deadline() else { break };
-        bench.now = next;
-        bench.step(Input::Tick);
+        let Some(next) = harness.replica.next_deadline() else { break };
+        harness.now = next;
+        harness.step(Input::Tick);
     }
-    assert_eq!(bench.replica.next_deadline(), None);
+    assert_eq!(harness.replica.next_deadline(), None);
 }
 
 #[test]
 fn an_unreachable_member_is_skipped_and_a_late_answer_is_accepted() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let (copy, ..) = asked(&bench.read(n(1, 1)));
-    assert_eq!(asked(&bench.step(Input::PeerReplaced(OTHER))).1, THIRD);
-    bench.now = bench.replica.next_deadline().unwrap();
-    assert_eq!(bench.step(Input::Tick), [], "all were asked; they are asked again later");
-    assert_has_record(&bench.step(from(THIRD, copied(copy, 1, "p1"))), 1, "p1");
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    assert_eq!(copy_request(&harness.step(Input::PeerReplaced(OTHER))).1, THIRD);
+    harness.now = harness.replica.next_deadline().unwrap();
+    assert_eq!(harness.step(Input::Tick), [], "all were asked; they are asked again later");
+    assert_has_record(&harness.step(from_peer(THIRD, copied(copy, 1, "p1"))), 1, "p1");
 }
 
 #[test]
 fn a_subscription_delivers_a_repaired_record_and_continues() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
     let subscribe = Request::Subscribe { id: 4, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
-    let mut outputs = bench.ask(subscribe);
-    outputs.extend(bench.fetch());
-    let (copy, ..) = asked(&outputs);
-    let mut outputs = bench.step(from(OTHER, copied(copy, 1, "p1")));
-    outputs.extend(bench.fetch());
+    let mut outputs = harness.ask(subscribe);
+    outputs.extend(harness.fetch());
+    let (copy, ..) = copy_request(&outputs);
+    let mut outputs = harness.step(from_peer(OTHER, copied(copy, 1, "p1")));
+    outputs.extend(harness.fetch());
     let delivered: Vec<SeqNum> = outputs
         .iter()
         .flat_map(|output| match output {
@@ -170,81 +170,85 @@ fn a_subscription_delivers_a_repaired_record_and_continues() {
 }
 
 /// The input for damage found by a scrub that starts now.
-fn found(bench: &Bench, damage: Damage) -> Input {
-    Input::Damaged { damage, since: bench.replica.newest_fetch() }
+fn scrub_damage(harness: &Harness, damage: Damage) -> Input {
+    Input::Damaged { damage, since: harness.replica.newest_fetch() }
 }
 
 #[test]
 fn damage_found_before_its_repair_is_ignored() {
-    let (mut bench, _) = view_of_three();
-    let late = found(&bench, damage(2));
-    let (copy, ..) = asked(&bench.step(found(&bench, damage(2))));
-    assert_eq!(bench.step(from(OTHER, copied(copy, 2, "p2"))), []);
-    assert_eq!(bench.step(late), [], "the other may have lost it meanwhile");
-    asked(&bench.step(found(&bench, damage(2))));
+    let (mut harness, _) = view_of_three();
+    let late = scrub_damage(&harness, damage(2));
+    let (copy, ..) = copy_request(&harness.step(scrub_damage(&harness, damage(2))));
+    assert_eq!(harness.step(from_peer(OTHER, copied(copy, 2, "p2"))), []);
+    assert_eq!(harness.step(late), [], "the other member may have lost the record meanwhile");
+    copy_request(&harness.step(scrub_damage(&harness, damage(2))));
 }
 
 #[test]
 fn scrubbed_damage_is_repaired_only_if_it_is_settled() {
-    let (mut bench, session) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 2)));
-    let outputs = bench.step(found(&bench, damage(2)));
-    let (copy, ..) = asked(&outputs);
-    assert_eq!(bench.step(found(&bench, damage(2))), [], "the repair is in progress");
-    assert_eq!(bench.step(from(OTHER, copied(copy, 2, "p2"))), []);
-    assert_eq!(bench.written.len(), 1);
-    bench.append(session, 4, "not committed");
-    bench.fence();
-    bench.write(assign(session, 4, n(1, 3)));
-    assert_eq!(bench.step(found(&bench, damage(3))), []);
+    let (mut harness, session) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 2)));
+    let outputs = harness.step(scrub_damage(&harness, damage(2)));
+    let (copy, ..) = copy_request(&outputs);
+    assert_eq!(harness.step(scrub_damage(&harness, damage(2))), [], "the repair is in progress");
+    assert_eq!(harness.step(from_peer(OTHER, copied(copy, 2, "p2"))), []);
+    assert_eq!(harness.written.len(), 1);
+    harness.append(session, 4, "not committed");
+    harness.sync();
+    harness.write(assign(session, 4, n(1, 3)));
+    assert_eq!(harness.step(scrub_damage(&harness, damage(3))), []);
 }
 
 #[test]
 fn an_answer_that_does_not_match_the_request_is_rejected() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let (copy, ..) = asked(&bench.read(n(1, 1)));
-    assert_eq!(bench.step(from(OTHER, copied(copy + 1, 1, "p1"))), []);
-    assert_eq!(asked(&bench.step(from(OTHER, copied(copy, 2, "p2")))).1, THIRD);
-    assert_eq!(bench.written, []);
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    assert_eq!(harness.step(from_peer(OTHER, copied(copy + 1, 1, "p1"))), []);
+    assert_eq!(copy_request(&harness.step(from_peer(OTHER, copied(copy, 2, "p2")))).1, THIRD);
+    assert_eq!(harness.written, []);
 }
 
 #[test]
 fn a_member_serves_repairs_only_for_intact_settled_untrimmed_records() {
-    let (mut bench, _) = view_of_three();
+    let (mut harness, _) = view_of_three();
     let copy = 1 << 63 | 5;
-    let ask = |bench: &mut Bench, first, upto| {
+    let ask = |harness: &mut Harness, first, upto| {
         let message = PeerMessage::CopyRead { copy, color: COLOR, from: first, upto };
-        let mut outputs = bench.step(from(OTHER, message));
-        outputs.extend(bench.fetch());
+        let mut outputs = harness.step(from_peer(OTHER, message));
+        outputs.extend(harness.fetch());
         outputs
     };
-    let says = |outputs: &[Output]| match outputs {
+    let damaged_flag = |outputs: &[Output]| match outputs {
         [Output::ToPeer { to: OTHER, message: PeerMessage::CannotCopy { damaged, .. } }, ..] => Some(*damaged),
         _ => None,
     };
-    let sent = ask(&mut bench, n(1, 1), n(1, 2));
+    let sent = ask(&mut harness, n(1, 1), n(1, 2));
     assert_eq!(sent, [Output::ToPeer { to: OTHER, message: copied(copy, 1, "p1") }]);
-    assert_eq!(says(&ask(&mut bench, n(1, 3), n(1, 4))), Some(false), "it is not settled here");
-    bench.damaged.insert((COLOR, n(1, 2)));
-    let outputs = ask(&mut bench, n(1, 2), n(1, 3));
-    assert_eq!(says(&outputs), Some(true), "it is damaged here, too");
+    assert_eq!(damaged_flag(&ask(&mut harness, n(1, 3), n(1, 4))), Some(false), "it is not settled here");
+    harness.damaged.insert((COLOR, n(1, 2)));
+    let outputs = ask(&mut harness, n(1, 2), n(1, 3));
+    assert_eq!(damaged_flag(&outputs), Some(true), "it is damaged here, too");
     assert_eq!(outputs.len(), 1, "a repair request must not start another repair: {outputs:?}");
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
-    assert_eq!(says(&ask(&mut bench, n(1, 1), n(1, 2))), Some(false), "it may have discarded trimmed records");
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
+    assert_eq!(
+        damaged_flag(&ask(&mut harness, n(1, 1), n(1, 2))),
+        Some(false),
+        "it may have discarded trimmed records"
+    );
 }
 
 #[test]
 fn a_record_trimmed_during_its_repair_is_not_written() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    let (copy, ..) = asked(&bench.read(n(1, 1)));
-    bench.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
-    bench.now = bench.replica.next_deadline().unwrap();
-    let outputs = bench.step(Input::Tick);
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    let (copy, ..) = copy_request(&harness.read(n(1, 1)));
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
+    harness.now = harness.replica.next_deadline().unwrap();
+    let outputs = harness.step(Input::Tick);
     assert_eq!(outputs, [answer(Answer::Trimmed { id: 9, point: n(1, 1) })]);
-    assert_eq!(bench.step(from(OTHER, copied(copy, 1, "p1"))), []);
-    assert_eq!(repairs(&bench), []);
+    assert_eq!(harness.step(from_peer(OTHER, copied(copy, 1, "p1"))), []);
+    assert_eq!(repairs(&harness), []);
 }
 
 /// The trim commits between the read of the damaged record and its end.
@@ -254,28 +258,28 @@ fn a_damaged_record_trimmed_during_a_read_is_answered_as_trimmed() {
     let subscribe = Request::Subscribe { id: 9, color: COLOR, tag: None, from: n(1, 1), credit: 1 << 20 };
     // With and without a record above the trim point.
     for (request, upto) in [read, subscribe].into_iter().flat_map(|request| [(request.clone(), 1), (request, 2)]) {
-        let (mut bench, _) = view_of_three();
-        assert_eq!(bench.ask(request), []);
-        let fetch = bench.fetches.pop().unwrap().id;
-        bench.commit(Body::Trim { color: COLOR, upto: n(1, upto) });
-        let outputs = bench.step(Input::Fetched { fetch, result: Err(damage(1)) });
+        let (mut harness, _) = view_of_three();
+        assert_eq!(harness.ask(request), []);
+        let fetch = harness.fetches.pop().unwrap().id;
+        harness.commit(Body::Trim { color: COLOR, upto: n(1, upto) });
+        let outputs = harness.step(Input::Fetched { fetch, result: Err(damage(1)) });
         assert!(outputs.contains(&answer(Answer::Trimmed { id: 9, point: n(1, upto) })), "{outputs:?}");
         let others = outputs.iter().filter(|output| !matches!(output, Output::Trim { .. })).count();
         assert!(others <= 2, "{outputs:?}");
         let failed = |output: &Output| matches!(output, Output::Answer { answer: Answer::Failed { .. }, .. });
-        assert!(!outputs.iter().any(failed) && repairs(&bench).is_empty(), "{outputs:?}");
+        assert!(!outputs.iter().any(failed) && repairs(&harness).is_empty(), "{outputs:?}");
     }
 }
 
 #[test]
 fn a_sole_member_reports_the_loss_at_once() {
-    let mut bench = Bench::fresh();
-    bench.seal(1);
-    bench.commit(Body::NewView(View { number: ViewNumber(1), members: vec![ME] }));
-    let session = bench.open_session(1);
-    bench.settle(session, 1, "p0", n(1, 0));
-    bench.damaged.insert((COLOR, n(1, 0)));
-    let outputs = bench.read(n(1, 0));
+    let mut harness = Harness::fresh();
+    harness.seal(1);
+    harness.commit(Body::NewView(View { number: ViewNumber(1), members: vec![ME] }));
+    let session = harness.open_session(1);
+    harness.settle(session, 1, "p0", n(1, 0));
+    harness.damaged.insert((COLOR, n(1, 0)));
+    let outputs = harness.read(n(1, 0));
     assert!(
         matches!(
             &outputs[..],
@@ -291,40 +295,40 @@ fn a_sole_member_reports_the_loss_at_once() {
 
 #[test]
 fn a_replica_that_must_catch_up_aborts_its_repairs() {
-    let (mut bench, _) = view_of_three();
-    bench.damaged.insert((COLOR, n(1, 1)));
-    bench.read(n(1, 1));
-    let outputs = bench.leader(ToMember::Learn { from: OTHER, behind: Lsn(1) });
-    let told = |output: &Output| {
+    let (mut harness, _) = view_of_three();
+    harness.damaged.insert((COLOR, n(1, 1)));
+    harness.read(n(1, 1));
+    let outputs = harness.leader(ToMember::Learn { from: OTHER, behind: Lsn(1) });
+    let is_not_ready = |output: &Output| {
         matches!(output, Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(_) }, .. })
     };
-    assert!(outputs.iter().any(told), "{outputs:?}");
-    assert_eq!(bench.step(found(&bench, damage(2))), []);
+    assert!(outputs.iter().any(is_not_ready), "{outputs:?}");
+    assert_eq!(harness.step(scrub_damage(&harness, damage(2))), []);
 }
 
 /// A color on several shards. Of its first five numbers 1 and 3 are here, the others on another shard.
 const WIDE: Color = Color::new(Position(0), true, 1).unwrap();
 
-fn settle_wide(bench: &mut Bench, session: SessionId, seq: u64, number: SeqNum) {
+fn settle_wide(harness: &mut Harness, session: SessionId, seq: u64, number: SeqNum) {
     let token = Token { shard: SHARD, session, seq };
     let records = vec![Record::new(format!("w{}", number.counter())).unwrap()];
     let append = Arc::new(Append::new(token, WIDE, None, records).unwrap());
     let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends: vec![append] };
-    bench.step(Input::Append { from: CLIENT, request: Arc::new(request) });
-    bench.fence();
-    bench.commit(Body::Assign(vec![Assign::one(token, WIDE, number, 1)]));
+    harness.step(Input::Append { from: CLIENT, request: Arc::new(request) });
+    harness.sync();
+    harness.commit(Body::Assign(vec![Assign::one(token, WIDE, number, 1)]));
 }
 
-fn wide() -> Bench {
-    let (mut bench, session) = view_of_three();
-    settle_wide(&mut bench, session, 4, n(1, 1));
-    settle_wide(&mut bench, session, 5, n(1, 3));
-    bench
+fn wide() -> Harness {
+    let (mut harness, session) = view_of_three();
+    settle_wide(&mut harness, session, 4, n(1, 1));
+    settle_wide(&mut harness, session, 5, n(1, 3));
+    harness
 }
 
-fn wide_stable(bench: &mut Bench, upto: u32) {
-    let commit = Lsn(bench.lsn);
-    bench.leader(ToMember::Stable { upto: vec![(WIDE, n(1, upto))], commit });
+fn wide_stable(harness: &mut Harness, upto: u32) {
+    let commit = Lsn(harness.lsn);
+    harness.leader(ToMember::Stable { upto: vec![(WIDE, n(1, upto))], commit });
 }
 
 fn wide_copied(copy: u64, counters: &[u32]) -> PeerMessage {
@@ -339,14 +343,14 @@ fn wide_copied(copy: u64, counters: &[u32]) -> PeerMessage {
 }
 
 /// The id, recipient and range of the copy request for the wide color in `outputs`.
-fn wide_asked(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
+fn wide_copy_request(outputs: &[Output]) -> (u64, ReplicaId, SeqNum, SeqNum) {
     let asked = outputs.iter().find_map(|output| match output {
         Output::ToPeer { to, message: PeerMessage::CopyRead { copy, color: WIDE, from, upto } } => {
             Some((*copy, *to, *from, *upto))
         }
         _ => None,
     });
-    asked.unwrap_or_else(|| panic!("nobody is asked in {outputs:?}"))
+    asked.unwrap_or_else(|| panic!("no copy request in {outputs:?}"))
 }
 
 /// Damage whose exact number is unknown: any from 1 to 3.
@@ -355,20 +359,20 @@ fn inexact_damage() -> Damage {
 }
 
 /// Fails the only fetch with `inexact_damage`.
-fn fail_fetch_inexactly(bench: &mut Bench) -> Vec<Output> {
-    let [Fetch { id: fetch, query: Query { color: WIDE, .. }, .. }] = bench.fetches[..] else {
-        panic!("{:?}", bench.fetches)
+fn fail_fetch_inexactly(harness: &mut Harness) -> Vec<Output> {
+    let [Fetch { id: fetch, query: Query { color: WIDE, .. }, .. }] = harness.fetches[..] else {
+        panic!("{:?}", harness.fetches)
     };
-    bench.fetches.clear();
-    bench.step(Input::Fetched { fetch, result: Err(inexact_damage()) })
+    harness.fetches.clear();
+    harness.step(Input::Fetched { fetch, result: Err(inexact_damage()) })
 }
 
-fn repairs(bench: &Bench) -> Vec<(Color, SeqNum, Record)> {
+fn repairs(harness: &Harness) -> Vec<(Color, SeqNum, Record)> {
     let repair = |written: &Persist| match written {
         Persist::Repair { color, number, record } => Some((*color, *number, record.clone())),
         _ => None,
     };
-    bench.written.iter().filter_map(repair).collect()
+    harness.written.iter().filter_map(repair).collect()
 }
 
 fn wide_record(counter: u32) -> (Color, SeqNum, Record) {
@@ -377,23 +381,23 @@ fn wide_record(counter: u32) -> (Color, SeqNum, Record) {
 
 #[test]
 fn a_damaged_record_of_a_wide_color_is_repaired_among_numbers_of_another_shard() {
-    let mut bench = wide();
-    wide_stable(&mut bench, 5);
-    bench.damaged.insert((WIDE, n(1, 1)));
+    let mut harness = wide();
+    wide_stable(&mut harness, 5);
+    harness.damaged.insert((WIDE, n(1, 1)));
     let read = |number| Request::Read { id: 9, color: WIDE, number, wait_micros: SECOND };
-    let mut outputs = bench.ask(read(n(1, 1)));
-    outputs.extend(bench.fetch());
-    let (copy, to, first, upto) = wide_asked(&outputs);
+    let mut outputs = harness.ask(read(n(1, 1)));
+    outputs.extend(harness.fetch());
+    let (copy, to, first, upto) = wide_copy_request(&outputs);
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 2)));
-    let outputs = bench.step(from(OTHER, wide_copied(copy, &[1])));
+    let outputs = harness.step(from_peer(OTHER, wide_copied(copy, &[1])));
     assert_has_record(&outputs, 1, "w1");
-    assert_eq!(repairs(&bench), [wide_record(1)]);
-    bench.fence();
-    // Its neighbours are as before: of another shard, and whole.
-    for (number, right) in [(0, None), (1, Some("w1")), (2, None), (3, Some("w3"))] {
-        let mut outputs = bench.ask(read(n(1, number)));
-        outputs.extend(bench.fetch());
-        match right {
+    assert_eq!(repairs(&harness), [wide_record(1)]);
+    harness.sync();
+    // Its neighbours are unchanged: each is on another shard, or intact.
+    for (number, expected) in [(0, None), (1, Some("w1")), (2, None), (3, Some("w3"))] {
+        let mut outputs = harness.ask(read(n(1, number)));
+        outputs.extend(harness.fetch());
+        match expected {
             Some(payload) => assert_has_record(&outputs, number, payload),
             None => assert_eq!(outputs, [answer(Answer::Elsewhere { id: 9 })], "{number}"),
         }
@@ -402,80 +406,81 @@ fn a_damaged_record_of_a_wide_color_is_repaired_among_numbers_of_another_shard()
 
 #[test]
 fn inexact_damage_rewrites_all_records_of_the_shard_in_its_range() {
-    let mut bench = wide();
-    wide_stable(&mut bench, 5);
-    bench.ask(Request::Read { id: 9, color: WIDE, number: n(1, 1), wait_micros: SECOND });
-    let (copy, to, first, upto) = wide_asked(&fail_fetch_inexactly(&mut bench));
+    let mut harness = wide();
+    wide_stable(&mut harness, 5);
+    harness.ask(Request::Read { id: 9, color: WIDE, number: n(1, 1), wait_micros: SECOND });
+    let (copy, to, first, upto) = wide_copy_request(&fail_fetch_inexactly(&mut harness));
     assert_eq!((to, first, upto), (OTHER, n(1, 1), n(1, 4)));
     // An answer with a record outside the range is rejected, and the next member is asked.
     let stray = wide_copied(copy, &[1, 4]);
-    assert_eq!(wide_asked(&bench.step(from(OTHER, stray))).1, THIRD);
-    assert_eq!(bench.written, []);
-    let outputs = bench.step(from(THIRD, wide_copied(copy, &[1, 3])));
+    assert_eq!(wide_copy_request(&harness.step(from_peer(OTHER, stray))).1, THIRD);
+    assert_eq!(harness.written, []);
+    let outputs = harness.step(from_peer(THIRD, wide_copied(copy, &[1, 3])));
     assert_has_record(&outputs, 1, "w1");
-    assert_eq!(repairs(&bench), [wide_record(1), wide_record(3)]);
+    assert_eq!(repairs(&harness), [wide_record(1), wide_record(3)]);
 }
 
 #[test]
 fn a_subscription_to_a_wide_color_continues_after_a_repair() {
-    for there in [&[1, 3][..], &[]] {
-        let mut bench = wide();
-        wide_stable(&mut bench, 5);
-        bench.ask(Request::Subscribe { id: 4, color: WIDE, tag: None, from: n(1, 1), credit: 1 << 20 });
-        let (copy, ..) = wide_asked(&fail_fetch_inexactly(&mut bench));
-        let mut outputs = bench.step(from(OTHER, wide_copied(copy, there)));
+    for counters in [&[1, 3][..], &[]] {
+        let mut harness = wide();
+        wide_stable(&mut harness, 5);
+        harness.ask(Request::Subscribe { id: 4, color: WIDE, tag: None, from: n(1, 1), credit: 1 << 20 });
+        let (copy, ..) = wide_copy_request(&fail_fetch_inexactly(&mut harness));
+        let mut outputs = harness.step(from_peer(OTHER, wide_copied(copy, counters)));
         // If the range has no record of this shard, nothing is written, and the read continues after it.
-        assert_eq!(repairs(&bench).len(), there.len());
-        bench.fence();
-        if there.is_empty() {
-            bench.records.remove(&(WIDE, n(1, 1)));
-            bench.records.remove(&(WIDE, n(1, 3)));
+        assert_eq!(repairs(&harness).len(), counters.len());
+        harness.sync();
+        if counters.is_empty() {
+            harness.records.remove(&(WIDE, n(1, 1)));
+            harness.records.remove(&(WIDE, n(1, 3)));
         }
-        outputs.extend(bench.fetch());
-        let (mut numbers, mut end) = (Vec::new(), n(1, 0));
+        outputs.extend(harness.fetch());
+        let mut numbers = Vec::new();
+        let mut end = n(1, 0);
         for output in &outputs {
             if let Output::Answer { answer: Answer::Delivered { records, upto, .. }, .. } = output {
                 numbers.extend(records.iter().map(|(number, _)| number.counter()));
                 end = *upto;
             }
         }
-        assert_eq!((&numbers[..], end), (there, n(1, 5)), "{outputs:?}");
+        assert_eq!((&numbers[..], end), (counters, n(1, 5)), "{outputs:?}");
     }
 }
 
 #[test]
 fn damage_in_a_wide_color_waits_for_the_stable_mark() {
-    let mut bench = wide();
-    // The leader has not said yet how far it is settled: it is asked, and nothing is written.
-    let outputs = bench.step(found(&bench, inexact_damage()));
-    let follows = |output: &Output| {
+    let mut harness = wide();
+    // The leader has not sent the stable mark yet, so the replica requests it and writes nothing.
+    let outputs = harness.step(scrub_damage(&harness, inexact_damage()));
+    let is_tail_request = |output: &Output| {
         matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { color: WIDE, .. }, .. }))
     };
-    let peers = |output: &Output| matches!(output, Output::ToPeer { .. });
-    assert!(!outputs.iter().any(peers), "{outputs:?}");
-    assert!(outputs.iter().all(follows), "{outputs:?}");
+    let is_to_peer = |output: &Output| matches!(output, Output::ToPeer { .. });
+    assert!(!outputs.iter().any(is_to_peer), "{outputs:?}");
+    assert!(outputs.iter().all(is_tail_request), "{outputs:?}");
     // Only the settled part is requested.
-    wide_stable(&mut bench, 2);
-    let (copy, _, first, upto) = wide_asked(&bench.step(found(&bench, inexact_damage())));
+    wide_stable(&mut harness, 2);
+    let (copy, _, first, upto) = wide_copy_request(&harness.step(scrub_damage(&harness, inexact_damage())));
     assert_eq!((first, upto), (n(1, 1), n(1, 2)));
-    bench.step(from(OTHER, wide_copied(copy, &[1])));
-    assert_eq!(repairs(&bench), [wide_record(1)]);
+    harness.step(from_peer(OTHER, wide_copied(copy, &[1])));
+    assert_eq!(repairs(&harness), [wide_record(1)]);
 }
 
 #[test]
 fn a_read_by_tag_uses_the_repaired_record_without_another_fetch() {
-    let (mut bench, session) = view_of_three();
+    let (mut harness, session) = view_of_three();
     for seq in 4..=5 {
-        send(&mut bench, &tagged(session, seq, None, &["a"]));
+        send(&mut harness, &tagged(session, seq, None, &["a"]));
     }
-    bench.fence();
-    bench.commit(Body::Assign(vec![run(session, 4, 2, n(1, 3))]));
-    bench.damaged.insert((COLOR, n(1, 3)));
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 4, 2, n(1, 3))]));
+    harness.damaged.insert((COLOR, n(1, 3)));
     let tag = Some(Tag::new("a").unwrap());
-    let mut told = bench.ask(Request::ReadNext { id: 9, color: COLOR, tag, from: n(1, 0), wait_micros: 0 });
-    told.extend(bench.fetch());
-    let (copy, ..) = asked(&told);
+    let mut outputs = harness.ask(Request::ReadNext { id: 9, color: COLOR, tag, from: n(1, 0), wait_micros: 0 });
+    outputs.extend(harness.fetch());
+    let (copy, ..) = copy_request(&outputs);
     let records = vec![(n(1, 3), tagged(session, 4, None, &["a"]).records()[0].clone())];
     let sent = PeerMessage::Copied { copy, color: COLOR, records, covered: n(1, 4), condition: None };
-    assert_eq!(numbers(&bench.step(from(OTHER, sent))), [n(1, 3)]);
+    assert_eq!(numbers(&harness.step(from_peer(OTHER, sent))), [n(1, 3)]);
 }

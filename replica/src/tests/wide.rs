@@ -16,9 +16,9 @@ const LONG: u64 = 1_000_000_000;
 /// A bug of the members, planted in their inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
-    /// Numbers of this shard count as settled on all shards.
+    /// Numbers of this shard are treated as settled on all shards.
     OwnNumbersMoveStable,
-    /// A search forward does not stop at the stable number.
+    /// A forward search does not stop at the stable mark.
     ReadsBeyondStable,
 }
 
@@ -45,9 +45,9 @@ enum Read {
     Found(Input),
 }
 
-/// Shards are independent, so all use the ids of [`Bench`].
+/// Shards are independent, so all use the ids of [`Harness`].
 struct Shard {
-    member: Bench,
+    member: Harness,
     // Its leader.
     epoch: u32,
     log: Vec<Arc<Entry>>,
@@ -61,7 +61,7 @@ struct Shard {
     fetches: VecDeque<Read>,
     tails: Vec<u64>,
     delivered: SeqNum,
-    got: Vec<SeqNum>,
+    received: Vec<SeqNum>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,10 +71,10 @@ enum Question {
     Prev(SeqNum),
 }
 
-struct Asked {
+struct ReadRequest {
     question: Question,
     may_wait: bool,
-    /// The tail when it was asked.
+    /// The tail at the time of the request.
     tail: SeqNum,
     answers: Vec<Option<Answer>>,
 }
@@ -85,9 +85,9 @@ struct World {
     tail: SeqNum,
     /// Each epoch's end, and the next epoch.
     ends: Vec<(SeqNum, Epoch)>,
-    /// The highest trim asked for.
+    /// The highest requested trim.
     trimmed: Option<SeqNum>,
-    asked: BTreeMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, ReadRequest>,
     draw: u64,
     bug: Option<Bug>,
 }
@@ -95,7 +95,7 @@ struct World {
 impl Shard {
     fn new() -> Self {
         Self {
-            member: Bench::fresh(),
+            member: Harness::fresh(),
             epoch: 0,
             log: vec![],
             queue: VecDeque::new(),
@@ -107,7 +107,7 @@ impl Shard {
             fetches: VecDeque::new(),
             tails: vec![],
             delivered: SeqNum::MIN,
-            got: vec![],
+            received: vec![],
         }
     }
 }
@@ -141,7 +141,7 @@ impl World {
         self.draw >> 33
     }
 
-    /// Everything below is settled on all shards.
+    /// The stable mark: all numbers below it are settled on all shards.
     fn stable(&self) -> SeqNum {
         self.assigned.iter().find(|(_, assigned)| !assigned.settled).map_or(self.tail, |(n, _)| *n)
     }
@@ -166,7 +166,11 @@ impl World {
             }
             let at_once = self.draw().is_multiple_of(2);
             let shard = &mut self.shards[at];
-            shard.fetches.push_back(if at_once { Read::Found(shard.member.look(&fetch)) } else { Read::Asked(fetch) });
+            shard.fetches.push_back(if at_once {
+                Read::Found(shard.member.read_store(&fetch))
+            } else {
+                Read::Asked(fetch)
+            });
         }
         for output in outputs {
             let shard = &mut self.shards[at];
@@ -188,13 +192,13 @@ impl World {
         self.send_input(at, Input::Leader(LeaderEnvelope { leader: leader(self.shards[at].epoch), message }));
     }
 
-    /// Makes what a member wrote durable.
-    fn fence(&mut self, at: usize) {
+    /// Makes a member's writes durable.
+    fn sync(&mut self, at: usize) {
         let member = &mut self.shards[at].member;
         let is_recovery_write =
             |it: &Persist| matches!(it, Persist::Copy { .. } | Persist::Repair { .. } | Persist::Truncate { .. });
-        assert!(!member.written.iter().any(is_recovery_write), "nobody has to catch up here");
-        let outputs = member.fence();
+        assert!(!member.written.iter().any(is_recovery_write), "no member catches up in this test");
+        let outputs = member.sync();
         self.apply_outputs(at, outputs);
     }
 
@@ -206,7 +210,7 @@ impl World {
         self.leader(at, ToMember::Entries { entries: vec![entry], commit: Lsn(0) });
     }
 
-    /// The leader writes what it was granted, or asked to trim.
+    /// The leader writes a requested trim, or else its next grant.
     fn write_one(&mut self, at: usize) {
         if let Some(upto) = self.shards[at].trims.pop() {
             return self.write(at, Body::Trim { color: COLOR, upto });
@@ -227,7 +231,7 @@ impl World {
     }
 
     fn commit(&mut self, at: usize) {
-        self.fence(at);
+        self.sync(at);
         for entry in &self.shards[at].log {
             let numbers = match &entry.body {
                 Body::Assign(assigns) => assigns.iter().map(|a| (a.first, a.count())).collect(),
@@ -249,7 +253,8 @@ impl World {
     }
 
     fn grant(&mut self, at: usize, token: Option<Token>, records: Vec<Option<Record>>) {
-        let (first, count) = (self.tail, records.len() as u32);
+        let first = self.tail;
+        let count = records.len() as u32;
         for (i, record) in records.into_iter().enumerate() {
             self.assigned.insert(first.plus(i as u32).unwrap(), AssignedNumber { shard: at, record, settled: false });
         }
@@ -260,13 +265,14 @@ impl World {
     fn append(&mut self, at: usize, count: u32) {
         let shard = &mut self.shards[at];
         shard.seq += 1;
-        let (session, seq) = (shard.session, shard.seq);
+        let session = shard.session;
+        let seq = shard.seq;
         let token = Token { shard: SHARD, session, seq };
         let records: Vec<_> = (0..count).map(|i| Record::new(format!("{at}/{seq}/{i}")).unwrap()).collect();
         let append = Arc::new(Append::new(token, COLOR, None, records.clone()).unwrap());
         let request = AppendRequest { shard: token.shard, session, low: 1, members: vec![ME], appends: vec![append] };
         self.send_input(at, Input::Append { from: CLIENT, request: Arc::new(request) });
-        self.fence(at);
+        self.sync(at);
         self.grant(at, Some(token), records.into_iter().map(Some).collect());
     }
 
@@ -291,7 +297,7 @@ impl World {
 
     fn fetch(&mut self, at: usize) {
         match self.shards[at].fetches.pop_front() {
-            Some(Read::Asked(fetch)) => self.send_input(at, self.shards[at].member.look(&fetch)),
+            Some(Read::Asked(fetch)) => self.send_input(at, self.shards[at].member.read_store(&fetch)),
             Some(Read::Found(input)) => self.send_input(at, input),
             None => {}
         }
@@ -310,21 +316,24 @@ impl World {
         SeqNum::from_raw(assigned.to_raw() + self.draw() % 3)
     }
 
-    fn ask(&mut self, what: u32) {
-        let (n, may_wait) = (self.near(), !self.draw().is_multiple_of(3));
-        self.ask_for(what, n, may_wait);
+    fn ask(&mut self, kind: u32) {
+        let n = self.near();
+        let may_wait = !self.draw().is_multiple_of(3);
+        self.ask_for(kind, n, may_wait);
     }
 
-    fn ask_for(&mut self, what: u32, n: SeqNum, may_wait: bool) -> RequestId {
+    fn ask_for(&mut self, kind: u32, n: SeqNum, may_wait: bool) -> RequestId {
         let id = 10 + self.asked.len() as u64;
-        let (color, tag, wait_micros) = (COLOR, None, if may_wait { LONG } else { 0 });
-        let (question, request) = match what % 3 {
+        let color = COLOR;
+        let tag = None;
+        let wait_micros = if may_wait { LONG } else { 0 };
+        let (question, request) = match kind % 3 {
             0 => (Question::Read(n), Request::Read { id, color, number: n, wait_micros }),
             1 => (Question::Next(n), Request::ReadNext { id, color, tag, from: n, wait_micros }),
             _ => (Question::Prev(n), Request::ReadPrev { id, color, tag, upto: n, wait_micros }),
         };
         let answers = vec![None; self.shards.len()];
-        self.asked.insert(id, Asked { question, may_wait, tail: self.tail, answers });
+        self.asked.insert(id, ReadRequest { question, may_wait, tail: self.tail, answers });
         for at in 0..self.shards.len() {
             self.send_input(at, Input::Request { from: CLIENT, request: request.clone() });
         }
@@ -342,10 +351,10 @@ impl World {
         }
     }
 
-    /// The member's process ends, and what is not durable is lost; another one follows a new leader.
+    /// Crashes the member, which loses all writes that are not durable, and restarts it under a new leader.
     fn restart(&mut self, at: usize) {
         let shard = &mut self.shards[at];
-        shard.member = std::mem::replace(&mut shard.member, Bench::fresh()).restart();
+        shard.member = std::mem::replace(&mut shard.member, Harness::fresh()).restart();
         shard.fetches.clear();
         shard.tails.clear();
         let lost = shard.log.split_off(shard.member.entries.len());
@@ -356,12 +365,12 @@ impl World {
         self.subscribe(at);
     }
 
-    /// A new leader seals the member, and goes on from what it reports.
+    /// A new leader seals the member, and continues from its report.
     fn take_over(&mut self, at: usize) {
         self.shards[at].epoch += 1;
         self.leader(at, ToMember::Seal);
-        self.fence(at);
-        let report = self.shards[at].report.take().expect("a sealed member reports");
+        self.sync(at);
+        let report = self.shards[at].report.take().expect("a sealed member sends a report");
         let shard = &mut self.shards[at];
         shard.tails.retain(|ask| *ask == 0);
         shard.log.truncate(report.last.1.0 as usize);
@@ -400,7 +409,7 @@ impl World {
             92..=93 => self.trim(),
             94..=95 => {
                 self.send_input(at, Input::CheckpointWanted);
-                self.fence(at);
+                self.sync(at);
             }
             96 => self.take_over(at),
             _ => self.restart(at),
@@ -431,9 +440,9 @@ impl World {
                 _ => None,
             });
             assert!(last <= self.trimmed);
-            assert_eq!(shard.delivered, self.tail, "shard {at} delivers all that is settled");
-            let missing = self.own(at).find(|n| Some(*n) > self.trimmed && !shard.got.contains(n));
-            assert_eq!(missing, None, "shard {at} delivers all of its own");
+            assert_eq!(shard.delivered, self.tail, "shard {at} delivers up to the stable mark");
+            let missing = self.own(at).find(|n| Some(*n) > self.trimmed && !shard.received.contains(n));
+            assert_eq!(missing, None, "shard {at} delivers all of its records");
         }
         for asked in self.asked.values() {
             self.check_merged(asked);
@@ -445,7 +454,7 @@ impl World {
         let stable = self.stable();
         let is_own = |n: SeqNum, record: &Record| {
             let assigned = &self.assigned[&n];
-            assert!(n < stable && assigned.settled, "{n} was shown before it and all below were settled");
+            assert!(n < stable && assigned.settled, "{n} was returned before it and all lower numbers were settled");
             assert_eq!((assigned.shard, assigned.record.as_ref()), (at, Some(record)));
         };
         let id = match &answer {
@@ -460,7 +469,7 @@ impl World {
                 let expected: Vec<SeqNum> = self.own(at).filter(|n| (from..*upto).contains(n)).collect();
                 assert_eq!(numbers, expected, "from {from} up to {upto}");
                 self.shards[at].delivered = *upto;
-                self.shards[at].got.extend(numbers);
+                self.shards[at].received.extend(numbers);
                 return;
             }
             Answer::Appended(_) | Answer::SessionOpened { .. } | Answer::TrimDone { .. } => return,
@@ -475,7 +484,7 @@ impl World {
             }
         }
         let asked = &self.asked[&id];
-        // What the answer must take into account.
+        // This shard's records that the answer must not skip.
         let first = |from: SeqNum| self.own(at).find(|n| *n >= from);
         let last = |upto: SeqNum| self.own(at).rfind(|n| *n <= upto && *n < asked.tail);
         match (asked.question, &answer) {
@@ -484,12 +493,12 @@ impl World {
                 assert_eq!(*number, n);
             }
             (Question::Read(n), Answer::Elsewhere { .. }) => {
-                assert!(n < stable && first(n) != Some(n), "{n} is here");
+                assert!(n < stable && first(n) != Some(n), "{n} is unsettled or on this shard");
             }
             (Question::Read(n), Answer::Hole { .. }) => {
                 assert!(
                     n < stable && self.assigned.get(&n).is_none_or(|assigned| assigned.record.is_none()),
-                    "{n} is no hole"
+                    "{n} is not a hole"
                 );
             }
             (Question::Read(n) | Question::Next(n), Answer::Trimmed { point, .. }) => assert!(n <= *point),
@@ -498,15 +507,15 @@ impl World {
             }
             (Question::Next(from), Answer::Record { number, record, .. }) => {
                 is_own(*number, record);
-                assert_eq!(Some(*number), first(from), "the next from {from}");
+                assert_eq!(Some(*number), first(from), "wrong next record from {from}");
             }
             (Question::Next(from), Answer::NotYet { tail, .. }) => {
                 assert!(*tail <= self.tail && (*tail >= asked.tail || !asked.may_wait));
-                assert!(first(from).is_none_or(|n| n >= *tail), "there is one from {from} below {tail}");
+                assert!(first(from).is_none_or(|n| n >= *tail), "a record in {from}..{tail} was skipped");
             }
             (Question::Prev(upto), Answer::Record { number, record, .. }) => {
                 is_own(*number, record);
-                assert!(*number <= upto && last(upto) <= Some(*number), "the last up to {upto} is not {number}");
+                assert!(*number <= upto && last(upto) <= Some(*number), "the last record up to {upto} is not {number}");
             }
             (Question::Prev(upto), Answer::NothingBefore { .. }) => assert_eq!(last(upto), None, "up to {upto}"),
             (Question::Prev(upto), Answer::Trimmed { point, .. }) => assert!(last(upto) <= Some(*point)),
@@ -514,11 +523,11 @@ impl World {
             (question, answer) => panic!("{question:?} is answered with {answer:?}"),
         }
         let answers = &mut self.asked.get_mut(&id).unwrap().answers[at];
-        assert_eq!(answers.replace(answer), None, "it is answered once");
+        assert_eq!(answers.replace(answer), None, "a request is answered only once");
     }
 
     /// Checks the merged answers of all shards, if all have answered.
-    fn check_merged(&self, asked: &Asked) {
+    fn check_merged(&self, asked: &ReadRequest) {
         let Some(answers) = asked.answers.iter().cloned().collect::<Option<Vec<_>>>() else { return };
         if answers.iter().any(|answer| matches!(answer, Answer::Trimmed { .. })) {
             return;
@@ -536,21 +545,21 @@ impl World {
             Answer::NotYet { tail, .. } => Some(*tail),
             _ => None,
         });
-        let waits = below.min();
+        let not_yet_tail = below.min();
         match asked.question {
             Question::Read(n) => match numbers.as_slice() {
                 [found] => assert_eq!(*found, n),
-                [] => assert!(waits.is_some() || !records().any(|other| other == n), "{n} is lost"),
+                [] => assert!(not_yet_tail.is_some() || !records().any(|other| other == n), "{n} is lost"),
                 more => panic!("{n} is on {} shards", more.len()),
             },
             Question::Next(from) => {
-                if let Some(first) = numbers.first().filter(|first| waits.is_none_or(|tail| tail > **first)) {
+                if let Some(first) = numbers.first().filter(|first| not_yet_tail.is_none_or(|tail| tail > **first)) {
                     assert_eq!(records().find(|n| *n >= from), Some(*first), "from {from}");
                 }
             }
-            Question::Prev(upto) if waits.is_none() => {
+            Question::Prev(upto) if not_yet_tail.is_none() => {
                 let last = records().filter(|n| *n <= upto && *n < asked.tail).last();
-                assert!(numbers.last().copied() >= last, "{last:?} is lost, the last up to {upto}");
+                assert!(numbers.last().copied() >= last, "{last:?}, the last record up to {upto}, is lost");
             }
             Question::Prev(_) => {}
         }
@@ -589,10 +598,10 @@ fn detections(bug: Bug) -> usize {
 }
 
 #[test]
-fn planted_bugs_are_noticed() {
+fn planted_bugs_are_detected() {
     for bug in [Bug::OwnNumbersMoveStable, Bug::ReadsBeyondStable] {
         let found = detections(bug);
-        assert!(found > 5, "{bug:?} is noticed by {found} of 40 walks");
+        assert!(found > 5, "{bug:?} is detected by {found} of 40 walks");
     }
 }
 
@@ -601,14 +610,14 @@ fn a_leader_is_asked_once_to_watch_a_color_in_use() {
     let mut world = World::new(1, 0);
     assert_eq!(std::mem::take(&mut world.shards[0].tails), [0]);
     world.append(0, 1);
-    assert_eq!(world.shards[0].tails, [], "it was asked");
+    assert_eq!(world.shards[0].tails, [], "the leader was already asked");
     world.take_over(0);
-    assert_eq!(std::mem::take(&mut world.shards[0].tails), [0], "the new leader does not know");
+    assert_eq!(std::mem::take(&mut world.shards[0].tails), [0], "the new leader is asked again");
     world.commit(0);
     world.settle(0);
     world.append(0, 1);
     world.take_over(0);
-    assert_eq!(world.shards[0].tails, [], "it has told how far the color is settled");
+    assert_eq!(world.shards[0].tails, [], "the stable mark is already known");
 }
 
 #[test]
