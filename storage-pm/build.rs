@@ -1,5 +1,5 @@
-//! Finds libpmem2, where the device for it is asked for. Without that feature nothing is needed and nothing is done.
-#![allow(clippy::print_stdout, reason = "it is how cargo is told")]
+//! Finds libpmem2 if the feature `pmem2` is enabled. Without that feature the script does nothing and needs no library.
+#![allow(clippy::print_stdout, reason = "cargo reads its directives from stdout")]
 
 fn main() -> Result<(), String> {
     println!("cargo::rerun-if-changed=build.rs");

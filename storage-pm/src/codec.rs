@@ -41,8 +41,9 @@
 //!   command                      bytes u32, then as in `transfer.proto`
 //! fence                          uuid 16, position u32, epoch u32
 //! truncate                       upto 8, last 8: cancels the earlier entries with an lsn above upto, up to last
+//! committed                      lsn 8: the highest that is known to be committed
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
-//! part of a checkpoint           address of its first part u64, which part u32, how many u32, bytes
+//! part of a checkpoint           address of its first part u64, index u32, number of parts u32, bytes
 //! checkpoint                     upto 8, number of segments u32, of staged u32, has fence u32, of trims u32, fence 24,
 //!                                of truncates u64; each segment: generation u32, end u32; each staged: address u64;
 //!                                each trim: color 8, upto 8; each truncate: address u64, upto 8; the replica's state
@@ -68,11 +69,11 @@ pub(crate) const STAGED_META: usize = 48;
 pub(crate) const CONDITION: usize = 16;
 /// Bytes of one record's row in the table.
 pub(crate) const ROW: usize = 8;
-/// Bytes of a shard-log entry's body before its variant's own.
+/// Bytes of a shard-log entry's body before the variant's fields.
 pub(crate) const LOG_META: usize = 16;
 /// Bytes of one `Assign`.
 pub(crate) const ASSIGN: usize = 48;
-/// Bytes of the body of a `Continue`.
+/// Bytes of the body of a `Continue` entry.
 pub(crate) const CONTINUE: usize = 16;
 /// Bytes of a checkpoint part's body before its piece of the checkpoint.
 pub(crate) const PART_META: usize = 16;
@@ -203,7 +204,8 @@ pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
 
 /// Appends an append's condition and tags, and fills in their lengths at the current end of `into`.
 fn put_marks(into: &mut Vec<u8>, append: &Append) {
-    let (condition_len, tags_len) = (condition_len(append), tags_len(append));
+    let condition_len = condition_len(append);
+    let tags_len = tags_len(append);
     into.truncate(into.len() - 6);
     into.extend_from_slice(&(condition_len as u16).to_le_bytes());
     into.extend_from_slice(&(tags_len as u32).to_le_bytes());
@@ -265,7 +267,8 @@ impl StagedMeta {
         let color = cursor.color()?;
         let digest = cursor.u64()?;
         let counts = cursor.u32()?;
-        let (records, condition_len) = (counts & 0xffff, (counts >> 16) as u16);
+        let records = counts & 0xffff;
+        let condition_len = (counts >> 16) as u16;
         let tags_len = cursor.u32()?;
         let is_valid = (1..=limits::MAX_RECORDS_PER_TOKEN as u32).contains(&records)
             && (condition_len == 0
@@ -296,7 +299,8 @@ impl StagedMeta {
         let mut tags: Vec<(u32, Tag)> = Vec::new();
         while !cursor.0.is_empty() {
             let head = cursor.take(TAG_HEAD)?;
-            let (at, len) = (u32::from(u16::from_le_bytes([head[0], head[1]])), usize::from(head[2]));
+            let at = u32::from(u16::from_le_bytes([head[0], head[1]]));
+            let len = usize::from(head[2]);
             let tag = Tag::new(Bytes::copy_from_slice(cursor.take(len)?)).ok()?;
             if at >= self.staged.records || tags.last().is_some_and(|(last, _)| *last > at) {
                 return None;
@@ -313,7 +317,8 @@ impl StagedMeta {
 
     /// The byte range and checksum of the record `index`. `None` if it is not in the table or lies outside the body.
     pub(crate) fn record(&self, body: &[u8], index: u32) -> Option<(Range<usize>, u32)> {
-        let (table, start) = (body.get(self.table_at()..self.records_at())?, self.records_at());
+        let table = body.get(self.table_at()..self.records_at())?;
+        let start = self.records_at();
         let from = if index == 0 { 0 } else { row(table, index as usize - 1)?.0 };
         let (to, crc) = row(table, index as usize)?;
         let range = start.checked_add(from as usize)?..start.checked_add(to as usize)?;
@@ -394,7 +399,8 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
 pub(crate) fn decode_append(body: Bytes) -> Option<Append> {
     let meta = StagedMeta::decode(&body)?;
     let marks = meta.marks(&body)?;
-    let (mut records, mut end) = (Vec::with_capacity(meta.staged.records as usize), 0);
+    let mut records = Vec::with_capacity(meta.staged.records as usize);
+    let mut end = 0;
     for record in meta.records(&body) {
         let (range, crc) = record?;
         end = range.end;
@@ -528,7 +534,8 @@ pub(crate) fn decode_entry(body: &[u8]) -> Option<Entry> {
                 let token = cursor.token()?;
                 let color = cursor.color()?;
                 let first = cursor.number()?;
-                let (tokens, records) = (cursor.u32()?, cursor.u32()? & !MARKED);
+                let tokens = cursor.u32()?;
+                let records = cursor.u32()? & !MARKED;
                 let assign = Assign { token, tokens, records, color, first };
                 if !assign.is_sound() {
                     return None;
@@ -538,7 +545,9 @@ pub(crate) fn decode_entry(body: &[u8]) -> Option<Entry> {
             Body::Assign(assigns)
         }
         2 => {
-            let (color, first, count) = (cursor.color()?, cursor.number()?, cursor.u32()?);
+            let color = cursor.color()?;
+            let first = cursor.number()?;
+            let count = cursor.u32()?;
             if count == 0 || first.plus(count).is_none() {
                 return None;
             }
@@ -564,12 +573,14 @@ pub(crate) fn decode_entry(body: &[u8]) -> Option<Entry> {
         7 => Body::Trim { color: cursor.color()?, upto: cursor.number()? },
         8 => Body::Note(Note::Decide { decision: cursor.token()?, commit: cursor.flag()? }),
         9 => {
-            let (color, decision) = (cursor.color()?, cursor.token()?);
+            let color = cursor.color()?;
+            let decision = cursor.token()?;
             Body::Note(Note::Resolve { color, decision, commit: cursor.flag()? })
         }
         10 => Body::Note(Note::Forget { decision: cursor.token()? }),
         11 | 12 => {
-            let (color, upto) = (cursor.color()?, cursor.number()?);
+            let color = cursor.color()?;
+            let upto = cursor.number()?;
             let len = cursor.u32()? as usize;
             let tag = Tag::new(Bytes::copy_from_slice(cursor.take(len)?)).ok()?;
             Body::Note(Note::TrimTag { color, tag, upto, forget: variant == 12 })
@@ -617,7 +628,8 @@ impl Truncate {
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body);
-        let (upto, last) = (Lsn(cursor.u64()?), Lsn(cursor.u64()?));
+        let upto = Lsn(cursor.u64()?);
+        let last = Lsn(cursor.u64()?);
         cursor.end()?;
         (upto < last).then_some(Self { upto, last })
     }
@@ -634,22 +646,22 @@ pub(crate) struct Continue {
     /// The segment's slot in the area, to detect misplaced writes.
     pub(crate) slot: u32,
     /// The end of the previous segment. Its generation is 0 if there is none.
-    pub(crate) before: LogAddress,
+    pub(crate) previous_end: LogAddress,
 }
 
 impl Continue {
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
-        let words = [self.slot, self.before.generation, self.before.offset, 0];
+        let words = [self.slot, self.previous_end.generation, self.previous_end.offset, 0];
         words.iter().for_each(|word| into.extend_from_slice(&word.to_le_bytes()));
     }
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body);
         let slot = cursor.u32()?;
-        let before = LogAddress::new(cursor.u32()?, cursor.u32()?);
+        let previous_end = LogAddress::new(cursor.u32()?, cursor.u32()?);
         (cursor.u32()? == 0).then_some(())?;
         cursor.end()?;
-        Some(Self { slot, before })
+        Some(Self { slot, previous_end })
     }
 }
 
@@ -674,7 +686,8 @@ impl PartMeta {
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body);
         let name = LogAddress::from_raw(cursor.u64()?);
-        let (part, parts) = (cursor.u32()?, cursor.u32()?);
+        let part = cursor.u32()?;
+        let parts = cursor.u32()?;
         (part < parts).then_some(Self { name, part, parts })
     }
 }
@@ -747,8 +760,10 @@ impl Checkpoint {
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let mut cursor = Cursor(&bytes);
         let upto = Lsn(cursor.u64()?);
-        let (live, staged) = (cursor.u32()? as usize, cursor.u32()? as usize);
-        let (has_fence, trims) = (cursor.u32()?, cursor.u32()? as usize);
+        let live = cursor.u32()? as usize;
+        let staged = cursor.u32()? as usize;
+        let has_fence = cursor.u32()?;
+        let trims = cursor.u32()? as usize;
         let fence = decode_fence(cursor.take(FENCE)?)?;
         let truncates = usize::try_from(cursor.u64()?).ok()?;
         let pairs = trims.checked_add(truncates)?.checked_mul(16)?;

@@ -103,7 +103,7 @@ fn short_and_long_entries_are_refused() {
 }
 
 #[test]
-fn unsound_counts_are_refused() {
+fn invalid_counts_are_refused() {
     let number = SeqNum::new(Epoch(1), u32::MAX - 1);
     let assign = |tokens, records| Assign { token: token(1), tokens, records, color: Color(1), first: number };
     let bodies = [
@@ -146,7 +146,7 @@ fn append_bytes(append: &Append) -> Vec<u8> {
 }
 
 #[test]
-fn a_staged_append_has_these_bytes_and_each_of_them_counts() {
+fn a_staged_append_has_these_bytes_and_bit_flips_are_detected() {
     let append = append();
     let bytes = append_bytes(&append);
     assert_eq!(
@@ -221,7 +221,7 @@ fn fences_continues_and_parts_have_these_bytes() {
     assert_eq!(decode_fence(&bytes[..23]), None);
 
     let mut bytes = Vec::new();
-    let first = Continue { slot: 1, before: LogAddress::new(2, 3) };
+    let first = Continue { slot: 1, previous_end: LogAddress::new(2, 3) };
     first.put(&mut bytes);
     assert_eq!(hex(&bytes), "01000000020000000300000000000000");
     assert_eq!((bytes.len(), Continue::decode(&bytes)), (CONTINUE, Some(first)));

@@ -163,7 +163,7 @@ impl Run {
             world.stage_exactly(1, &[700])?;
             world.assign_all()?;
         }
-        let left = world.store.rest().saturating_sub(space + 112);
+        let left = world.store.head_bytes_left().saturating_sub(space + 112);
         world.stage_exactly(3, &[left])?;
         Self::watching(world, seed, planted)
     }
@@ -286,7 +286,8 @@ impl Run {
         Ok(())
     }
 
-    /// The next fence fails and the process exits. A new process continues on the same machine until the power is cut.
+    /// Makes the next fence fail, so that the process exits. A new process continues on the same machine until the
+    /// power is cut.
     fn check_failed_fence(&mut self, step: &Snapshot, writes: &[Write]) -> Result<(), String> {
         self.stats.states += 1;
         self.stats.failed_fences += 1;
@@ -296,7 +297,8 @@ impl Run {
             return Err("the injected fence failure did not occur".to_owned());
         }
         let seed = self.draw.draw();
-        let (media, folder) = (media.copy(), step.folder.copy());
+        let media = media.copy();
+        let folder = step.folder.copy();
         if self.planted == Some(Planted::CacheTrusted) {
             media.keep_caches();
         }
@@ -337,7 +339,8 @@ impl Run {
             let seed = self.draw.draw();
             let writes = &writes[..if step.fenced == prefix { prefix } else { writes.len() }];
             let fenced = if step.fenced == prefix { prefix } else { fenced };
-            let (media, folder) = (step.media.crash(seed), step.folder.crash(seed >> 7));
+            let media = step.media.crash(seed);
+            let folder = step.folder.crash(seed >> 7);
             let mut world = World::resume(seed, media, folder, self.world.options, writes, fenced)
                 .map_err(|error| format!("crash during recovery: {error}"))?;
             write_and_crash(&mut world, seed).map_err(|error| format!("writes after two crashes: {error}"))?;
@@ -403,7 +406,7 @@ fn try_both(nth: usize, ops: &[Op], planted: Option<Planted>) -> Result<Stats, S
 }
 
 #[test]
-fn every_crash_of_every_short_workload_leaves_what_was_reported() {
+fn every_crash_of_every_short_workload_keeps_the_fenced_writes() {
     let (length, min_states) = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { (3, 200_000) } else { (1, 2000) };
     let workloads = workloads(length);
     let next = AtomicUsize::new(0);
@@ -459,7 +462,7 @@ fn assert_caught(planted: Planted) {
     let workloads = workloads(2);
     let failed = |(nth, ops): (usize, &Vec<Op>)| try_both(nth, ops, Some(planted)).err();
     let first = workloads.iter().enumerate().find_map(failed);
-    assert!(first.is_some(), "{planted:?} was not noticed in {} workloads", workloads.len());
+    assert!(first.is_some(), "{planted:?} was not detected in {} workloads", workloads.len());
 }
 
 #[test]
@@ -479,7 +482,7 @@ fn a_checksum_that_does_not_cover_the_length_is_caught() {
 
 #[test]
 #[ignore = "long: a long search"]
-fn a_generation_that_is_used_again_is_caught() {
+fn a_reused_generation_is_caught() {
     assert_caught(Planted::Store(Bug::GenerationReuse));
 }
 

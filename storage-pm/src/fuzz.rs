@@ -17,12 +17,13 @@ const SEED: u32 = 99;
 fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
     let mut bytes = vec![0; ENTRY_HEADER];
     bytes.extend_from_slice(body);
-    let (address, fenced) = (LogAddress::new(3, 0), LogAddress::new(2, 64));
+    let address = LogAddress::new(3, 0);
+    let fenced = LogAddress::new(2, 64);
     finish_head(&mut bytes, kind, body.len() as u32, address, fenced, SEED, ENTRY_HEADER + covered);
     bytes
 }
 
-/// The body of an append, or of records that were copied.
+/// The body of a staged append, or of copied records.
 fn records(kind: Kind) -> Vec<u8> {
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
     let tag = Tag::new("tag").expect("short");
@@ -36,7 +37,7 @@ fn records(kind: Kind) -> Vec<u8> {
         Kind::Copied => (codec::copied_token(SeqNum::new(Epoch(3), 4)), None),
         _ => (Token { shard: ShardId(0), session, seq: 1 }, Some(Condition::Tag { tag, last: None })),
     };
-    let append = Append::new(token, Color(1), condition, records).expect("sound");
+    let append = Append::new(token, Color(1), condition, records).expect("valid");
     let mut body = Vec::new();
     codec::put_staged_head(&mut body, &append);
     for record in append.records() {
@@ -47,7 +48,7 @@ fn records(kind: Kind) -> Vec<u8> {
 }
 
 #[test]
-fn an_entry_of_any_bytes() {
+fn arbitrary_bytes_are_not_an_entry() {
     bolero::check!().for_each(|bytes: &[u8]| {
         for at in 0..bytes.len().min(16) {
             assert!(intact_entry(bytes, at, None, SEED).is_none(), "random bytes passed the checksum");
@@ -67,12 +68,12 @@ fn an_entry_of_any_bytes() {
 }
 
 #[test]
-fn a_shard_log_entry_that_decodes_is_written_the_same() {
+fn a_decoded_shard_log_entry_round_trips() {
     bolero::check!().with_type::<(u8, Vec<u8>)>().for_each(|(variant, rest)| {
         let mut body = vec![1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, variant % 13, 0, 0, 0];
         body.extend_from_slice(rest);
         let bytes = entry(Kind::Entry, &body, body.len());
-        let (header, found) = intact_entry(&bytes, 0, Some(3), SEED).expect("its checksum is right");
+        let (header, found) = intact_entry(&bytes, 0, Some(3), SEED).expect("its checksum is valid");
         assert_eq!((header.kind, found), (Kind::Entry, &body[..]));
         if let Some(decoded) = codec::decode_entry(found) {
             let mut again = Vec::new();
@@ -88,18 +89,18 @@ fn a_shard_log_entry_that_decodes_is_written_the_same() {
 }
 
 #[test]
-fn a_staged_entry_that_was_changed() {
-    changed(Kind::Staged);
+fn a_mutated_staged_entry_is_detected() {
+    check_mutations(Kind::Staged);
 }
 
 #[test]
-fn a_copied_entry_that_was_changed() {
-    changed(Kind::Copied);
+fn a_mutated_copied_entry_is_detected() {
+    check_mutations(Kind::Copied);
 }
 
-fn changed(kind: Kind) {
+fn check_mutations(kind: Kind) {
     let body = records(kind);
-    let covered = StagedMeta::decode(&body).expect("sound").records_at();
+    let covered = StagedMeta::decode(&body).expect("valid").records_at();
     let good = entry(kind, &body, covered);
     assert!(intact_entry(&good, 0, Some(3), SEED).is_some());
     bolero::check!().with_type::<(Vec<(u16, u8)>, bool)>().for_each(|(changes, fixes_checksum)| {
@@ -110,14 +111,14 @@ fn changed(kind: Kind) {
         let covers = StagedMeta::decode(&body).map_or(covered, |meta| meta.records_at()).min(body.len());
         let bytes = if *fixes_checksum { entry(kind, &body, covers) } else { [&good[..ENTRY_HEADER], &body].concat() };
         let found = intact_entry(&bytes, 0, Some(3), SEED);
-        assert!(*fixes_checksum || !changed || found.is_none(), "a change went unnoticed");
+        assert!(*fixes_checksum || !changed || found.is_none(), "a change was not detected");
         let _ = codec::decode_copied(&body);
         let _ = codec::decode_append(Bytes::from(body));
     });
 }
 
 #[test]
-fn a_truncate_that_decodes_is_written_the_same() {
+fn a_decoded_truncate_round_trips() {
     bolero::check!().for_each(|bytes: &[u8]| {
         if let Some(truncate) = Truncate::decode(bytes) {
             let mut again = Vec::new();
@@ -128,7 +129,7 @@ fn a_truncate_that_decodes_is_written_the_same() {
 }
 
 #[test]
-fn a_checkpoint_that_decodes_is_written_the_same() {
+fn a_decoded_checkpoint_round_trips() {
     bolero::check!().with_type::<(u8, u8, u8, bool, Vec<u8>)>().for_each(|(live, staged, truncates, fence, rest)| {
         let mut bytes = vec![0; 8];
         for word in [u32::from(*live), u32::from(*staged), u32::from(*fence), 0] {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::tag_index::Tagged;
+use crate::tag_index::TagIndex;
 
 /// The maximum number of entries in a run.
 const MAX_RUN_LEN: usize = 1 << 16;
@@ -42,8 +42,8 @@ impl Loc {
         self.0 & REMOVED != 0
     }
 
-    /// Whether both are the same record.
-    fn is(self, other: Self) -> bool {
+    /// Whether both locations name the same record, ignoring the removed flag.
+    fn is_same_record(self, other: Self) -> bool {
         self.0 | REMOVED == other.0 | REMOVED
     }
 }
@@ -89,7 +89,7 @@ pub(crate) struct ColorIndex {
     trim: Option<SeqNum>,
     runs: VecDeque<Run>,
     /// The tag index, if any record has a tag.
-    tagged: Option<Box<Tagged>>,
+    tagged: Option<Box<TagIndex>>,
 }
 
 /// Maps the sequence numbers of each color to the locations of their records in the area.
@@ -230,7 +230,7 @@ impl Index {
         let index = self.color(color);
         let Some((nth, offset)) = index.locate(number) else { return };
         let run = &mut index.runs[nth];
-        if !run.locs[offset].is(loc) {
+        if !run.locs[offset].is_same_record(loc) {
             return;
         }
         run.locs[offset] = NONE;
@@ -281,7 +281,8 @@ impl Index {
         let start = runs.map_or(0, |runs| runs.partition_point(|run| run.number(run.locs.len() - 1) < from));
         runs.into_iter().flat_map(move |runs| runs.range(start..)).take_while(move |run| run.first < upto).flat_map(
             move |run| {
-                let (low, high) = (run.below(from).max(run.skipped), run.below(upto));
+                let low = run.below(from).max(run.skipped);
+                let high = run.below(upto);
                 (low..high.max(low)).map(|i| (run.number(i), run.locs[i])).filter(|(_, loc)| *loc != NONE)
             },
         )
@@ -316,7 +317,7 @@ impl Index {
 
 impl ColorIndex {
     /// The color's tag index.
-    pub(crate) fn tagged(&self) -> Option<&Tagged> {
+    pub(crate) fn tagged(&self) -> Option<&TagIndex> {
         self.tagged.as_deref()
     }
 
@@ -364,8 +365,8 @@ impl ColorIndex {
         }
         let after = self.runs.partition_point(|run| run.first <= upto);
         self.runs.range(..after).rev().find_map(|run| {
-            let named = run.skipped..run.below_or_at(upto).max(run.skipped);
-            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_removed())
+            let offsets = run.skipped..run.below_or_at(upto).max(run.skipped);
+            offsets.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_removed())
         })
     }
 
@@ -381,7 +382,7 @@ impl ColorIndex {
     }
 
     /// Applies `forget` to the tag index, if there is one, and frees the index once it is empty.
-    fn untag<T: Default>(&mut self, forget: impl FnOnce(&mut Tagged) -> T) -> T {
+    fn untag<T: Default>(&mut self, forget: impl FnOnce(&mut TagIndex) -> T) -> T {
         let forgotten = self.tagged.as_deref_mut().map(forget);
         self.tagged.take_if(|tagged| tagged.is_empty());
         forgotten.unwrap_or_default()
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_far_number_costs_no_memory() {
+    fn a_large_gap_costs_no_memory() {
         let mut index = Index::default();
         index.insert(C, n(1, 0), 1, 8);
         index.insert(C, n(1, u32::MAX - 2), 1, 16);
@@ -479,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_go_with_their_numbers() {
+    fn tags_are_removed_with_their_numbers() {
         let mut index = Index::default();
         let tag = |name: u8| Tag::new(vec![name]).unwrap();
         index.insert(C, n(1, 0), 100, 8);
@@ -507,7 +508,9 @@ mod tests {
             steps in proptest::collection::vec((0u32..3, 0u32..300, 1u32..20, 0u8..8), 1..60),
             from in (0u32..3, 0u32..320), upto in (0u32..3, 0u32..320),
         ) {
-            let (mut index, mut model, mut trim) = (Index::default(), BTreeMap::new(), None);
+            let mut index = Index::default();
+            let mut model = BTreeMap::new();
+            let mut trim = None;
             for (at, (epoch, counter, count, action)) in steps.into_iter().enumerate() {
                 let first = n(epoch, counter);
                 if action == 1 {
@@ -534,7 +537,8 @@ mod tests {
                 }
                 prop_assert_eq!(index.records(), model.len() as u64);
             }
-            let (from, upto) = (n(from.0, from.1), n(upto.0, upto.1));
+            let from = n(from.0, from.1);
+            let upto = n(upto.0, upto.1);
             let found: Vec<_> = index.range(C, from, upto).map(|(n, l)| (n, (l.entry(), l.index()))).collect();
             let expected: Vec<_> =
                 model.iter().filter(|(n, _)| (from..upto).contains(*n)).map(|(n, l)| (*n, *l)).collect();

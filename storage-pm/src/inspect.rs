@@ -197,18 +197,18 @@ fn examine_with<D: Device>(
         report.fault(tier.manifest(), None, "the files changed while they were looked at");
     }
     tier.open_files(ssd, &superblock, &log, depth, &mut report);
-    log.damaged_records(&tier, depth == Depth::Everything, &mut report);
+    log.report_damaged_records(&tier, depth == Depth::Everything, &mut report);
     if depth == Depth::Everything {
-        tier.damaged_records(&log, &mut report);
-        let twice = log.check_against(&tier, &mut report);
-        if !twice.is_empty()
+        tier.report_damaged_records(&log, &mut report);
+        let duplicated = log.check_against(&tier, &mut report);
+        if !duplicated.is_empty()
             && let Err(error) =
-                duplicates::compare(device, &superblock, &twice, std::mem::take(&mut tier.sums), &mut report)
+                duplicates::compare(device, &superblock, &duplicated, std::mem::take(&mut tier.checksums), &mut report)
         {
             report.fault(what, None, error.to_string());
         }
     }
-    log.colors(&tier, depth == Depth::Everything, &mut report);
+    log.report_colors(&tier, depth == Depth::Everything, &mut report);
     report
 }
 

@@ -42,7 +42,7 @@ pub(crate) static ZEROS: [u8; LINE] = [0; LINE];
 /// An address in the store's log: the generation of a segment, and the byte offset within it. Sorts in log order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub(crate) struct LogAddress {
-    /// Generations count up over the life of the store; 0 is before the first.
+    /// The segment's generation. Generations increase over the life of the store; 0 precedes the first.
     pub(crate) generation: u32,
     /// The byte offset from the segment's start.
     pub(crate) offset: u32,
@@ -127,7 +127,9 @@ impl Header {
             return None;
         }
         let kind = Kind::from_raw(bytes[0])?;
-        let (body_len, generation, crc) = (u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, CRC_AT));
+        let body_len = u32_at(bytes, 4);
+        let generation = u32_at(bytes, 8);
+        let crc = u32_at(bytes, CRC_AT);
         Some(Self { kind, body_len, generation, crc, fenced: LogAddress::from_raw(u64_at(bytes, FENCED_AT)) })
     }
 
@@ -217,7 +219,9 @@ mod tests {
 
     #[test]
     fn addresses_are_ordered_as_the_log_is_and_round_trip() {
-        let (a, b, c) = (LogAddress::new(1, u32::MAX), LogAddress::new(2, 0), LogAddress::new(2, 8));
+        let a = LogAddress::new(1, u32::MAX);
+        let b = LogAddress::new(2, 0);
+        let c = LogAddress::new(2, 8);
         assert!(a < b && b < c);
         for address in [a, b, c] {
             assert_eq!(LogAddress::from_raw(address.to_raw()), address);
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_round_trips_and_its_checksum_notices_each_bit() {
+    fn a_header_round_trips_and_its_checksum_covers_each_bit() {
         let mut head = vec![0; ENTRY_HEADER + 8];
         head[ENTRY_HEADER..].copy_from_slice(b"the body");
         let fenced = LogAddress::new(6, 64);

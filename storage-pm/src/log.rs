@@ -17,7 +17,7 @@ use crate::superblock::Superblock;
 /// Bytes of the first entry of a segment.
 pub(crate) const FIRST_ENTRY: usize = padded(ENTRY_HEADER + CONTINUE);
 /// The step by which the generation limit is raised.
-pub(crate) const GENERATIONS: u32 = 256;
+pub(crate) const GENERATION_STEP: u32 = 256;
 
 /// The buffer is written to the device when it exceeds this size.
 const BUFFER_BYTES: usize = 4096;
@@ -44,7 +44,7 @@ pub(crate) struct Log<D> {
     /// The address of the next entry.
     next: LogAddress,
     /// The end of the previous segment.
-    before: LogAddress,
+    previous_end: LogAddress,
     fenced: LogAddress,
     /// The fence in flight, with the end of the log and the head slot at its start.
     fence_in_flight: Option<(FenceId, LogAddress, usize)>,
@@ -59,15 +59,15 @@ pub(crate) struct Log<D> {
     failed: Failure,
     /// The medium refused to grow. It is asked again when space is needed.
     medium_full: bool,
-    /// Free segments that even log entries and checkpoints must leave.
-    pub(crate) keep: usize,
+    /// The number of free segments that even log entries and checkpoints must leave.
+    pub(crate) min_free: usize,
     /// The entries from `buffered_at` to `next`, not yet written to the device. Of two writes that share a cache line,
     /// the second would wait for the first, so small entries are written with those that follow. A finished entry is
     /// either entirely in the buffer or not at all.
     buffer: Vec<u8>,
     buffered_at: u64,
     /// The buffer offset of the entry being built.
-    begun: usize,
+    entry_start: usize,
 }
 
 /// The point at which the log continues after recovery.
@@ -109,7 +109,7 @@ impl<D: Device> Log<D> {
             head: 0,
             base: HEAD_BYTES,
             next: resume.end,
-            before: LogAddress::default(),
+            previous_end: LogAddress::default(),
             fenced: resume.fenced,
             fence_in_flight: None,
             next_generation: resume.next_generation,
@@ -118,10 +118,10 @@ impl<D: Device> Log<D> {
             durable_segments: superblock.segments,
             failed: Failure::default(),
             medium_full: false,
-            keep: 1,
+            min_free: 1,
             buffer: Vec::new(),
             buffered_at: 0,
-            begun: 0,
+            entry_start: 0,
         };
         match resume.head {
             Some(head) => {
@@ -156,7 +156,7 @@ impl<D: Device> Log<D> {
     /// The end of the last entry that a caller wrote. Ignores a segment's first entry, since no fence is started for
     /// that alone.
     pub(crate) fn end(&self) -> LogAddress {
-        if self.next.offset as usize == FIRST_ENTRY { self.before } else { self.next }
+        if self.next.offset as usize == FIRST_ENTRY { self.previous_end } else { self.next }
     }
 
     /// The address below which the log is durable.
@@ -186,7 +186,7 @@ impl<D: Device> Log<D> {
     }
 
     /// Bytes left in the head segment.
-    pub(crate) fn rest(&self) -> u64 {
+    pub(crate) fn head_bytes_left(&self) -> u64 {
         u64::from(self.segment_bytes - self.next.offset)
     }
 
@@ -225,7 +225,7 @@ impl<D: Device> Log<D> {
     }
 
     #[cold]
-    pub(crate) fn full(&self) -> StoreError {
+    pub(crate) fn full_error(&self) -> StoreError {
         StoreError::Full {
             what: self.what.clone(),
             used: self.segments.used() as u64 * self.segment_bytes(),
@@ -233,25 +233,25 @@ impl<D: Device> Log<D> {
         }
     }
 
-    /// Ensures space for an entry of `len` bytes, with `keep` free segments left over.
+    /// Ensures space for an entry of `len` bytes, with `min_free` free segments left over.
     ///
     /// # Errors
     /// `Full`, in which case nothing was written, or `Failed`.
     #[inline]
-    pub(crate) fn ensure_space(&mut self, len: usize, keep: usize) -> Result<(), StoreError> {
+    pub(crate) fn ensure_space(&mut self, len: usize, min_free: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
-        if fits && self.segments.free() >= keep { Ok(()) } else { self.find_space(len, keep, fits) }
+        if fits && self.segments.free() >= min_free { Ok(()) } else { self.find_space(len, min_free, fits) }
     }
 
     #[cold]
-    fn find_space(&mut self, len: usize, keep: usize, fits: bool) -> Result<(), StoreError> {
+    fn find_space(&mut self, len: usize, min_free: usize, fits: bool) -> Result<(), StoreError> {
         if padded(len) > self.capacity() {
-            return Err(self.full());
+            return Err(self.full_error());
         }
-        if self.try_provide_free(keep + usize::from(!fits))? {
+        if self.try_provide_free(min_free + usize::from(!fits))? {
             if fits { Ok(()) } else { self.roll() }
         } else {
-            Err(self.full())
+            Err(self.full_error())
         }
     }
 
@@ -269,7 +269,7 @@ impl<D: Device> Log<D> {
     #[inline]
     pub(crate) fn ensure_space_in_reserve(&mut self, len: usize) -> Result<(), StoreError> {
         let fits = self.fits(len);
-        if fits { Ok(()) } else { self.find_space(len, self.keep, fits) }
+        if fits { Ok(()) } else { self.find_space(len, self.min_free, fits) }
     }
 
     /// Tries to provide `count` free segments. Returns whether it succeeded.
@@ -300,16 +300,17 @@ impl<D: Device> Log<D> {
         self.medium_full
     }
 
-    /// Whether a medium that was full can now provide another segment. The next write reports any other error.
-    pub(crate) fn finds_space(&mut self) -> bool {
+    /// Retries growth on a medium that was full. Returns whether it provided another segment. The next write reports
+    /// any other error.
+    pub(crate) fn retry_growth(&mut self) -> bool {
         self.medium_full && self.try_provide_free(self.segments.free() + 1).unwrap_or(false)
     }
 
-    /// Grows the area by about the `len` bytes just written, if the next segment will need that to leave `keep` free.
-    /// Allocating a whole segment at once would stall one append for milliseconds.
+    /// Grows the area by about the `len` bytes just written, if the next segment will need that to leave `min_free`
+    /// free. Allocating a whole segment at once would stall one append for milliseconds.
     #[inline]
-    pub(crate) fn grow_ahead(&mut self, len: usize, keep: usize) {
-        if self.segments.free() > keep || self.segments.len() >= self.max_segments {
+    pub(crate) fn grow_ahead(&mut self, len: usize, min_free: usize) {
+        if self.segments.free() > min_free || self.segments.len() >= self.max_segments {
             return;
         }
         let step = (self.segment_bytes / GROWTH_STEPS).max(4096);
@@ -335,25 +336,25 @@ impl<D: Device> Log<D> {
     /// Closes the head segment and continues in a free one.
     pub(crate) fn roll(&mut self) -> Result<(), StoreError> {
         if self.segments.free() == 0 && !self.try_provide_free(1)? {
-            return Err(self.full());
+            return Err(self.full_error());
         }
-        let generation = self.generation()?;
+        let generation = self.allocate_generation()?;
         self.flush()?;
-        let Some(slot) = self.segments.take(generation) else { return Err(self.full()) };
-        let before = std::mem::replace(&mut self.next, LogAddress::new(generation, 0));
-        self.before = before;
+        let Some(slot) = self.segments.allocate(generation) else { return Err(self.full_error()) };
+        let previous_end = std::mem::replace(&mut self.next, LogAddress::new(generation, 0));
+        self.previous_end = previous_end;
         self.head = slot;
         self.base = layout::start_of(slot, self.segment_bytes());
         self.buffered_at = self.base;
-        Continue { slot: slot as u32, before }.put(self.begin());
+        Continue { slot: slot as u32, previous_end }.put(self.begin());
         self.finish(Kind::Continue)
     }
 
     /// Allocates an unused generation below the durable limit.
-    fn generation(&mut self) -> Result<u32, StoreError> {
+    fn allocate_generation(&mut self) -> Result<u32, StoreError> {
         loop {
-            if self.superblock_write.is_none() && self.generation_limit - self.next_generation < GENERATIONS / 2 {
-                let Some(limit) = self.superblock.generation_limit.checked_add(GENERATIONS) else {
+            if self.superblock_write.is_none() && self.generation_limit - self.next_generation < GENERATION_STEP / 2 {
+                let Some(limit) = self.superblock.generation_limit.checked_add(GENERATION_STEP) else {
                     let used_up =
                         io::Error::other("the area's segments were used 2^32 times; move the replica to a new one");
                     return Err(self.fail(&used_up));
@@ -403,8 +404,8 @@ impl<D: Device> Log<D> {
         Ok(())
     }
 
-    /// Rewrites the superblock to say that this opening began but was not counted. Writes both copies, so that damage
-    /// to one is harmless.
+    /// Rewrites the superblock to record that this opening began but was not counted. Writes both copies, so that
+    /// damage to one is harmless.
     pub(crate) fn retract(&mut self) -> Result<(), StoreError> {
         self.superblock.opened = self.superblock.opened.saturating_sub(1);
         self.superblock.intent = true;
@@ -420,21 +421,21 @@ impl<D: Device> Log<D> {
     /// buffer.
     #[inline]
     pub(crate) fn begin(&mut self) -> &mut Vec<u8> {
-        self.begun = self.buffer.len();
+        self.entry_start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; ENTRY_HEADER]);
         &mut self.buffer
     }
 
     /// The length so far of the entry being built.
     #[inline]
-    pub(crate) fn begun(&self) -> usize {
-        self.buffer.len() - self.begun
+    pub(crate) fn entry_len(&self) -> usize {
+        self.buffer.len() - self.entry_start
     }
 
     /// Finishes an entry that is entirely in the buffer.
     #[inline]
     pub(crate) fn finish(&mut self, kind: Kind) -> Result<(), StoreError> {
-        self.finish_with(kind, self.begun(), &[]).map(drop)
+        self.finish_with(kind, self.entry_len(), &[]).map(drop)
     }
 
     /// Finishes an entry of `len` bytes by adding its records. Its head, which the checksum covers, is in the buffer.
@@ -442,7 +443,7 @@ impl<D: Device> Log<D> {
     #[inline(always)]
     pub(crate) fn finish_with(&mut self, kind: Kind, len: usize, records: &[Record]) -> Result<u64, StoreError> {
         let at = self.next_at();
-        let head = &mut self.buffer[self.begun..];
+        let head = &mut self.buffer[self.entry_start..];
         layout::finish_head(head, kind, (len - ENTRY_HEADER) as u32, self.next, self.fenced, self.seed, head.len());
         self.next.offset += padded(len) as u32;
         self.segments.get_mut(self.head).end = self.next.offset;
@@ -518,7 +519,7 @@ impl<D: Device> Log<D> {
         {
             self.fenced = address;
             self.fence_in_flight = None;
-            self.segments.fenced(address);
+            self.segments.free_up_to(address);
             // The fence has also made the file's length durable up to this segment.
             self.durable_segments = self.durable_segments.max(head as u32 + 1);
         }

@@ -76,7 +76,7 @@ impl Cache {
 
 /// A record that is being moved to an SSD file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moved {
+pub(crate) struct MovingRecord {
     pub(crate) color: Color,
     pub(crate) number: SeqNum,
     pub(crate) loc: Loc,
@@ -98,21 +98,21 @@ pub(crate) struct Source {
 /// The records of a move, and the spans that pinned each source segment. Empty for a job that reclaims space.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    pub(crate) records: Arc<Vec<Moved>>,
-    pub(crate) held: Vec<(usize, Spans)>,
+    pub(crate) records: Arc<Vec<MovingRecord>>,
+    pub(crate) source_spans: Vec<(usize, Spans)>,
 }
 
 /// The result of a background job.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// The records are in a file that the manifest lists, except those of the segments in `left`.
-    Moved { left: Vec<usize> },
+    /// The records are in a file that the manifest lists, except those of the segments in `skipped_slots`.
+    Moved { skipped_slots: Vec<usize> },
     /// Space was reclaimed.
     Reclaimed { bytes: u64 },
     /// The SSD is out of space.
     Full(String),
     /// The job was abandoned without changing anything, for example because its file could not be read back.
-    GivenUp(String),
+    Abandoned(String),
     /// The SSD failed, and it is unknown what is durable on it.
     Failed(String),
 }
@@ -127,14 +127,14 @@ pub(crate) struct Offload {
     trims: FxHashMap<Color, SeqNum>,
     /// Trims that may not be durable yet, each with the end of the log when it was requested.
     pending_trims: VecDeque<(LogAddress, Color, SeqNum)>,
-    /// Something was trimmed since space was last reclaimed.
-    trimmed: bool,
+    /// Records were trimmed since space was last reclaimed.
+    needs_reclaim: bool,
     /// The earliest time of the next reclaim.
     reclaim_at: Time,
     /// After a failed move, the earliest time of the next one.
     pause_until: Option<Time>,
     /// The reason why the last move failed. Cleared when a move succeeds or space is reclaimed.
-    refusal: Option<String>,
+    move_error: Option<String>,
 }
 
 impl Drop for Offload {
@@ -151,16 +151,16 @@ impl Offload {
             running: None,
             trims,
             pending_trims: VecDeque::new(),
-            trimmed: true,
+            needs_reclaim: true,
             reclaim_at: Time::default(),
             pause_until: None,
-            refusal: None,
+            move_error: None,
         }
     }
 
     /// The reason why the last move failed, if it still applies.
-    pub(crate) fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+    pub(crate) fn move_error(&self) -> Option<&str> {
+        self.move_error.as_deref()
     }
 
     /// Registers a trim up to `upto`, requested when the log ended at `address`.
@@ -175,11 +175,11 @@ impl Offload {
     }
 
     /// Applies the pending trims that are durable, given that the log is durable below `durable`.
-    pub(crate) fn settle(&mut self, durable: LogAddress) {
+    pub(crate) fn apply_durable_trims(&mut self, durable: LogAddress) {
         while let Some((_, color, upto)) = self.pending_trims.pop_front_if(|(address, ..)| *address <= durable) {
             let point = self.trims.entry(color).or_insert(upto);
             *point = (*point).max(upto);
-            self.trimmed |= self.tier.highest(color).is_some();
+            self.needs_reclaim |= self.tier.highest(color).is_some();
         }
     }
 
@@ -189,18 +189,18 @@ impl Offload {
         self.pending_trims.retain(|(_, color, _)| !colors.contains(color));
     }
 
-    pub(crate) fn busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.running.is_some()
     }
 
     /// The time of the next wake-up that the background work needs.
-    pub(crate) fn at(&self) -> Option<Time> {
-        let reclaim = self.trimmed.then_some(self.reclaim_at);
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        let reclaim = self.needs_reclaim.then_some(self.reclaim_at);
         reclaim.into_iter().chain(self.pause_until).min().filter(|_| self.running.is_none())
     }
 
-    /// Whether a move may start. None may while a trim is not durable: the trimmed records would not move, but would
-    /// count as moved if a crash undid the trim.
+    /// Whether a move may start. None may while a trim is not durable: the trimmed records would not move, but would be
+    /// treated as moved if a crash undid the trim.
     pub(crate) fn may_move(&mut self, now: Time) -> bool {
         // Clear an expired pause even if nothing needs to move, so that it causes no further wake-up.
         self.pause_until.take_if(|until| *until <= now);
@@ -208,7 +208,7 @@ impl Offload {
     }
 
     /// Takes the outcome of the running job, if it has finished.
-    pub(crate) fn ended(&mut self, now: Time) -> Option<(Batch, Outcome)> {
+    pub(crate) fn take_outcome(&mut self, now: Time) -> Option<(Batch, Outcome)> {
         let outcome = match self.running.as_ref()?.1.try_recv() {
             Ok(outcome) => outcome,
             Err(TryRecvError::Empty) => return None,
@@ -218,14 +218,14 @@ impl Offload {
         };
         let (batch, _) = self.running.take()?;
         match &outcome {
-            Outcome::Full(why) | Outcome::GivenUp(why) => {
+            Outcome::Full(why) | Outcome::Abandoned(why) => {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
-                self.refusal = Some(why.clone());
+                self.move_error = Some(why.clone());
             }
-            Outcome::Moved { .. } => self.refusal = None,
+            Outcome::Moved { .. } => self.move_error = None,
             Outcome::Reclaimed { bytes } if *bytes > 0 => {
                 self.pause_until = None;
-                self.refusal = None;
+                self.move_error = None;
             }
             Outcome::Reclaimed { .. } | Outcome::Failed(_) => {}
         }
@@ -236,7 +236,7 @@ impl Offload {
         let (sender, done) = sync_channel(1);
         self.running = Some((batch, done));
         Box::new(move || {
-            // The receiver is gone if the store was dropped.
+            // The send fails only if the store was dropped.
             let _ = sender.send(run());
         })
     }
@@ -253,20 +253,20 @@ impl Offload {
         let tier = self.tier.clone();
         let records = Arc::clone(&batch.records);
         self.start(batch, move || {
-            let (segments, left) = read_segments(&*area, segment_bytes, &sources, &records);
-            let is_kept = |moved: &&Moved| !is_left_out(&segments, segment_bytes, moved);
-            let found = |moved: &Moved| {
-                let (crc, encoded) = find(&segments, segment_bytes, moved)?;
-                let Moved { color, number, .. } = *moved;
+            let (segments, skipped_slots) = read_segments(&*area, segment_bytes, &sources, &records);
+            let is_kept = |moved: &&MovingRecord| !is_omitted(&segments, segment_bytes, moved);
+            let found = |moved: &MovingRecord| {
+                let (crc, encoded) = encoded_record(&segments, segment_bytes, moved)?;
+                let MovingRecord { color, number, .. } = *moved;
                 Some(Ok(ssd::Moved { color, number, crc, encoded: Cow::Borrowed(encoded) }))
             };
             let generations = sources.iter().filter(|source| segments.contains_key(&source.slot));
             let generations: Vec<u32> = generations.map(|source| source.generation).collect();
             if generations.is_empty() {
-                return Outcome::Moved { left };
+                return Outcome::Moved { skipped_slots };
             }
             match tier.add(&mut records.iter().filter(is_kept).filter_map(found), upto, generations) {
-                Ok(_) => Outcome::Moved { left },
+                Ok(_) => Outcome::Moved { skipped_slots },
                 Err(error) => outcome_of(error),
             }
         })
@@ -274,10 +274,10 @@ impl Offload {
 
     /// Returns the job that reclaims trimmed space, if there is any and it is due.
     pub(crate) fn start_reclaim(&mut self, now: Time) -> Option<Background> {
-        if !self.trimmed || now < self.reclaim_at {
+        if !self.needs_reclaim || now < self.reclaim_at {
             return None;
         }
-        self.trimmed = false;
+        self.needs_reclaim = false;
         self.reclaim_at = now.after(PAUSE_MICROS);
         if self.tier.is_empty() {
             return None;
@@ -292,10 +292,10 @@ impl Offload {
 
     /// Returns a deferred read of the SSD files.
     pub(crate) fn read(&self, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
-        self.read_by(Tier::read, query, cache)
+        self.deferred_read(Tier::read, query, cache)
     }
 
-    fn read_by(&self, read: TierRead, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
+    fn deferred_read(&self, read: TierRead, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
         let tier = self.tier.clone();
         let tag = query.tag.cloned();
         let query = query.with_tag(None);
@@ -320,7 +320,7 @@ impl Offload {
 
     /// Like `read`, but skips archived files, which every scrub would otherwise download.
     pub(crate) fn scrub(&self, query: Query<'_>) -> LaterRead {
-        self.read_by(Tier::read_local, query, None)
+        self.deferred_read(Tier::read_local, query, None)
     }
 
     /// Returns a deferred read of the last record among `numbers` in SSD files. It falls back to `in_area` if they have
@@ -359,7 +359,7 @@ fn outcome_of(error: SsdError) -> Outcome {
         | SsdError::Unavailable { .. }
         | SsdError::Damaged { .. }
         | SsdError::Refused(_)
-        | SsdError::Source { .. } => Outcome::GivenUp(why),
+        | SsdError::Source { .. } => Outcome::Abandoned(why),
     }
 }
 
@@ -369,10 +369,10 @@ fn read_segments(
     area: &dyn AreaReader,
     segment_bytes: u64,
     sources: &[Source],
-    records: &[Moved],
+    records: &[MovingRecord],
 ) -> (SegmentContents, Vec<usize>) {
     let mut segments = BTreeMap::new();
-    let mut left = Vec::new();
+    let mut skipped_slots = Vec::new();
     for source in sources {
         let mut bytes = vec![0; source.end as usize];
         match area.read(layout::start_of(source.slot, segment_bytes), &mut bytes) {
@@ -386,44 +386,53 @@ fn read_segments(
                     slot = source.slot,
                     "a segment cannot be read to move its records: they stay"
                 );
-                left.push(source.slot);
+                skipped_slots.push(source.slot);
             }
         }
     }
     for moved in records {
         let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
-        let is_needed = segments.contains_key(&slot) && !is_left_out(&segments, segment_bytes, moved);
+        let is_needed = segments.contains_key(&slot) && !is_omitted(&segments, segment_bytes, moved);
         if is_needed
-            && find(&segments, segment_bytes, moved).is_none_or(|(crc, encoded)| stored_checksum(encoded) != crc)
+            && encoded_record(&segments, segment_bytes, moved)
+                .is_none_or(|(crc, encoded)| stored_checksum(encoded) != crc)
         {
-            let Moved { color, number, .. } = moved;
+            let MovingRecord { color, number, .. } = moved;
             tracing::error!(
                 target: LOG_TARGET,
                 slot,
                 "the record {color}/{number} is damaged: the records of its segment stay in the area"
             );
             segments.remove(&slot);
-            left.push(slot);
+            skipped_slots.push(slot);
         }
     }
-    (segments, left)
+    (segments, skipped_slots)
 }
 
 /// Whether a record is removed and can be omitted from the file. One that was copied without a tag is kept even if it
 /// is void, because only its entry could tell `verify` that it may be missing.
-fn is_left_out(segments: &SegmentContents, segment_bytes: u64, moved: &Moved) -> bool {
+fn is_omitted(segments: &SegmentContents, segment_bytes: u64, moved: &MovingRecord) -> bool {
     moved.loc.is_removed() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
 }
 
 /// A record's checksum and encoded bytes.
-fn find<'a>(segments: &'a SegmentContents, segment_bytes: u64, moved: &Moved) -> Option<(u32, &'a [u8])> {
+fn encoded_record<'a>(
+    segments: &'a SegmentContents,
+    segment_bytes: u64,
+    moved: &MovingRecord,
+) -> Option<(u32, &'a [u8])> {
     let (meta, body) = meta_of(segments, segment_bytes, moved)?;
     let (range, crc) = meta.record(body, moved.loc.index()).filter(|_| meta.staged.color == moved.color)?;
     Some((crc, &body[range]))
 }
 
 /// The metadata and body of the entry that holds a record.
-fn meta_of<'a>(segments: &'a SegmentContents, segment_bytes: u64, moved: &Moved) -> Option<(StagedMeta, &'a [u8])> {
+fn meta_of<'a>(
+    segments: &'a SegmentContents,
+    segment_bytes: u64,
+    moved: &MovingRecord,
+) -> Option<(StagedMeta, &'a [u8])> {
     let at = moved.loc.entry() - HEAD_BYTES;
     let (generation, bytes) = segments.get(&((at / segment_bytes) as usize))?;
     let entry = bytes.get((at % segment_bytes) as usize..)?;

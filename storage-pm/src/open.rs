@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
 use crate::layout::{HEAD_BYTES, is_zero};
-use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
+use crate::log::{FIRST_ENTRY, GENERATION_STEP, Log, Resume, is_full};
 use crate::recover::{Reader, RecoveryError};
 use crate::replay::Replayed;
 use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
@@ -112,7 +112,7 @@ pub(crate) fn is_segment_size(bytes: u64) -> bool {
 /// The reason why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it open.
+    /// Another process has the store open.
     #[error("{} is in use by another process: stop that one, or give this replica a folder of its own", path.display())]
     InUse {
         /// The folder.
@@ -156,7 +156,7 @@ pub enum OpenError {
         /// Its version.
         source: UnknownVersion,
     },
-    /// It belongs to another cluster.
+    /// The store belongs to another cluster.
     #[error("{what} belongs to cluster {found}, not to {wanted}: choose the right folder")]
     OtherCluster {
         /// The area, by its path.
@@ -166,7 +166,7 @@ pub enum OpenError {
         /// The cluster that was asked for.
         wanted: ClusterId,
     },
-    /// It belongs to another replica.
+    /// The store belongs to another replica.
     #[error("{what} belongs to replica {found}, not to replica {wanted}: choose the right folder")]
     OtherReplica {
         /// The area, by its path.
@@ -186,7 +186,7 @@ pub enum OpenError {
         /// The area offset of the damage.
         offset: u64,
     },
-    /// The area is shorter than it was.
+    /// The area is shorter than its recorded length.
     #[error(
         "{what} has {found} bytes and had at least {wanted}: a part of it is missing. Bring the right file back, or {GIVE_UP}"
     )]
@@ -424,8 +424,8 @@ impl<D: Device> Closed<D> {
     /// Sets the archive for the oldest SSD files. The store needs it as long as any file is archived.
     #[must_use]
     pub fn with_archive(mut self, archiving: Archiving) -> Self {
-        // The first release would count an opening before it reads the manifest. Programs that know this version do
-        // not.
+        // The first release increments the number of openings before it reads the manifest. Programs that know this
+        // version do not.
         self.superblock.version = self.superblock.version.max(superblock::WITH_ATTRIBUTES);
         Self { archiving: Some(archiving), ..self }
     }
@@ -523,7 +523,7 @@ impl<D: Device> Intended<D> {
     pub fn advance(mut self) -> Result<Advanced<D>, OpenError> {
         let superblock = &mut self.0.superblock;
         let generation = superblock.generation_limit;
-        let Some(limit) = generation.checked_add(GENERATIONS) else {
+        let Some(limit) = generation.checked_add(GENERATION_STEP) else {
             let why = "its segments were used 2^32 times: move the replica to a new folder".to_owned();
             return Err(OpenError::BadOptions { what: self.0.what, why });
         };
@@ -570,11 +570,11 @@ impl<D: Device> Advanced<D> {
             return Err(to_error(RecoveryError::Corrupt(0)));
         }
         planted_bug!(GenerationReuse => self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1));
-        let kept = std::mem::take(&mut found.kept);
-        let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(to_error)?;
+        let cached = std::mem::take(&mut found.cached);
+        let mut replayed = Replayed::of(&reader, &found, cached, tier.as_ref()).map_err(to_error)?;
         found.damaged_entries.append(&mut replayed.damaged_entries);
         found.damaged_entries.sort_unstable();
-        replayed.find_left_behind(tier.as_ref(), &found.damaged_entries);
+        replayed.find_lost_repairs(tier.as_ref(), &found.damaged_entries);
         found.damaged_entries.extend(replayed.find_absent(tier.as_ref()));
         for at in &found.damaged_entries {
             // A staged record cannot be repaired: it has no number by which to ask another member for it.
@@ -588,7 +588,7 @@ impl<D: Device> Advanced<D> {
             );
         }
         let (head, end) = found.end();
-        // A segment may have moved before the next one was durable. Records added to it would count as moved too.
+        // A segment may have moved before the next one was durable. Records added to it would be treated as moved too.
         let head = head.filter(|_| found.clean && !replayed.has_moved(end.generation));
         let resume = Resume { end, head, fenced: found.fenced, next_generation: self.generation };
         let segments = std::mem::take(&mut replayed.segments);

@@ -36,7 +36,7 @@ const MAX_THREADS: usize = 4;
 const PARALLEL_BYTES: u64 = 8 << 20;
 
 /// The maximum size of the segments that stay in memory between scan and replay.
-const KEPT_BYTES: usize = 64 << 20;
+const MAX_CACHED_BYTES: usize = 64 << 20;
 
 /// The reason why recovery failed.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl From<io::Error> for RecoveryError {
 
 /// The recovered structure of the log.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredLog {
     /// The slot and end address of each segment, in log order.
     pub(crate) chain: Vec<(usize, LogAddress)>,
     /// The newest complete checkpoint, and the address of its first part.
@@ -73,10 +73,10 @@ pub(crate) struct Found {
     /// Segments of lower generations were not scanned yet.
     scanned: u32,
     /// The bytes of some segments, for [`Reader::replay`].
-    pub(crate) kept: Kept,
+    pub(crate) cached: CachedSegments,
 }
 
-impl Found {
+impl RecoveredLog {
     /// The address of the newest checkpoint, or the start of the log if there is none.
     pub(crate) fn checkpoint_at(&self) -> LogAddress {
         self.checkpoint.as_ref().map_or(LogAddress::default(), |(name, _)| *name)
@@ -87,9 +87,9 @@ impl Found {
         self.chain.last().map_or((None, LogAddress::default()), |(slot, end)| (Some(*slot), *end))
     }
 
-    /// Returns a test of whether the append at an address may still be staged. An append that precedes the checkpoint
-    /// and is not listed in it was numbered or dropped, and the entry that did so may have been freed.
-    pub(crate) fn may_wait(&self) -> impl Fn(LogAddress) -> bool {
+    /// Returns a predicate for whether the append at an address may still be staged. An append that precedes the
+    /// checkpoint and is not listed in it was numbered or dropped, and the entry that did so may have been freed.
+    pub(crate) fn may_be_staged(&self) -> impl Fn(LogAddress) -> bool {
         let listed: FxHashSet<LogAddress> = self.checkpoint.iter().flat_map(|(_, it)| &it.staged).copied().collect();
         move |address| address > self.checkpoint_at() || listed.contains(&address)
     }
@@ -117,7 +117,7 @@ impl Found {
 
 /// An entry and its location.
 #[derive(Clone, Copy)]
-pub(crate) struct Stored<'a> {
+pub(crate) struct StoredEntry<'a> {
     pub(crate) slot: usize,
     pub(crate) address: LogAddress,
     /// The entry's area offset.
@@ -138,7 +138,7 @@ struct Part {
 #[derive(Debug, Default)]
 struct Scan {
     slot: usize,
-    before: LogAddress,
+    previous_end: LogAddress,
     /// The end of the longest prefix of entries with valid heads.
     valid_end: u32,
     /// Offsets of the entries in that prefix that have damaged records.
@@ -150,8 +150,8 @@ struct Scan {
 }
 
 impl Scan {
-    /// The end of the longest prefix of valid entries. A durable entry with damaged records counts as valid, because
-    /// its head is known and its records can be repaired.
+    /// The end of the longest prefix of valid entries. A durable entry with damaged records is treated as valid,
+    /// because its head is known and its records can be repaired.
     fn valid_end_given(&self, generation: u32, fenced: LogAddress) -> u32 {
         let torn = self.damaged_entries.iter().find(|at| LogAddress::new(generation, **at) >= fenced);
         torn.copied().unwrap_or(self.valid_end)
@@ -161,10 +161,10 @@ impl Scan {
 /// Segment scans by generation.
 type Scans = BTreeMap<u32, Scan>;
 /// Segment contents kept in memory, by slot.
-pub(crate) type Kept = BTreeMap<usize, MmapMut>;
+pub(crate) type CachedSegments = BTreeMap<usize, MmapMut>;
 
 /// The bytes of a segment.
-pub(crate) enum Bytes<'a> {
+pub(crate) enum SegmentBytes<'a> {
     /// Borrowed from the device's mapping.
     Mapped(&'a [u8]),
     /// Read into an anonymous mapping, which returns to the system when dropped. A heap would keep this large, one-time
@@ -172,7 +172,7 @@ pub(crate) enum Bytes<'a> {
     Read(MmapMut),
 }
 
-impl Deref for Bytes<'_> {
+impl Deref for SegmentBytes<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -187,13 +187,13 @@ impl Deref for Bytes<'_> {
 #[derive(Debug, Default)]
 struct Scanned {
     scans: Scans,
-    facts: Facts,
-    kept: Kept,
+    facts: HeaderFacts,
+    cached: CachedSegments,
 }
 
 /// A segment that is loaded for replay.
 struct Loaded<'a> {
-    bytes: Bytes<'a>,
+    bytes: SegmentBytes<'a>,
     /// Entries with damaged records.
     damaged_entries: Vec<u32>,
 }
@@ -214,33 +214,34 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// Converts an offset in a segment to an area offset.
-    pub(crate) fn byte(&self, slot: usize, offset: u32) -> u64 {
+    pub(crate) fn area_offset(&self, slot: usize, offset: u32) -> u64 {
         layout::start_of(slot, self.segment_bytes) + u64::from(offset)
     }
 
     /// The bytes of a segment.
-    pub(crate) fn segment(&self, slot: usize) -> io::Result<Bytes<'a>> {
-        let (at, len) = (self.byte(slot, 0), self.segment_bytes as usize);
+    pub(crate) fn segment(&self, slot: usize) -> io::Result<SegmentBytes<'a>> {
+        let at = self.area_offset(slot, 0);
+        let len = self.segment_bytes as usize;
         self.device.will_read(at, self.segment_bytes);
         if let Some(bytes) = self.device.slice(at, len) {
-            return Ok(Bytes::Mapped(bytes));
+            return Ok(SegmentBytes::Mapped(bytes));
         }
         let mut bytes = MmapMut::map_anon(len)?;
         self.device.read(at, &mut bytes)?;
-        Ok(Bytes::Read(bytes))
+        Ok(SegmentBytes::Read(bytes))
     }
 
-    fn scan(&self, slot: usize, facts: &mut Facts) -> io::Result<Option<(u32, Scan)>> {
+    fn scan(&self, slot: usize, facts: &mut HeaderFacts) -> io::Result<Option<(u32, Scan)>> {
         Ok(self.scan_bytes(&self.segment(slot)?, slot, facts))
     }
 
-    fn scan_bytes(&self, bytes: &[u8], slot: usize, facts: &mut Facts) -> Option<(u32, Scan)> {
+    fn scan_bytes(&self, bytes: &[u8], slot: usize, facts: &mut HeaderFacts) -> Option<(u32, Scan)> {
         let Some((generation, first)) = self.decode_first(bytes, slot) else {
             facts.scan_tail(bytes, 0, None, self, slot);
             facts.torn = facts.torn.max(u32_at(bytes, 8));
             return None;
         };
-        let mut scan = Scan { slot, before: first.before, ..Scan::default() };
+        let mut scan = Scan { slot, previous_end: first.previous_end, ..Scan::default() };
         while let Some((header, body, is_intact)) =
             entry_with_valid_head(bytes, scan.valid_end as usize, Some(generation), self.seed)
         {
@@ -275,22 +276,22 @@ impl<'a, D: Device> Reader<'a, D> {
         if is_small { 1 } else { threads().min(segments) }
     }
 
-    /// Scans segments, in parallel if possible, since the scans are independent. Keeps up to `keep` bytes of the
+    /// Scans segments, in parallel if possible, since the scans are independent. Keeps up to `cache_bytes` bytes of the
     /// segments that would take a system call to read again.
-    fn scan_slots(&self, slots: &[usize], keep: usize) -> io::Result<Scanned> {
+    fn scan_slots(&self, slots: &[usize], cache_bytes: usize) -> io::Result<Scanned> {
         let next = AtomicUsize::new(0);
-        let keep_budget = AtomicUsize::new(keep / self.segment_bytes as usize);
+        let cache_budget = AtomicUsize::new(cache_bytes / self.segment_bytes as usize);
         let work = || {
             let mut scanned = Scanned::default();
             while let Some(slot) = slots.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
                 let bytes = self.segment(slot)?;
                 let scan = self.scan_bytes(&bytes, slot, &mut scanned.facts);
-                if let (true, Bytes::Read(bytes)) = (scan.is_some(), bytes)
-                    && keep_budget
-                        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |keep_budget| keep_budget.checked_sub(1))
+                if let (true, SegmentBytes::Read(bytes)) = (scan.is_some(), bytes)
+                    && cache_budget
+                        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |cache_budget| cache_budget.checked_sub(1))
                         .is_ok()
                 {
-                    scanned.kept.insert(slot, bytes);
+                    scanned.cached.insert(slot, bytes);
                 }
                 scanned.scans.extend(scan);
             }
@@ -313,18 +314,22 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// Finds the log, scanning as few segments as possible.
-    pub(crate) fn find(&self) -> Result<Found, RecoveryError> {
-        let (mut firsts, mut headless, mut facts) = (BTreeMap::new(), Vec::new(), Facts::default());
-        // Read only the start of a segment that was never used, because a range that was read may no longer count as
-        // blank.
+    pub(crate) fn find(&self) -> Result<RecoveredLog, RecoveryError> {
+        let mut links = BTreeMap::new();
+        let mut headless = Vec::new();
+        let mut facts = HeaderFacts::default();
+        // Read only the start of a segment that was never used, because a range that was read may no longer be reported
+        // as blank.
         let probe = self.segment_bytes / 16;
         for slot in 0..self.slots {
             match self.first_entry(slot)? {
-                Some((generation, first)) => _ = firsts.insert(generation, First { slot, before: first.before }),
+                Some((generation, first)) => {
+                    _ = links.insert(generation, SegmentLink { slot, previous_end: first.previous_end })
+                }
                 // Intact entries may follow a lost first entry, and prove that it was durable.
-                None if self.device.is_blank(self.byte(slot, 0) + probe, self.segment_bytes - probe) => {
+                None if self.device.is_blank(self.area_offset(slot, 0) + probe, self.segment_bytes - probe) => {
                     let mut bytes = vec![0; probe as usize];
-                    self.device.read(self.byte(slot, 0), &mut bytes)?;
+                    self.device.read(self.area_offset(slot, 0), &mut bytes)?;
                     self.scan_bytes(&bytes, slot, &mut facts);
                 }
                 None => headless.push(slot),
@@ -332,25 +337,26 @@ impl<'a, D: Device> Reader<'a, D> {
         }
         let mut scanned = self.scan_slots(&headless, 0)?;
         scanned.facts.join(facts);
-        let newest = firsts.last_key_value().map_or(0, |(generation, _)| *generation);
+        let newest = links.last_key_value().map_or(0, |(generation, _)| *generation);
         scanned.facts.generation = scanned.facts.generation.max(newest);
-        self.search(firsts, scanned)
+        self.search(links, scanned)
     }
 
     /// Finds the log after scanning every segment.
-    pub(crate) fn find_with_full_scan(&self) -> Result<Found, RecoveryError> {
+    pub(crate) fn find_with_full_scan(&self) -> Result<RecoveredLog, RecoveryError> {
         let scanned = self.scan_all()?;
-        self.search(scanned.firsts(), scanned)
+        self.search(scanned.links(), scanned)
     }
 
     /// Finds the log while another process writes to the area. The result has everything that existed at the start, and
     /// nothing later. The device must not have a cache of its own.
-    pub(crate) fn find_concurrently(&self) -> Result<Found, RecoveryError> {
+    pub(crate) fn find_concurrently(&self) -> Result<RecoveredLog, RecoveryError> {
         let mut newest: Option<(u32, usize)> = None;
         for slot in 0..self.slots {
             newest = newest.max(self.first_entry(slot)?.map(|(generation, _)| (generation, slot)));
         }
-        let (mut facts, mut scans) = (Facts::default(), BTreeMap::new());
+        let mut facts = HeaderFacts::default();
+        let mut scans = BTreeMap::new();
         let Some((newest, head)) = newest else { return self.search(BTreeMap::new(), Scanned::default()) };
         let mut end = LogAddress::new(newest, 0);
         if let Some((generation, scan)) = self.scan(head, &mut facts)? {
@@ -359,7 +365,7 @@ impl<'a, D: Device> Reader<'a, D> {
         }
         // Every other segment of the log was written to its end before the newest was begun.
         for slot in (0..self.slots).filter(|slot| *slot != head) {
-            let mut segment_facts = Facts::default();
+            let mut segment_facts = HeaderFacts::default();
             if let Some((generation, scan)) = self.scan(slot, &mut segment_facts)?
                 && generation < end.generation
             {
@@ -371,22 +377,22 @@ impl<'a, D: Device> Reader<'a, D> {
                 .extend(segment_facts.headless.into_iter().filter(|(generation, _)| *generation < end.generation));
         }
         facts.fenced = facts.fenced.min(end);
-        let scanned = Scanned { scans, facts, kept: Kept::new() };
-        self.search(scanned.firsts(), scanned)
+        let scanned = Scanned { scans, facts, cached: CachedSegments::new() };
+        self.search(scanned.links(), scanned)
     }
 
     /// Salvages a log that [`Reader::find`] refuses: every segment with a valid first entry, up to the last address
     /// known to have been written.
-    pub(crate) fn salvage(&self) -> io::Result<Found> {
+    pub(crate) fn salvage(&self) -> io::Result<RecoveredLog> {
         let scanned = self.scan_all()?;
-        let mut search = Search { reader: self, firsts: scanned.firsts(), scanned };
+        let mut search = Search { reader: self, links: scanned.links(), scanned };
         let Scanned { scans, facts, .. } = &search.scanned;
         let mut ends: BTreeMap<u32, LogAddress> = scans
             .iter()
             .map(|(generation, scan)| (*generation, LogAddress::new(*generation, scan.valid_end)))
             .collect();
         // If entries are damaged, the next segment's link and the durable address give a later end.
-        for recorded in scans.values().map(|scan| scan.before).chain([facts.fenced]) {
+        for recorded in scans.values().map(|scan| scan.previous_end).chain([facts.fenced]) {
             if let Some(end) = ends.get_mut(&recorded.generation) {
                 *end = (*end).max(recorded);
             }
@@ -399,18 +405,26 @@ impl<'a, D: Device> Reader<'a, D> {
                     || checkpoint.live.iter().any(|live| live.generation == end.generation)
             })
         };
-        let slot = |end: LogAddress| Some((search.firsts.get(&end.generation)?.slot, end));
+        let slot = |end: LogAddress| Some((search.links.get(&end.generation)?.slot, end));
         let chain: Vec<_> = chain.into_iter().filter(in_log).filter_map(slot).collect();
         let truncations = search.truncations(&chain, checkpoint.as_ref());
         let damaged_entries = search.damaged_entries(chain.iter());
-        let Facts { fenced, generation, .. } = search.scanned.facts;
-        Ok(Found { chain, checkpoint, truncations, damaged_entries, fenced, generation, ..Found::default() })
+        let HeaderFacts { fenced, generation, .. } = search.scanned.facts;
+        Ok(RecoveredLog {
+            chain,
+            checkpoint,
+            truncations,
+            damaged_entries,
+            fenced,
+            generation,
+            ..RecoveredLog::default()
+        })
     }
 
     /// The generation and body of a segment's first entry, if it is valid.
     pub(crate) fn first_entry(&self, slot: usize) -> io::Result<Option<(u32, Continue)>> {
         let mut bytes = [0; ENTRY_HEADER + CONTINUE];
-        self.device.read(self.byte(slot, 0), &mut bytes)?;
+        self.device.read(self.area_offset(slot, 0), &mut bytes)?;
         Ok(self.decode_first(&bytes, slot))
     }
 
@@ -428,7 +442,7 @@ impl<'a, D: Device> Reader<'a, D> {
         slot: usize,
         end: LogAddress,
         bytes: &'b [u8],
-    ) -> impl Iterator<Item = Result<(Stored<'b>, bool), Range<u32>>> {
+    ) -> impl Iterator<Item = Result<(StoredEntry<'b>, bool), Range<u32>>> {
         let head = move |offset: u32| entry_with_valid_head(bytes, offset as usize, Some(end.generation), self.seed);
         let mut next = 0;
         std::iter::from_fn(move || {
@@ -441,49 +455,50 @@ impl<'a, D: Device> Reader<'a, D> {
                 return Some(Err(offset..next));
             };
             next += header.stride() as u32;
-            let (address, at) = (LogAddress::new(end.generation, offset), self.byte(slot, offset));
-            Some(Ok((Stored { slot, address, at, kind: header.kind, body }, is_intact)))
+            let address = LogAddress::new(end.generation, offset);
+            let at = self.area_offset(slot, offset);
+            Some(Ok((StoredEntry { slot, address, at, kind: header.kind, body }, is_intact)))
         })
     }
 
-    fn search(&self, firsts: Firsts, scanned: Scanned) -> Result<Found, RecoveryError> {
-        let mut search = Search { reader: self, firsts, scanned };
-        // What is at or after this address is not part of the log.
+    fn search(&self, links: SegmentLinks, scanned: Scanned) -> Result<RecoveredLog, RecoveryError> {
+        let mut search = Search { reader: self, links, scanned };
+        // The log ends at or before this address.
         let mut upper = LogAddress::new(u32::MAX, u32::MAX);
         loop {
-            match search.below(upper)? {
+            match search.find_below(upper)? {
                 Attempt::Found(found) => return Ok(*found),
                 // Each attempt ends before the previous one's bad address, so the loop terminates.
                 Attempt::Invalid(address) if address >= search.scanned.facts.fenced => upper = address,
-                Attempt::Invalid(address) => return Err(RecoveryError::Corrupt(search.byte_of(address))),
+                Attempt::Invalid(address) => return Err(RecoveryError::Corrupt(search.area_offset_of(address))),
             }
         }
     }
 
-    /// Calls `each` with every entry of the log, in order. `each` returns `None` for an invalid entry. `kept` comes
-    /// from [`Found`]. Returns the area offsets of the entries with damaged records in segments that were not scanned
-    /// before.
+    /// Calls `each` with every entry of the log, in order. `each` returns `None` for an invalid entry. `cached` comes
+    /// from [`RecoveredLog`]. Returns the area offsets of the entries with damaged records in segments that were not
+    /// scanned before.
     pub(crate) fn replay(
         &self,
-        found: &Found,
-        mut kept: Kept,
-        mut each: impl FnMut(Stored<'_>) -> Option<()>,
+        found: &RecoveredLog,
+        mut cached: CachedSegments,
+        mut each: impl FnMut(StoredEntry<'_>) -> Option<()>,
     ) -> Result<Vec<u64>, RecoveryError> {
         let mut damaged_entries = Vec::new();
         for batch in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
-            let load = |slot: usize, end: LogAddress, kept: Option<MmapMut>| self.load(found, slot, end, kept);
+            let load = |slot: usize, end: LogAddress, cached: Option<MmapMut>| self.load(found, slot, end, cached);
             let loaded: Vec<Result<Loaded<'_>, RecoveryError>> = std::thread::scope(|scope| {
-                let mut batch = batch.iter().map(|(slot, end)| (*slot, *end, kept.remove(slot)));
+                let mut batch = batch.iter().map(|(slot, end)| (*slot, *end, cached.remove(slot)));
                 let first = batch.next();
                 let others: Vec<_> =
-                    batch.map(|(slot, end, kept)| scope.spawn(move || load(slot, end, kept))).collect();
-                let first = first.map(|(slot, end, kept)| load(slot, end, kept));
+                    batch.map(|(slot, end, cached)| scope.spawn(move || load(slot, end, cached))).collect();
+                let first = first.map(|(slot, end, cached)| load(slot, end, cached));
                 let panicked = |_| Err(io::Error::other("a thread that read the area ended early").into());
                 first.into_iter().chain(others.into_iter().map(|it| it.join().unwrap_or_else(panicked))).collect()
             });
             for ((slot, end), loaded) in batch.iter().zip(loaded) {
                 let loaded = loaded?;
-                damaged_entries.extend(loaded.damaged_entries.iter().map(|at| self.byte(*slot, *at)));
+                damaged_entries.extend(loaded.damaged_entries.iter().map(|at| self.area_offset(*slot, *at)));
                 self.replay_segment(*slot, *end, &loaded.bytes, &mut each)?;
             }
         }
@@ -493,20 +508,20 @@ impl<'a, D: Device> Reader<'a, D> {
     /// Loads a segment of the log, and scans it if that has not happened yet.
     fn load(
         &self,
-        found: &Found,
+        found: &RecoveredLog,
         slot: usize,
         end: LogAddress,
-        kept: Option<MmapMut>,
+        cached: Option<MmapMut>,
     ) -> Result<Loaded<'a>, RecoveryError> {
-        let bytes = kept.map_or_else(|| self.segment(slot), |kept| Ok(Bytes::Read(kept)))?;
+        let bytes = cached.map_or_else(|| self.segment(slot), |cached| Ok(SegmentBytes::Read(cached)))?;
         let mut damaged_entries = Vec::new();
         if end.generation < found.scanned {
-            let scan = self.scan_bytes(&bytes, slot, &mut Facts::default());
+            let scan = self.scan_bytes(&bytes, slot, &mut HeaderFacts::default());
             let scan = scan.filter(|(generation, _)| *generation == end.generation).map(|(_, scan)| scan);
             // Only fully durable segments are left unscanned, so an early end is corruption.
             let valid_end = scan.as_ref().map_or(0, |scan| scan.valid_end);
             if valid_end < end.offset {
-                return Err(RecoveryError::Corrupt(self.byte(slot, valid_end)));
+                return Err(RecoveryError::Corrupt(self.area_offset(slot, valid_end)));
             }
             damaged_entries
                 .extend(scan.into_iter().flat_map(|scan| scan.damaged_entries).filter(|at| *at < end.offset));
@@ -520,17 +535,17 @@ impl<'a, D: Device> Reader<'a, D> {
         slot: usize,
         end: LogAddress,
         bytes: &[u8],
-        mut each: impl FnMut(Stored<'_>) -> Option<()>,
+        mut each: impl FnMut(StoredEntry<'_>) -> Option<()>,
     ) -> Result<(), RecoveryError> {
         let mut offset = 0;
         while offset < end.offset {
-            let at = self.byte(slot, offset);
+            let at = self.area_offset(slot, offset);
             // These bytes passed the scan, so an invalid header means that they were damaged since.
             let header = Header::peek(&bytes[offset as usize..]).ok_or(RecoveryError::Corrupt(at))?;
             let from = offset as usize + ENTRY_HEADER;
             let body = bytes.get(from..from + header.body_len as usize).ok_or(RecoveryError::Corrupt(at))?;
             let address = LogAddress::new(end.generation, offset);
-            each(Stored { slot, address, at, kind: header.kind, body }).ok_or(RecoveryError::Corrupt(at))?;
+            each(StoredEntry { slot, address, at, kind: header.kind, body }).ok_or(RecoveryError::Corrupt(at))?;
             offset += header.stride() as u32;
         }
         Ok(())
@@ -539,31 +554,33 @@ impl<'a, D: Device> Reader<'a, D> {
 
 /// The link in a segment's first entry.
 #[derive(Clone, Copy, Debug)]
-struct First {
+struct SegmentLink {
     slot: usize,
     /// The end of the previous segment.
-    before: LogAddress,
+    previous_end: LogAddress,
 }
 
 /// The first entries of segments, by generation.
-type Firsts = BTreeMap<u32, First>;
+type SegmentLinks = BTreeMap<u32, SegmentLink>;
 
 impl Scanned {
     fn join(&mut self, other: Self) {
         self.scans.extend(other.scans);
         self.facts.join(other.facts);
-        self.kept.extend(other.kept);
+        self.cached.extend(other.cached);
     }
 
-    fn firsts(&self) -> Firsts {
-        let first = |(generation, scan): (&u32, &Scan)| (*generation, First { slot: scan.slot, before: scan.before });
+    fn links(&self) -> SegmentLinks {
+        let first = |(generation, scan): (&u32, &Scan)| {
+            (*generation, SegmentLink { slot: scan.slot, previous_end: scan.previous_end })
+        };
         self.scans.iter().map(first).collect()
     }
 }
 
 /// Facts from entry headers that stay true whether or not the entry belongs to the log.
 #[derive(Debug, Default)]
-struct Facts {
+struct HeaderFacts {
     /// The log was durable below this address.
     fenced: LogAddress,
     /// The highest generation that was seen.
@@ -575,7 +592,7 @@ struct Facts {
     torn: u32,
 }
 
-impl Facts {
+impl HeaderFacts {
     fn join(&mut self, other: Self) {
         self.fenced = self.fenced.max(other.fenced);
         self.generation = self.generation.max(other.generation);
@@ -615,7 +632,7 @@ impl Facts {
                 if valid_head(bytes, at, &header, reader.seed).is_some() {
                     self.note(&header);
                     if generation.is_none() {
-                        self.headless.entry(header.generation).or_insert(reader.byte(slot, 0));
+                        self.headless.entry(header.generation).or_insert(reader.area_offset(slot, 0));
                     }
                 }
             }
@@ -626,20 +643,21 @@ impl Facts {
 }
 
 enum Attempt {
-    Found(Box<Found>),
+    Found(Box<RecoveredLog>),
     Invalid(LogAddress),
 }
 
 struct Search<'a, D> {
     reader: &'a Reader<'a, D>,
-    firsts: Firsts,
+    links: SegmentLinks,
     /// The segments scanned so far.
     scanned: Scanned,
 }
 
 impl<D: Device> Search<'_, D> {
-    fn byte_of(&self, address: LogAddress) -> u64 {
-        let scanned = self.firsts.get(&address.generation).map(|first| self.reader.byte(first.slot, address.offset));
+    fn area_offset_of(&self, address: LogAddress) -> u64 {
+        let scanned =
+            self.links.get(&address.generation).map(|first| self.reader.area_offset(first.slot, address.offset));
         let headless = || self.scanned.facts.headless.get(&address.generation).copied();
         scanned.or_else(headless).unwrap_or(HEAD_BYTES)
     }
@@ -647,17 +665,17 @@ impl<D: Device> Search<'_, D> {
     /// Scans the segments of these generations, unless they are already scanned.
     fn scan(&mut self, generations: impl Iterator<Item = u32>) -> io::Result<()> {
         let new = generations.filter(|generation| !self.scanned.scans.contains_key(generation));
-        let slots: Vec<usize> = new.filter_map(|generation| Some(self.firsts.get(&generation)?.slot)).collect();
+        let slots: Vec<usize> = new.filter_map(|generation| Some(self.links.get(&generation)?.slot)).collect();
         if !slots.is_empty() {
-            let kept = self.scanned.kept.len() * self.reader.segment_bytes as usize;
-            self.scanned.join(self.reader.scan_slots(&slots, KEPT_BYTES.saturating_sub(kept))?);
+            let cached = self.scanned.cached.len() * self.reader.segment_bytes as usize;
+            self.scanned.join(self.reader.scan_slots(&slots, MAX_CACHED_BYTES.saturating_sub(cached))?);
         }
         Ok(())
     }
 
     /// Tries to find the log, assuming that it ends at or before `upper`.
-    fn below(&mut self, upper: LogAddress) -> Result<Attempt, RecoveryError> {
-        let mut newest = self.firsts.iter().rev();
+    fn find_below(&mut self, upper: LogAddress) -> Result<Attempt, RecoveryError> {
+        let mut newest = self.links.iter().rev();
         let head = newest.find(|(generation, _)| LogAddress::new(**generation, 0) < upper).map(|(head, _)| *head);
         self.scan(head.into_iter())?;
         let facts = &self.scanned.facts;
@@ -666,7 +684,10 @@ impl<D: Device> Search<'_, D> {
             if facts.fenced > start {
                 return Ok(Attempt::Invalid(start));
             }
-            return Ok(Attempt::Found(Box::new(Found { generation: facts.generation, ..Found::default() })));
+            return Ok(Attempt::Found(Box::new(RecoveredLog {
+                generation: facts.generation,
+                ..RecoveredLog::default()
+            })));
         };
         // Damaged records beyond the durable address are a torn write, which ends the log.
         let mut end = LogAddress::new(head, scan.valid_end_given(head, facts.fenced));
@@ -678,16 +699,16 @@ impl<D: Device> Search<'_, D> {
         let clean = scan.clean && !cut && facts.torn <= head;
         // Follow the links back from the newest segment.
         let mut chain = vec![end];
-        let mut before = scan.before;
-        while let Some(first) = self.firsts.get(&before.generation) {
-            if chain.last().is_some_and(|last| last.generation <= before.generation) {
+        let mut previous_end = scan.previous_end;
+        while let Some(first) = self.links.get(&previous_end.generation) {
+            if chain.last().is_some_and(|last| last.generation <= previous_end.generation) {
                 break;
             }
-            chain.push(before);
-            before = first.before;
+            chain.push(previous_end);
+            previous_end = first.previous_end;
         }
         chain.reverse();
-        let missing = (before.generation != 0).then_some(LogAddress::new(before.generation, 0));
+        let missing = (previous_end.generation != 0).then_some(LogAddress::new(previous_end.generation, 0));
         let checkpoint = self.checkpoint(&chain)?;
         let chain = match &checkpoint {
             Some((address, checkpoint)) => {
@@ -697,7 +718,7 @@ impl<D: Device> Search<'_, D> {
             None => match missing {
                 Some(missing) => {
                     let fenced = self.scanned.facts.fenced;
-                    // Where damage hides the checkpoint, the damage is what must be reported.
+                    // If damage hides the checkpoint, report the damage instead of the missing segment.
                     let bad = chain.iter().find_map(|end| self.first_invalid(*end)).filter(|bad| *bad < fenced);
                     return Ok(Attempt::Invalid(bad.filter(|_| missing < fenced).unwrap_or(missing)));
                 }
@@ -712,7 +733,7 @@ impl<D: Device> Search<'_, D> {
         let mut slots = Vec::with_capacity(chain.len());
         for end in chain {
             let bad = if end.generation < scanned { None } else { self.first_invalid(end) };
-            match (bad, self.firsts.get(&end.generation)) {
+            match (bad, self.links.get(&end.generation)) {
                 (None, Some(first)) => slots.push((first.slot, end)),
                 (bad, _) => return Ok(Attempt::Invalid(bad.unwrap_or(end))),
             }
@@ -721,21 +742,32 @@ impl<D: Device> Search<'_, D> {
         // segment that could become valid.
         let truncations = self.truncations(&slots, checkpoint.as_ref());
         let damaged_entries = self.damaged_entries(slots.iter().filter(|(_, end)| end.generation >= scanned));
-        let Facts { fenced, generation, .. } = self.scanned.facts;
+        let HeaderFacts { fenced, generation, .. } = self.scanned.facts;
         let chain = slots;
-        let kept = std::mem::take(&mut self.scanned.kept);
-        let found = Found { chain, checkpoint, truncations, clean, damaged_entries, fenced, generation, scanned, kept };
+        let cached = std::mem::take(&mut self.scanned.cached);
+        let found = RecoveredLog {
+            chain,
+            checkpoint,
+            truncations,
+            clean,
+            damaged_entries,
+            fenced,
+            generation,
+            scanned,
+            cached,
+        };
         Ok(Attempt::Found(Box::new(found)))
     }
 
     /// Area offsets of the entries in `chain` that have damaged records.
     fn damaged_entries<'b>(&self, chain: impl Iterator<Item = &'b (usize, LogAddress)>) -> Vec<u64> {
         let of = |(slot, end): &(usize, LogAddress)| {
-            let (slot, end) = (*slot, *end);
+            let slot = *slot;
+            let end = *end;
             let scan = self.scanned.scans.get(&end.generation).into_iter();
             scan.flat_map(|scan| &scan.damaged_entries).filter(move |at| **at < end.offset).map(move |at| (slot, *at))
         };
-        chain.flat_map(of).map(|(slot, at)| self.reader.byte(slot, at)).collect()
+        chain.flat_map(of).map(|(slot, at)| self.reader.area_offset(slot, at)).collect()
     }
 
     /// The truncations in the log's segments and in its checkpoint.
@@ -797,13 +829,13 @@ impl<D: Device> Search<'_, D> {
         let mut bytes = Vec::new();
         for (slot, part) in run {
             let mut entry = vec![0; (part.end.offset - part.at.offset) as usize];
-            self.reader.device.read(self.reader.byte(*slot, part.at.offset), &mut entry)?;
-            let header = Header::peek(&entry).ok_or_else(|| RecoveryError::Corrupt(self.byte_of(part.at)))?;
+            self.reader.device.read(self.reader.area_offset(*slot, part.at.offset), &mut entry)?;
+            let header = Header::peek(&entry).ok_or_else(|| RecoveryError::Corrupt(self.area_offset_of(part.at)))?;
             let body = entry.get(ENTRY_HEADER + PART_META..ENTRY_HEADER + header.body_len as usize);
-            bytes.extend_from_slice(body.ok_or_else(|| RecoveryError::Corrupt(self.byte_of(part.at)))?);
+            bytes.extend_from_slice(body.ok_or_else(|| RecoveryError::Corrupt(self.area_offset_of(part.at)))?);
         }
         let checkpoint = Checkpoint::decode(bytes.into());
-        Ok(Some((name, checkpoint.ok_or_else(|| RecoveryError::Corrupt(self.byte_of(name)))?)))
+        Ok(Some((name, checkpoint.ok_or_else(|| RecoveryError::Corrupt(self.area_offset_of(name)))?)))
     }
 }
 
@@ -834,7 +866,8 @@ fn entry_with_valid_head(bytes: &[u8], at: usize, generation: Option<u32>, seed:
         return None;
     }
     let (body, meta) = valid_head(bytes, at, &header, seed)?;
-    let (mut is_intact, mut end) = (true, body.len());
+    let mut is_intact = true;
+    let mut end = body.len();
     for record in meta.into_iter().flat_map(|meta| meta.records(body)) {
         let (range, crc) = record?;
         end = range.end;

@@ -9,7 +9,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::codec::{self, StagedMeta};
 use crate::index::{Index, Loc};
 use crate::layout::{self, Kind, LogAddress};
-use crate::recover::{Found, Kept, Reader, RecoveryError, Stored};
+use crate::recover::{CachedSegments, Reader, RecoveredLog, RecoveryError, StoredEntry};
 use crate::segments::{Segments, Span};
 use crate::ssd::{FileMeta, SsdError, Tier};
 use crate::store::StagedAt;
@@ -30,16 +30,16 @@ pub(crate) fn moved_from(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32
 #[derive(Default)]
 pub(crate) struct Replayed {
     segment_bytes: u64,
-    /// See [`moved_from`].
+    /// For each source segment's generation, the lsn up to which its records have moved ([`moved_from`]).
     moved: FxHashMap<u32, Lsn>,
     pub(crate) segments: Segments,
     pub(crate) index: Index,
     /// Appends that are staged and not yet numbered.
     pub(crate) staged: FxHashMap<Token, (LogAddress, StagedAt, Staged)>,
     /// The marks of the staged appends that have any.
-    pub(crate) waiting: FxHashMap<Token, Marks>,
+    pub(crate) staged_marks: FxHashMap<Token, Marks>,
     /// The marks of appends that were numbered after the checkpoint.
-    pub(crate) numbered: Vec<(Token, Marks)>,
+    pub(crate) numbered_marks: Vec<(Token, Marks)>,
     /// The shard-log entries after the checkpoint.
     pub(crate) entries: Vec<Entry>,
     /// The highest lsn recorded as committed.
@@ -50,26 +50,26 @@ pub(crate) struct Replayed {
     /// Area offsets of the entries with damaged records that the replay found.
     pub(crate) damaged_entries: Vec<u64>,
     /// Numbered appends that are not in the area.
-    absent: Vec<Absent>,
+    absent: Vec<AbsentAppend>,
     /// Appends in segments that moved to SSD files.
     moved_appends: Vec<MovedAppend>,
     /// The trim points in the log. The index learns them later, from the replica.
     trimmed: FxHashMap<Color, SeqNum>,
 }
 
-/// An append that the area lacks. It was numbered by the entry at the area offset `at`, in the segment `by`.
-struct Absent {
-    by: usize,
+/// An append that the area lacks. It was numbered by the entry at the area offset `at`, in the segment `entry_slot`.
+struct AbsentAppend {
+    entry_slot: usize,
     at: u64,
     color: Color,
     first: SeqNum,
     records: u32,
 }
 
-/// An append in the segment `slot`, which moved to SSD files; the entry that numbers it is in the segment `by`.
+/// An append in the segment `slot`, which moved to SSD files; the entry that numbers it is in the segment `entry_slot`.
 struct MovedAppend {
     slot: usize,
-    by: usize,
+    entry_slot: usize,
     append: StagedAt,
     first: SeqNum,
     tags: Vec<(u32, Tag)>,
@@ -78,8 +78,8 @@ struct MovedAppend {
 impl Replayed {
     pub(crate) fn of<D: Device>(
         reader: &Reader<'_, D>,
-        found: &Found,
-        kept: Kept,
+        found: &RecoveredLog,
+        cached: CachedSegments,
         tier: Option<&Tier>,
     ) -> Result<Self, RecoveryError> {
         let moved = moved_from(tier.into_iter().flat_map(Tier::files));
@@ -94,10 +94,10 @@ impl Replayed {
                 replayed.index.trim(*color, *upto);
             }
         }
-        replayed.damaged_entries = reader.replay(found, kept, |stored| replayed.apply(found, stored))?;
-        let may_wait = found.may_wait();
-        replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.restaged.contains(token));
-        replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
+        replayed.damaged_entries = reader.replay(found, cached, |stored| replayed.apply(found, stored))?;
+        let may_be_staged = found.may_be_staged();
+        replayed.staged.retain(|token, (address, ..)| may_be_staged(*address) || replayed.restaged.contains(token));
+        replayed.staged_marks.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
             replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged_bytes += at.bytes;
         }
@@ -110,18 +110,20 @@ impl Replayed {
     }
 
     /// Applies the next entry of the log. Returns `None` if it is invalid.
-    fn apply(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
-        let Stored { address, body, .. } = stored;
+    fn apply(&mut self, found: &RecoveredLog, stored: StoredEntry<'_>) -> Option<()> {
+        let StoredEntry { address, body, .. } = stored;
         match stored.kind {
-            Kind::Staged => self.stage(stored)?,
-            Kind::Copied => self.copied(stored)?,
-            Kind::Repaired => self.repaired(stored)?,
+            Kind::Staged => self.apply_staged(stored)?,
+            Kind::Copied => self.apply_copied(stored)?,
+            Kind::Repaired => self.apply_repaired(stored)?,
             Kind::Entry => match codec::decode_entry(body)? {
                 entry if found.is_truncated(address, entry.lsn) => {
                     self.segments.get_mut(stored.slot).has_truncated_entries = true;
                     self.restaged.extend(found.staged_again(address, &entry));
                 }
-                entry => self.entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?,
+                entry => {
+                    self.apply_entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?
+                }
             },
             Kind::Fence if address > found.checkpoint_at() => self.fence = Some(codec::decode_fence(body)?),
             Kind::Committed => self.committed = self.committed.max(codec::decode_committed(body)?),
@@ -133,17 +135,17 @@ impl Replayed {
 
     /// Checks that numbered records which the area lacks are trimmed or in SSD files. Earlier releases could accept an
     /// entry without its records if they had no space for them. Such records are indexed at the entry's offset, so that
-    /// they count as damaged and are fetched from another replica. Returns the offsets of such entries.
+    /// they read as damaged and are fetched from another replica. Returns the offsets of such entries.
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
         let mut offsets = Vec::new();
-        for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {
+        for AbsentAppend { entry_slot, at, color, first, records } in std::mem::take(&mut self.absent) {
             // Every opening has absent records, and must not wait for the archive.
             if tier.is_some_and(|tier| tier.may_be_archived(color, first, Span::new(first, records).high.above())) {
                 continue;
             }
             for (_, number) in self.missing(tier, color, first, records) {
                 self.index.insert(color, number, 1, at);
-                self.segments.get_mut(by).own.add(color, Span { low: number, high: number });
+                self.segments.get_mut(entry_slot).stored.add(color, Span { low: number, high: number });
                 offsets.push(at);
             }
         }
@@ -153,8 +155,8 @@ impl Replayed {
 
     /// A segment moves without its damaged records if they were repaired. If a crash then loses the repair, this points
     /// their numbers at the damaged bytes again, so that they are fetched once more. `damaged_entries` must be sorted.
-    pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, damaged_entries: &[u64]) {
-        for MovedAppend { slot, by, append, first, tags } in std::mem::take(&mut self.moved_appends) {
+    pub(crate) fn find_lost_repairs(&mut self, tier: Option<&Tier>, damaged_entries: &[u64]) {
+        for MovedAppend { slot, entry_slot, append, first, tags } in std::mem::take(&mut self.moved_appends) {
             let StagedAt { entry, color, records, .. } = append;
             if damaged_entries.binary_search(&entry).is_err() {
                 continue;
@@ -162,7 +164,7 @@ impl Replayed {
             for (nth, number) in self.missing(tier, color, first, records) {
                 self.index.replace(color, number, Loc::new(entry, nth));
                 tags.iter().filter(|(of, _)| *of == nth).for_each(|(_, tag)| self.index.tag(color, number, tag));
-                self.segments.number(slot, by, color, Span::new(number, 1));
+                self.segments.note_assignment(slot, entry_slot, color, Span::new(number, 1));
             }
         }
     }
@@ -172,7 +174,8 @@ impl Replayed {
         let mut moved = Vec::new();
         let query =
             Query::new(color, first..Span::new(first, records).high.above()).limit(records as usize, usize::MAX);
-        // Records that the archive does not return count as missing: fetching one again is safer than skipping it.
+        // Records that the archive does not return are treated as missing: fetching one again is safer than skipping
+        // it.
         if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved))
             && !matches!(error, SsdError::Unavailable { .. })
         {
@@ -189,30 +192,30 @@ impl Replayed {
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }
 
-    fn stage(&mut self, Stored { address, at, body, .. }: Stored<'_>) -> Option<()> {
+    fn apply_staged(&mut self, StoredEntry { address, at, body, .. }: StoredEntry<'_>) -> Option<()> {
         let meta = StagedMeta::decode(body)?;
         let staged = meta.staged;
         if meta.is_marked() {
-            self.waiting.insert(staged.token, meta.marks(body)?);
+            self.staged_marks.insert(staged.token, meta.marks(body)?);
         } else {
             // An earlier append with this token may have been staged and dropped.
-            self.waiting.remove(&staged.token);
+            self.staged_marks.remove(&staged.token);
         }
         let location = StagedAt::new(at, staged.color, staged.records, body.len());
         self.staged.insert(staged.token, (address, location, staged));
         Some(())
     }
 
-    fn copied(&mut self, stored: Stored<'_>) -> Option<()> {
+    fn apply_copied(&mut self, stored: StoredEntry<'_>) -> Option<()> {
         let (meta, first) = codec::decode_copied(stored.body)?;
         if !self.has_moved(stored.address.generation) {
             self.index.insert(meta.staged.color, first, meta.staged.records, stored.at);
         }
-        self.settled(stored, meta, first)
+        self.register_settled(stored, meta, first)
     }
 
     /// Applies a repair. The damaged record precedes it in the log or is in an SSD file.
-    fn repaired(&mut self, stored: Stored<'_>) -> Option<()> {
+    fn apply_repaired(&mut self, stored: StoredEntry<'_>) -> Option<()> {
         let (meta, number) = codec::decode_copied(stored.body).filter(|(meta, _)| meta.staged.records == 1)?;
         let color = meta.staged.color;
         let before = self.index.find(color, number);
@@ -226,27 +229,33 @@ impl Replayed {
         } else {
             self.index.replace(color, number, Loc::new(stored.at, 0));
         }
-        self.settled(stored, meta, number)
+        self.register_settled(stored, meta, number)
     }
 
     /// Registers copied or repaired records from `first` on. They were already settled, so they moved if their segment
     /// did.
-    fn settled(&mut self, stored: Stored<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
-        let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
+    fn register_settled(&mut self, stored: StoredEntry<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
+        let Staged { color, records, .. } = meta.staged;
+        let slot = stored.slot;
         let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
         if self.has_moved(stored.address.generation) {
             let append = StagedAt::new(stored.at, color, records, stored.body.len());
-            self.moved_appends.push(MovedAppend { slot, by: slot, append, first, tags });
+            self.moved_appends.push(MovedAppend { slot, entry_slot: slot, append, first, tags });
         } else {
-            self.segments.get_mut(slot).own.add(color, Span::new(first, records));
+            self.segments.get_mut(slot).stored.add(color, Span::new(first, records));
             self.index.tag_all(color, first, &tags);
         }
         Some(())
     }
 
     /// Applies a shard-log entry that was not truncated. `upto` is the lsn that the checkpoint covers.
-    fn entry(&mut self, Stored { slot: by, at, body, .. }: Stored<'_>, entry: Entry, upto: Option<Lsn>) -> Option<()> {
-        let segment = self.segments.get_mut(by);
+    fn apply_entry(
+        &mut self,
+        StoredEntry { slot: entry_slot, at, body, .. }: StoredEntry<'_>,
+        entry: Entry,
+        upto: Option<Lsn>,
+    ) -> Option<()> {
+        let segment = self.segments.get_mut(entry_slot);
         segment.lsn = segment.lsn.max(entry.lsn);
         let is_above = upto.is_none_or(|upto| entry.lsn > upto);
         if let Body::Trim { color, upto } = entry.body {
@@ -255,28 +264,40 @@ impl Replayed {
         }
         if let Body::Assign(assigns) = &entry.body {
             for (nth, assign) in assigns.iter().enumerate() {
-                self.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
+                self.segments.get_mut(entry_slot).assigned.add(assign.color, Span::new(assign.first, assign.count()));
                 for (token, first) in assign.each() {
                     let Some((address, staged, _)) = self.staged.remove(&token) else {
                         // An append with marks may have been removed without a trim.
                         if !codec::is_marked(body, nth) {
-                            self.absent.push(Absent { by, at, color: assign.color, first, records: assign.records });
+                            self.absent.push(AbsentAppend {
+                                entry_slot,
+                                at,
+                                color: assign.color,
+                                first,
+                                records: assign.records,
+                            });
                         }
                         continue;
                     };
-                    let marks = self.waiting.remove(&token);
+                    let marks = self.staged_marks.remove(&token);
                     let slot = layout::slot_of(staged.entry, self.segment_bytes);
                     // Even if it moved, its marks must be reported until a checkpoint covers the entry.
-                    self.segments.get_mut(slot).numbered = entry.lsn;
+                    self.segments.get_mut(slot).numbered_lsn = entry.lsn;
                     let tags = marks.as_ref().map_or(&[][..], |marks| &marks.tags);
                     if self.moved.get(&address.generation).is_some_and(|upto| entry.lsn <= *upto) {
-                        self.moved_appends.push(MovedAppend { slot, by, append: staged, first, tags: tags.to_vec() });
+                        self.moved_appends.push(MovedAppend {
+                            slot,
+                            entry_slot,
+                            append: staged,
+                            first,
+                            tags: tags.to_vec(),
+                        });
                     } else {
                         self.index.insert(assign.color, first, staged.records, staged.entry);
                         self.index.tag_all(assign.color, first, tags);
-                        self.segments.number(slot, by, assign.color, Span::new(first, staged.records));
+                        self.segments.note_assignment(slot, entry_slot, assign.color, Span::new(first, staged.records));
                     }
-                    self.numbered.extend(marks.filter(|_| is_above).map(|marks| (token, marks)));
+                    self.numbered_marks.extend(marks.filter(|_| is_above).map(|marks| (token, marks)));
                 }
             }
         }

@@ -73,38 +73,45 @@ pub(crate) enum SegmentState {
     Free,
     /// It is part of the log.
     Live,
-    /// It is free once the checkpoint that ends here is durable.
-    Leaving(LogAddress),
+    /// It is free once the checkpoint that ends at this address is durable.
+    PendingFree(LogAddress),
 }
 
 /// One segment.
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
-    pub(crate) used: SegmentState,
+    pub(crate) state: SegmentState,
     pub(crate) generation: u32,
     /// The offset at which its entries end.
     pub(crate) end: u32,
     /// The numbers of the records that it holds.
-    pub(crate) own: Spans,
+    pub(crate) stored: Spans,
     /// The numbers that its entries assign to records in other segments.
-    pub(crate) given: Spans,
+    pub(crate) assigned_elsewhere: Spans,
     /// Bytes of the staged appends in it that have no number.
     pub(crate) staged_bytes: u32,
-    /// All numbers that its entries assign, wherever the records are by now. Recovery looks for them.
+    /// All numbers that its entries assign, whichever tier holds the records now. Recovery looks for those records.
     pub(crate) assigned: Spans,
     /// The highest LSN in it.
     pub(crate) lsn: Lsn,
     /// The highest lsn of an entry that numbered one of its records.
-    pub(crate) numbered: Lsn,
+    pub(crate) numbered_lsn: Lsn,
     /// Its records are being moved to an SSD file.
     pub(crate) moving: bool,
     /// It has an unreadable record, so it cannot move.
-    pub(crate) stuck: bool,
+    pub(crate) has_unreadable_record: bool,
     /// Generations of the segments whose damaged records were repaired in this one. While any of them is live, recovery
     /// must find the repairs.
     pub(crate) repaired_generations: Vec<u32>,
     /// Some of its shard-log entries were truncated.
     pub(crate) has_truncated_entries: bool,
+}
+
+impl Segment {
+    /// The spans whose live records pin the segment.
+    pub(crate) fn pinning_spans(&self) -> impl Iterator<Item = (Color, Span)> {
+        self.stored.iter().chain(self.assigned_elsewhere.iter())
+    }
 }
 
 /// The segments of an area: which are in use, and which can be freed.
@@ -113,7 +120,7 @@ pub(crate) struct Segments {
     list: Vec<Segment>,
     /// A stack of the free slots.
     free: Vec<usize>,
-    leaving: usize,
+    pending_free: usize,
 }
 
 impl Segments {
@@ -150,19 +157,19 @@ impl Segments {
         &mut self.list[slot]
     }
 
-    /// Notes that an entry in the segment `by` assigned these numbers to records in the segment `slot`.
+    /// Notes that an entry in the segment `entry_slot` assigned these numbers to records in the segment `slot`.
     #[inline]
-    pub(crate) fn number(&mut self, slot: usize, by: usize, color: Color, span: Span) {
-        self.list[slot].own.add(color, span);
-        if by != slot {
-            self.list[by].given.add(color, span);
+    pub(crate) fn note_assignment(&mut self, slot: usize, entry_slot: usize, color: Color, span: Span) {
+        self.list[slot].stored.add(color, span);
+        if entry_slot != slot {
+            self.list[entry_slot].assigned_elsewhere.add(color, span);
         }
     }
 
     /// The colors that have numbers in a segment which is not free. They may repeat.
     pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
-        let used = self.list.iter().filter(|segment| segment.used != SegmentState::Free);
-        used.flat_map(|segment| segment.own.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
+        let used = self.list.iter().filter(|segment| segment.state != SegmentState::Free);
+        used.flat_map(|segment| segment.stored.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
     }
 
     /// Notes that the entries above `upto` were truncated.
@@ -172,23 +179,24 @@ impl Segments {
             segment.has_truncated_entries = true;
         }
         for segment in &mut self.list {
-            segment.numbered = segment.numbered.min(upto);
+            segment.numbered_lsn = segment.numbered_lsn.min(upto);
         }
     }
 
-    /// Whether a live segment that is not in `leaving` has entries that the truncation at `address` may have cancelled.
-    pub(crate) fn any_truncated(&self, address: LogAddress, leaving: &[usize]) -> bool {
+    /// Whether a live segment that is not in `pending_free` has entries that the truncation at `address` may have
+    /// cancelled.
+    pub(crate) fn any_truncated(&self, address: LogAddress, pending_free: &[usize]) -> bool {
         let mut list = self.list.iter().enumerate();
         list.any(|(slot, segment)| {
-            let stays = segment.used == SegmentState::Live && !leaving.contains(&slot);
+            let stays = segment.state == SegmentState::Live && !pending_free.contains(&slot);
             stays && segment.has_truncated_entries && segment.generation <= address.generation
         })
     }
 
     /// Allocates a free segment.
-    pub(crate) fn take(&mut self, generation: u32) -> Option<usize> {
+    pub(crate) fn allocate(&mut self, generation: u32) -> Option<usize> {
         let slot = self.free.pop()?;
-        self.list[slot] = Segment { used: SegmentState::Live, generation, ..Segment::default() };
+        self.list[slot] = Segment { state: SegmentState::Live, generation, ..Segment::default() };
         Some(slot)
     }
 
@@ -196,7 +204,7 @@ impl Segments {
     pub(crate) fn adopt(&mut self, slot: usize, address: LogAddress) {
         self.free.retain(|free| *free != slot);
         let LogAddress { generation, offset: end } = address;
-        self.list[slot] = Segment { used: SegmentState::Live, generation, end, ..Segment::default() };
+        self.list[slot] = Segment { state: SegmentState::Live, generation, end, ..Segment::default() };
     }
 
     /// Notes that a record in the segment `slot` repairs one in the segment of `generation`.
@@ -208,7 +216,7 @@ impl Segments {
     }
 
     fn is_live(&self, generation: u32) -> bool {
-        self.list.iter().any(|segment| segment.used == SegmentState::Live && segment.generation == generation)
+        self.list.iter().any(|segment| segment.state == SegmentState::Live && segment.generation == generation)
     }
 
     /// The segments other than `head` that a checkpoint up to `upto` would free. `has_records` says whether the area
@@ -231,13 +239,13 @@ impl Segments {
     ) -> impl Iterator<Item = usize> {
         self.list.iter().enumerate().filter_map(move |(slot, segment)| {
             let is_pinned = slot == head
-                || segment.used != SegmentState::Live
+                || segment.state != SegmentState::Live
                 || segment.moving
                 || segment.lsn > upto
                 // Recovery must report the marks of appends that were numbered after the checkpoint.
-                || segment.numbered > upto
+                || segment.numbered_lsn > upto
                 || segment.repaired_generations.iter().any(|other| self.is_live(*other))
-                || segment.own.iter().chain(segment.given.iter()).any(|(color, span)| has_records(color, span));
+                || segment.pinning_spans().any(|(color, span)| has_records(color, span));
             (!is_pinned).then_some(slot)
         })
     }
@@ -247,11 +255,11 @@ impl Segments {
     pub(crate) fn movable(&self, head: usize, fenced: LogAddress, upto: Lsn) -> Vec<usize> {
         let is_closed = |(_, segment): &(usize, &Segment)| {
             let end = LogAddress::new(segment.generation, segment.end);
-            segment.used == SegmentState::Live && end <= fenced && !segment.own.is_empty()
+            segment.state == SegmentState::Live && end <= fenced && !segment.stored.is_empty()
         };
         let list = self.list.iter().enumerate().filter(|(slot, _)| *slot != head).filter(is_closed);
         let mut slots: Vec<usize> = list
-            .filter(|(_, segment)| !segment.moving && !segment.stuck && segment.numbered <= upto)
+            .filter(|(_, segment)| !segment.moving && !segment.has_unreadable_record && segment.numbered_lsn <= upto)
             .map(|(slot, _)| slot)
             .collect();
         slots.sort_unstable_by_key(|slot| self.list[*slot].generation);
@@ -261,7 +269,9 @@ impl Segments {
     /// The live segments other than `head`, without those whose records are unreadable.
     pub(crate) fn closed(&self, head: usize) -> impl Iterator<Item = &Segment> {
         let others = self.list.iter().enumerate().filter(move |(slot, _)| *slot != head);
-        others.map(|(_, segment)| segment).filter(|segment| segment.used == SegmentState::Live && !segment.stuck)
+        others
+            .map(|(_, segment)| segment)
+            .filter(|segment| segment.state == SegmentState::Live && !segment.has_unreadable_record)
     }
 
     /// Bytes of all staged appends.
@@ -270,41 +280,41 @@ impl Segments {
     }
 
     /// The number of segments that are freed once a checkpoint is durable.
-    pub(crate) fn leaving(&self) -> usize {
-        self.leaving
+    pub(crate) fn pending_free(&self) -> usize {
+        self.pending_free
     }
 
     /// The end addresses of the live segments, in log order.
     pub(crate) fn live(&self) -> Vec<LogAddress> {
-        let live = self.list.iter().filter(|segment| segment.used == SegmentState::Live);
+        let live = self.list.iter().filter(|segment| segment.state == SegmentState::Live);
         let mut live: Vec<LogAddress> = live.map(|segment| LogAddress::new(segment.generation, segment.end)).collect();
         live.sort_unstable();
         live
     }
 
     /// Schedules segments to be freed once the log is durable up to `address`.
-    pub(crate) fn leave(&mut self, slots: &[usize], address: LogAddress) {
+    pub(crate) fn schedule_free(&mut self, slots: &[usize], address: LogAddress) {
         for slot in slots {
-            self.list[*slot].used = SegmentState::Leaving(address);
+            self.list[*slot].state = SegmentState::PendingFree(address);
         }
-        self.leaving += slots.len();
+        self.pending_free += slots.len();
     }
 
     /// Frees the segments that waited for an address up to `fenced`. Returns their number.
     #[inline]
-    pub(crate) fn fenced(&mut self, fenced: LogAddress) -> usize {
-        if self.leaving == 0 {
+    pub(crate) fn free_up_to(&mut self, fenced: LogAddress) -> usize {
+        if self.pending_free == 0 {
             return 0;
         }
         let mut freed = 0;
         for (slot, segment) in self.list.iter_mut().enumerate() {
-            if matches!(segment.used, SegmentState::Leaving(address) if address <= fenced) {
+            if matches!(segment.state, SegmentState::PendingFree(address) if address <= fenced) {
                 *segment = Segment::default();
                 self.free.push(slot);
                 freed += 1;
             }
         }
-        self.leaving -= freed;
+        self.pending_free -= freed;
         freed
     }
 }
@@ -323,15 +333,15 @@ mod tests {
     fn each_pin_alone_keeps_a_segment() {
         let mut segments = Segments::default();
         segments.grow(5);
-        let slots: Vec<usize> = (1..=4).map(|generation| segments.take(generation).unwrap()).collect();
+        let slots: Vec<usize> = (1..=4).map(|generation| segments.allocate(generation).unwrap()).collect();
         assert_eq!(slots, [0, 1, 2, 3], "in the order of the area");
         let head = slots[3];
         segments.get_mut(0).staged_bytes = 1;
         for (color, low, high) in [(1, 5, 5), (2, 7, 7), (1, 2, 4), (2, 6, 6)] {
-            segments.get_mut(1).own.add(Color(color), Span { low: n(low), high: n(high) });
+            segments.get_mut(1).stored.add(Color(color), Span { low: n(low), high: n(high) });
         }
         segments.get_mut(2).lsn = Lsn(9);
-        let spans: Vec<_> = segments.get(1).own.iter().collect();
+        let spans: Vec<_> = segments.get(1).stored.iter().collect();
         assert_eq!(spans, [(Color(2), Span { low: n(6), high: n(7) }), (Color(1), Span { low: n(2), high: n(5) })]);
         let with = |lsn, one, two| {
             let trims = [n(0), n(one), n(two)];
@@ -351,10 +361,10 @@ mod tests {
     fn movable_segments_are_closed_durable_and_numbered_by_committed_entries() {
         let mut segments = Segments::default();
         segments.grow(5);
-        let slots: Vec<usize> = [4, 3, 2, 5].map(|generation| segments.take(generation).unwrap()).to_vec();
+        let slots: Vec<usize> = [4, 3, 2, 5].map(|generation| segments.allocate(generation).unwrap()).to_vec();
         for slot in &slots {
-            segments.get_mut(*slot).own.add(Color(1), Span { low: n(1), high: n(2) });
-            segments.get_mut(*slot).numbered = Lsn(7);
+            segments.get_mut(*slot).stored.add(Color(1), Span { low: n(1), high: n(2) });
+            segments.get_mut(*slot).numbered_lsn = Lsn(7);
             segments.get_mut(*slot).end = 16;
         }
         let with = |segments: &Segments, generation, upto| {
@@ -364,7 +374,7 @@ mod tests {
         assert_eq!(with(&segments, 4, 7), [2, 1]);
         assert!(with(&segments, 5, 6).is_empty());
         segments.get_mut(1).moving = true;
-        segments.get_mut(2).own = Spans::default();
+        segments.get_mut(2).stored = Spans::default();
         assert_eq!(with(&segments, 5, 7), [0]);
     }
 
@@ -372,9 +382,9 @@ mod tests {
     fn a_segment_is_freed_only_after_the_fence() {
         let mut segments = Segments::default();
         segments.grow(2);
-        let slot = segments.take(1).unwrap();
-        segments.leave(&[slot], LogAddress::new(2, 64));
-        assert_eq!((segments.fenced(LogAddress::new(2, 56)), segments.free()), (0, 1));
-        assert_eq!((segments.fenced(LogAddress::new(2, 64)), segments.free()), (1, 2));
+        let slot = segments.allocate(1).unwrap();
+        segments.schedule_free(&[slot], LogAddress::new(2, 64));
+        assert_eq!((segments.free_up_to(LogAddress::new(2, 56)), segments.free()), (0, 1));
+        assert_eq!((segments.free_up_to(LogAddress::new(2, 64)), segments.free()), (1, 2));
     }
 }

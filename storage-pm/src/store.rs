@@ -36,7 +36,7 @@ use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, LogAddress, padded};
 use crate::log::Log;
 use crate::offload::{Cache, Offload};
 use crate::open::{FolderLock, Options};
-use crate::recover::Found;
+use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::Tier;
@@ -115,22 +115,23 @@ impl<D: Device> ReplicaStore<D> {
     /// Builds the store from the results of recovery, and returns it with the state that its replica starts from.
     pub(crate) fn resume(
         log: Log<D>,
-        found: Found,
+        found: RecoveredLog,
         replayed: Replayed,
         tier: Option<Tier>,
         options: &Options,
         lock: Option<FolderLock>,
     ) -> Result<(Self, Recovered), StoreError> {
-        let Replayed { index, staged, waiting, numbered: mut marks, entries, committed, fence, .. } = replayed;
+        let Replayed { index, staged, staged_marks, numbered_marks: mut marks, entries, committed, fence, .. } =
+            replayed;
         let segments = found.chain.iter().filter(|(_, end)| end.generation > found.checkpoint_at().generation).count();
-        let Found { checkpoint, truncations, mut damaged_entries, .. } = found;
+        let RecoveredLog { checkpoint, truncations, mut damaged_entries, .. } = found;
         damaged_entries.sort_unstable();
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
         staged.sort_unstable_by_key(|(.., staged)| staged.token);
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
-            marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
+            marked: staged_marks.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
             shadowed: FxHashMap::default(),
             pending_removals: VecDeque::new(),
             fence,
@@ -162,7 +163,7 @@ impl<D: Device> ReplicaStore<D> {
         let now = store.fence()?;
         store.wait(now)?;
         let staged = staged.into_iter().map(|(_, _, staged)| staged).collect();
-        marks.extend(waiting);
+        marks.extend(staged_marks);
         marks.sort_unstable_by_key(|(token, _)| *token);
         Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks }))
     }
@@ -172,7 +173,7 @@ impl<D: Device> ReplicaStore<D> {
     /// reported anything.
     ///
     /// # Errors
-    /// A write error. The opening may then still count.
+    /// A write error. The opening may then remain counted.
     pub fn retract(mut self) -> Result<(), StoreError> {
         self.log.retract()
     }
@@ -198,8 +199,8 @@ impl<D: Device> ReplicaStore<D> {
 
     /// Bytes left in the head segment.
     #[cfg(test)]
-    pub(crate) fn rest(&self) -> usize {
-        self.log.rest() as usize
+    pub(crate) fn head_bytes_left(&self) -> usize {
+        self.log.head_bytes_left() as usize
     }
 
     /// The area offset of a record's entry, if the record is in the area.
@@ -227,24 +228,24 @@ impl<D: Device> ReplicaStore<D> {
         self.log.check()?;
         let head = self.log.head();
         if !self.log.fits(ENTRY_HEADER + len) {
-            self.require_free(self.log.keep + 1)?;
+            self.require_free(self.log.min_free + 1)?;
         }
         self.log.ensure_space_in_reserve(ENTRY_HEADER + len)?;
         self.since.segments += u64::from(head != self.log.head());
         fill(self.log.begin());
-        debug_assert_eq!(self.log.begun(), ENTRY_HEADER + len);
+        debug_assert_eq!(self.log.entry_len(), ENTRY_HEADER + len);
         self.log.finish(kind)
     }
 
-    /// Applies an `Assign` from the entry `lsn`, which is in the segment `by`.
+    /// Applies an `Assign` from the entry `lsn`, which is in the segment `entry_slot`.
     #[inline]
-    fn assign(&mut self, assign: &Assign, by: usize, lsn: Lsn) {
-        self.log.segments.get_mut(by).assigned.add(assign.color, Span::new(assign.first, assign.count()));
+    fn assign(&mut self, assign: &Assign, entry_slot: usize, lsn: Lsn) {
+        self.log.segments.get_mut(entry_slot).assigned.add(assign.color, Span::new(assign.first, assign.count()));
         for (token, first) in assign.each() {
             let Some(staged) = self.staged.remove(token) else {
                 // Repaired and moved records keep their numbers when the entry that first assigned them is truncated.
                 let stayed = self.index.find(assign.color, first).is_some();
-                debug_assert!(stayed || self.may_have_moved(lsn), "{token} was given numbers and is not staged");
+                debug_assert!(stayed || self.may_have_moved(lsn), "{token} was numbered but is not staged");
                 continue;
             };
             if !self.index.insert(assign.color, first, staged.records, staged.entry) {
@@ -256,8 +257,8 @@ impl<D: Device> ReplicaStore<D> {
             let slot = self.log.slot_of(staged.entry);
             let segment = self.log.segments.get_mut(slot);
             segment.staged_bytes -= staged.bytes;
-            segment.numbered = lsn;
-            self.log.segments.number(slot, by, assign.color, Span::new(first, staged.records));
+            segment.numbered_lsn = lsn;
+            self.log.segments.note_assignment(slot, entry_slot, assign.color, Span::new(first, staged.records));
         }
     }
 
@@ -341,17 +342,18 @@ impl<D: Device> ReplicaStore<D> {
         let first = ENTRY_HEADER + PART_META + piece.min(max_bytes);
         // A checkpoint that fits into the head needs no free segment. It may be the only way to free any.
         let fits = self.log.fits(max_bytes + max_bytes.div_ceil(piece) * padded(ENTRY_HEADER + PART_META + 8));
-        if !fits && !self.require_free(segments + self.log.keep)? {
+        if !fits && !self.require_free(segments + self.log.min_free)? {
             // A retry would fail too until something changes.
             self.wants_checkpoint = false;
-            return Err(self.log.full());
+            return Err(self.log.full_error());
         }
         self.log.ensure_space_in_reserve(first)?;
         let head = self.log.head();
         let name = self.log.next();
         let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
-        let leaving: Vec<usize> = self.log.segments.removable(head, upto, has_records).collect();
-        let freed_generations: Vec<u32> = leaving.iter().map(|slot| self.log.segments.get(*slot).generation).collect();
+        let pending_free: Vec<usize> = self.log.segments.removable(head, upto, has_records).collect();
+        let freed_generations: Vec<u32> =
+            pending_free.iter().map(|slot| self.log.segments.get(*slot).generation).collect();
         let mut live = self.log.segments.live();
         live.retain(|end| end.generation < name.generation && !freed_generations.contains(&end.generation));
         let mut staged: Vec<LogAddress> =
@@ -359,7 +361,7 @@ impl<D: Device> ReplicaStore<D> {
         staged.sort_unstable();
         // Drop truncations that affect only the segments being freed.
         let mut truncations = self.truncations.clone();
-        truncations.retain(|truncation| self.log.segments.any_truncated(truncation.address, &leaving));
+        truncations.retain(|truncation| self.log.segments.any_truncated(truncation.address, &pending_free));
         let truncates = truncations.clone();
         let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists + state.len());
         // The replica's state may be large, so append it directly instead of copying it into the struct.
@@ -373,8 +375,8 @@ impl<D: Device> ReplicaStore<D> {
                 body.extend_from_slice(piece);
             })?;
         }
-        leaving.iter().for_each(|slot| self.forget_removed(&self.records_in(*slot)));
-        self.log.segments.leave(&leaving, self.log.next());
+        pending_free.iter().for_each(|slot| self.forget_removed(&self.records_in(*slot)));
+        self.log.segments.schedule_free(&pending_free, self.log.next());
         self.truncations = truncations;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
         self.checkpoint_bytes = bytes.len();
@@ -452,9 +454,9 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         self.relocate_staged(upto)?;
         // The last free segment is reserved for the next opening, except from a checkpoint that frees others. Otherwise
         // a completely full area could not benefit from a trim.
-        self.log.keep = usize::from(!self.would_free(upto));
+        self.log.min_free = usize::from(!self.would_free(upto));
         let result = self.write_checkpoint(upto, state);
-        self.log.keep = 1;
+        self.log.min_free = 1;
         if let Some(offload) = self.offload.as_mut().filter(|_| result.is_ok()) {
             offload.defer_trims_to(self.log.next());
         }
@@ -511,7 +513,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     fn background(&mut self, now: Time, commit: Lsn) -> Result<Option<Background>, StoreError> {
         if let Some(offload) = &mut self.offload
-            && let Some((batch, outcome)) = offload.ended(now)
+            && let Some((batch, outcome)) = offload.take_outcome(now)
         {
             self.apply_outcome(batch, outcome)?;
         }
@@ -537,14 +539,14 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         {
             self.update_checkpoint_need();
         }
-        if self.is_stuck_in_head() {
+        if self.must_close_head() {
             self.log.roll()?;
             self.update_checkpoint_need();
         }
         self.overflow_if_blocked(now)?;
         let Some(offload) = &mut self.offload else { return Ok(None) };
-        offload.settle(durable);
-        if offload.busy() {
+        offload.apply_durable_trims(durable);
+        if offload.is_busy() {
             return Ok(None);
         }
         if let Some(reclaim) = offload.start_reclaim(now) {
@@ -559,7 +561,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn background_at(&self) -> Option<Time> {
-        self.offload.as_ref().and_then(Offload::at).into_iter().chain(self.overflow.due).min()
+        self.offload.as_ref().and_then(Offload::next_deadline).into_iter().chain(self.overflow.due).min()
     }
 
     fn room(&self) -> Room {
@@ -567,7 +569,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             Room::Enough
         } else if self.is_freeing_space() {
             Room::Soon
-        } else if self.left_for_new_appends() > 0 {
+        } else if self.bytes_left_for_new_appends() > 0 {
             Room::Enough
         } else if self.may_move() && (self.staged.len() > 0 || self.may_overflow() && !self.log.is_medium_full()) {
             // Staged appends move to SSD files once they are numbered.
@@ -578,13 +580,13 @@ impl<D: Device> LogStore for ReplicaStore<D> {
     }
 
     fn look_for_room(&mut self) -> bool {
-        self.log.finds_space()
+        self.log.retry_growth()
     }
 
     fn sure_bytes(&self) -> u64 {
         match self.log.available().cmp(&self.reserve()) {
             cmp::Ordering::Less => 0,
-            cmp::Ordering::Equal => self.log.rest(),
+            cmp::Ordering::Equal => self.log.head_bytes_left(),
             // At least one more segment is free, however little of the head can be used.
             cmp::Ordering::Greater => self.log.capacity() as u64,
         }
@@ -618,7 +620,8 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         // A staged append has no number yet, so the error identifies it by its offset.
         let color = staged.color;
         let at = staged.entry;
-        let (number, end) = (SeqNum::MIN, SeqNum::MIN);
+        let number = SeqNum::MIN;
+        let end = SeqNum::MIN;
         match self.load_staged(token, at) {
             Ok(Some(append)) => Ok(Some(append)),
             Ok(None) => Err(ReadError::Damaged { what: self.log.what.clone(), color, number, end, at }),
@@ -644,10 +647,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             ssd_bytes: ssd.bytes,
             ssd_records: ssd.records,
             ssd_room: self.offload.as_ref().and_then(|offload| offload.tier.room()),
-            ssd_refusal: self.offload.as_ref().and_then(Offload::refusal).map(str::to_owned),
+            ssd_refusal: self.offload.as_ref().and_then(Offload::move_error).map(str::to_owned),
             archive_warning: self.offload.as_ref().and_then(|offload| offload.tier.archive_warning()),
             room: self.room(),
-            free_bytes: self.left_for_new_appends(),
+            free_bytes: self.bytes_left_for_new_appends(),
         }
     }
 }

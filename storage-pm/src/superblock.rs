@@ -10,7 +10,8 @@
 //!
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
-//!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes
+//!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
+//!                              8 after a command
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -22,7 +23,7 @@
 //!   segment_bytes    88..96
 //!   generation_limit 96..100   no segment has this generation or one above it
 //!   tiered          100..104   1: there is a manifest of SSD files
-//!   segments        104..108   the area had so many segments at least, all durable: a shorter file lost some
+//!   segments        104..108   the area durably had at least this many segments: a shorter file lost some
 //!   zero            108..124
 //!   crc             124..128   CRC32C over the preceding bytes
 //! ```
@@ -85,7 +86,7 @@ pub(crate) enum Found {
     Foreign,
     /// A store in a format that this code does not know.
     Version(UnknownVersion),
-    /// A store, but neither copy is intact.
+    /// The file is a store, but neither copy is intact.
     Damaged,
 }
 
@@ -183,7 +184,8 @@ mod tests {
 
     #[test]
     fn the_newer_valid_copy_is_used() {
-        let (a, b) = (sample(8), sample(7));
+        let a = sample(8);
+        let b = sample(7);
         let zero = [0; BYTES];
         assert_eq!(Superblock::find([&a.encode(), &b.encode()], || false), Found::Superblock(a));
         assert_eq!(Superblock::find([&zero, &b.encode()], || false), Found::Superblock(b));
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unused_area_counts_as_new() {
+    fn only_an_unused_area_is_treated_as_new() {
         let zero = [0; BYTES];
         let mut torn = sample(0).encode();
         torn[32..40].fill(0);
@@ -210,10 +212,15 @@ mod tests {
 
     #[test]
     fn an_unknown_version_is_distinguished_from_damage() {
-        let (good, mut copy) = (sample(1), sample(2).encode());
+        let good = sample(1);
+        let mut copy = sample(2).encode();
         for found in [4, VERSIONS.newest + 1] {
             copy[8] = found as u8;
-            assert_eq!(Superblock::find([&copy, &good.encode()], || false), Found::Superblock(good), "a byte went bad");
+            assert_eq!(
+                Superblock::find([&copy, &good.encode()], || false),
+                Found::Superblock(good),
+                "a corrupt version is damage"
+            );
             let crc = crc32c(&copy[..CRC_AT]);
             copy[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
             let unknown = UnknownVersion { found, known: VERSIONS };

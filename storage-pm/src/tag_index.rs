@@ -77,13 +77,13 @@ impl Numbers {
 
 /// The tag index of a color's records in the area: from tag to sequence numbers, and back.
 #[derive(Debug, Default)]
-pub(crate) struct Tagged {
+pub(crate) struct TagIndex {
     tags: TagMap<Numbers>,
     /// Each number with each of its tags.
     postings: BTreeSet<(SeqNum, TagId)>,
 }
 
-impl Tagged {
+impl TagIndex {
     pub(crate) fn is_empty(&self) -> bool {
         self.postings.is_empty()
     }
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_record_is_removed_with_its_last_tag() {
-        let mut tagged = Tagged::default();
+        let mut tagged = TagIndex::default();
         for (number, name) in [(1, 0), (1, 1), (2, 0), (3, 0)] {
             tagged.insert(n(number), &tag(name));
         }
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn memory_is_released() {
-        let mut tagged = Tagged::default();
+        let mut tagged = TagIndex::default();
         for number in 0..1000 {
             tagged.insert(n(number), &tag(number as u8));
         }
@@ -215,7 +215,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_set_of_pairs(steps in proptest::collection::vec((0u8..12, 0u32..40, 0u8..4), 1..80), upto in 0u32..42) {
-            let (mut tagged, mut model) = (Tagged::default(), BTreeSet::new());
+            let mut tagged = TagIndex::default();
+            let mut model = BTreeSet::new();
             for (action, number, name) in steps {
                 match action {
                     0 => {

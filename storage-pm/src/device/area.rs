@@ -19,7 +19,7 @@ pub(crate) struct AreaFile {
 }
 
 impl AreaFile {
-    /// Opens or creates it.
+    /// Opens or creates the file.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         Ok(Self { path: path.to_owned(), len: file.metadata()?.len(), file: Arc::new(file) })
@@ -64,7 +64,7 @@ impl AreaFile {
             Ok(found) if (found.dev(), found.ino()) == (open.dev(), open.ino()) => Ok(()),
             Ok(_) => fail("was replaced by another file"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => fail("was removed"),
-            // Other errors do not show that the file is gone.
+            // Other errors do not show that the file was removed.
             Err(_) => Ok(()),
         }
     }

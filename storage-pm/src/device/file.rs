@@ -73,7 +73,8 @@ impl Batch {
     fn overlay(&self, at: u64, into: &mut [u8]) {
         let end = at + into.len() as u64;
         for run in &self.runs {
-            let (from, to) = (run.at.max(at), (run.at + run.len as u64).min(end));
+            let from = run.at.max(at);
+            let to = (run.at + run.len as u64).min(end);
             if from < to {
                 let start = run.start + (from - run.at) as usize;
                 let bytes = &self.bytes[start..start + (to - from) as usize];
@@ -106,7 +107,7 @@ struct WorkerState {
 #[derive(Default)]
 struct Shared {
     state: Mutex<WorkerState>,
-    /// Signals a job or the end to the worker, and a finished job to waiting threads.
+    /// Signals a job or a stop request to the worker, and a finished job to waiting threads.
     changed: Condvar,
     done: AtomicU64,
     failed: AtomicBool,
@@ -173,12 +174,14 @@ impl FileDevice {
         let map = Mutex::new(ReadMap::new(&area, limit).ok());
         let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), map, ..Shared::default() });
         let worker = {
-            let (area, shared) = (area.clone(), Arc::clone(&shared));
+            let area = area.clone();
+            let shared = Arc::clone(&shared);
             std::thread::Builder::new()
                 .name("flexlog-disk".to_owned())
                 .spawn(move || run_worker(area, &shared, limit))?
         };
-        let (queue, spare) = (Batch::default(), Batch::default());
+        let queue = Batch::default();
+        let spare = Batch::default();
         Ok(Self { area, queue, in_flight: None, spare, started: 0, shared, worker: Some(worker) })
     }
 
@@ -226,7 +229,7 @@ impl Device for FileDevice {
     fn fence(&mut self) -> io::Result<FenceId> {
         self.shared.check()?;
         if self.shared.done.load(Ordering::Acquire) < self.started {
-            // A caller that keeps to the contract never gets here.
+            // Unreachable for a caller that follows the contract, which allows one fence in flight.
             self.wait(FenceId(self.started))?;
         }
         self.recycle_batch();
@@ -397,9 +400,10 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_cannot_be_mapped_is_an_error_and_is_read_once_it_is_back() {
+    fn a_missing_page_is_an_error_until_it_is_restored() {
         let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let (device, mut read) = (filled(folder.path()), [0; 8]);
+        let device = filled(folder.path());
+        let mut read = [0; 8];
         device.read(1 << 16, &mut read).unwrap();
         assert_eq!((read, device.shared.map().is_some()), ([7; 8], true));
         device.area.file.set_len(4096).unwrap();
@@ -410,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_write_and_padding_is_written_over() {
+    fn adjacent_writes_merge_and_overwrite_padding() {
         let mut batch = Batch::default();
         batch.push(64, &[b"abc", b"de\0\0\0"]);
         batch.push(69, &[b"f", b"ghij"]);

@@ -75,7 +75,7 @@ impl MmapDevice {
     /// `Unsupported` on a file system that is not in memory; a `FLEXLOG_FLUSH` that is unknown, or that the processor
     /// lacks; and those of the file system.
     pub fn open(path: &Path, options: Mapping) -> io::Result<Self> {
-        Self::open_with(path, options, Flush::wanted()?)
+        Self::open_with(path, options, Flush::from_env()?)
     }
 
     /// Like [`MmapDevice::open`], with an explicit flush method.
@@ -122,7 +122,8 @@ impl MmapDevice {
         Ok(device)
     }
 
-    /// Streams whole lines to an aligned offset. This is only the copy, the upper bound in benchmarks of the store.
+    /// Streams whole lines to an aligned offset. It does nothing but the copy, and so is the upper bound in benchmarks
+    /// of the store.
     ///
     /// # Errors
     /// As [`Device::write`], and `InvalidInput` if the range is not whole lines.
@@ -206,7 +207,8 @@ impl MmapDevice {
         if filled > 0 && self.line_at != to {
             self.load_line(to);
         }
-        let (persist, map) = (self.persist, self.map.as_mut_ptr());
+        let persist = self.persist;
+        let map = self.map.as_mut_ptr();
         let mut stream = |lines: &[[u8; LINE]]| {
             // SAFETY: `to` is a multiple of 64 and the lines are within the checked range. They cannot overlap the
             // mapping: slices of it end before `write` takes `&mut self`.
@@ -385,8 +387,8 @@ impl ReadMap {
         if at.saturating_add(into.len() as u64) > self.map.len() as u64 {
             return false;
         }
-        // SAFETY: the range is within the mapping, where the guard stands in for pages that the file lacks. The kernel
-        // may write to it meanwhile, so no reference to it is made; any bytes are valid in `into`.
+        // SAFETY: the range is within the mapping, and the guard substitutes zeros for pages that the file lacks. The
+        // kernel may write to it concurrently, so no reference to it is created; any bytes are valid in `into`.
         unsafe { std::ptr::copy_nonoverlapping(self.map.as_ptr().add(at as usize), into.as_mut_ptr(), into.len()) };
         // The compiler does not know that the signal handler may run during the copy.
         compiler_fence(Ordering::SeqCst);
@@ -405,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_msync_is_final_but_for_reads() {
+    fn a_failed_msync_is_final_except_for_reads() {
         let folder = tempfile::tempdir_in("/dev/shm").unwrap();
         let mapping = Mapping { limit: 1 << 20, prefault: false };
         let mut device = MmapDevice::open_with(&folder.path().join("area"), mapping, Flush::Msync).unwrap();

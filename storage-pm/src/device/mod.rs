@@ -55,10 +55,10 @@ pub(crate) fn fs_kind(file: &File) -> io::Result<FsKind> {
     Ok(if dax { FsKind::Dax } else { FsKind::Disk })
 }
 
-/// The devices that a folder can have its area on.
+/// The kind of device that holds a folder's area.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeviceKind {
-    /// [`MmapDevice`]: memory, does not outlive the machine.
+    /// [`MmapDevice`]: memory, which does not outlive the machine.
     Mmap,
     /// [`FileDevice`]: a disk.
     File,
@@ -121,11 +121,11 @@ pub(crate) fn open_pmem2(path: &Path) -> io::Result<AnyDevice> {
 /// Any of the devices that a folder can use.
 #[derive(Debug)]
 pub enum AnyDevice {
-    /// Memory.
+    /// An area in memory.
     Mmap(MmapDevice),
-    /// A disk.
+    /// An area on a disk.
     File(FileDevice),
-    /// Persistent memory.
+    /// An area in persistent memory.
     #[cfg(feature = "pmem2")]
     Pmem2(Pmem2Device),
 }
@@ -232,7 +232,7 @@ mod tests {
 
     #[cfg(not(feature = "pmem2"))]
     #[test]
-    fn a_build_without_pmem2_says_how_to_get_it() {
+    fn a_build_without_pmem2_names_the_missing_feature() {
         let error = open_pmem2(Path::new("/x/area")).unwrap_err().to_string();
         assert!(error.starts_with("/x/area ") && error.contains("--features pmem2"), "{error}");
     }

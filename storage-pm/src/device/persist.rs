@@ -22,7 +22,7 @@ pub(crate) fn prefetch(bytes: &[u8]) {
     #[cfg(target_arch = "x86_64")]
     for line in bytes.chunks(LINE) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: this is a hint, which reads nothing and faults nowhere, and the processor has SSE as each x86_64 has.
+        // SAFETY: a prefetch is a hint that neither reads nor faults, and every x86_64 processor has SSE.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
@@ -30,7 +30,7 @@ pub(crate) fn prefetch(bytes: &[u8]) {
 }
 
 /// The environment variable that overrides the flush method.
-const VARIABLE: &str = "FLEXLOG_FLUSH";
+const FLUSH_VARIABLE: &str = "FLEXLOG_FLUSH";
 
 /// A method of writing cache lines back to memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ impl Flush {
     #[must_use]
     #[allow(unused_unsafe)] // whether `__cpuid` is unsafe depends on the compiler's version
     pub fn here() -> Vec<Self> {
-        // SAFETY: every x86_64 processor has `cpuid`; leaf 7 is asked for only where leaf 0 says that there is one.
+        // SAFETY: every x86_64 processor has `cpuid`, and leaf 7 is queried only if leaf 0 reports that it exists.
         let ebx = unsafe { if __cpuid(0).eax >= 7 { __cpuid_count(7, 0).ebx } else { 0 } };
         let mut methods = Vec::from(Self::ALL);
         methods.retain(|method| match method {
@@ -83,9 +83,9 @@ impl Flush {
     }
 
     /// The method that `FLEXLOG_FLUSH` names, or else this processor's best.
-    pub(super) fn wanted() -> io::Result<Self> {
-        let asked = std::env::var_os(VARIABLE);
-        choose(asked.as_ref().map(|asked| asked.to_string_lossy()).as_deref(), &Self::here())
+    pub(super) fn from_env() -> io::Result<Self> {
+        let requested = std::env::var_os(FLUSH_VARIABLE);
+        choose(requested.as_ref().map(|requested| requested.to_string_lossy()).as_deref(), &Self::here())
     }
 }
 
@@ -93,19 +93,22 @@ fn names(methods: &[Flush]) -> String {
     methods.iter().map(|method| method.name()).collect::<Vec<_>>().join(", ")
 }
 
-/// Selects the method `asked`, or else the first of `supported`.
-fn choose(asked: Option<&str>, supported: &[Flush]) -> io::Result<Flush> {
-    let Some(asked) = asked else {
+/// Selects the method `requested`, or else the first of `supported`.
+fn choose(requested: Option<&str>, supported: &[Flush]) -> io::Result<Flush> {
+    let Some(requested) = requested else {
         return Ok(supported.first().copied().unwrap_or(Flush::Msync));
     };
-    let Some(method) = Flush::ALL.into_iter().find(|method| method.name() == asked) else {
-        let what = format!("{VARIABLE} is `{asked}`, which is not one of {}: correct or unset it", names(&Flush::ALL));
+    let Some(method) = Flush::ALL.into_iter().find(|method| method.name() == requested) else {
+        let what = format!(
+            "{FLUSH_VARIABLE} is `{requested}`, which is not one of {}: correct or unset it",
+            names(&Flush::ALL)
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
     };
     if supported.contains(&method) {
         return Ok(method);
     }
-    let what = format!("{VARIABLE} is `{asked}`, which this processor lacks: it has {}", names(supported));
+    let what = format!("{FLUSH_VARIABLE} is `{requested}`, which this processor lacks: it has {}", names(supported));
     Err(io::Error::new(io::ErrorKind::Unsupported, what))
 }
 
@@ -118,7 +121,7 @@ pub(super) struct Persist {
 
 impl Persist {
     /// # Errors
-    /// `Unsupported` where the processor lacks it.
+    /// `Unsupported` if the processor lacks the method.
     pub(super) fn new(flush: Flush) -> io::Result<Self> {
         choose(Some(flush.name()), &Flush::here()).map(|flush| Self { flush })
     }
@@ -130,26 +133,26 @@ impl Persist {
     /// Copies whole lines past the cache.
     ///
     /// # Safety
-    /// `to` is a multiple of 64; `lines` lines from `from` may be read and from `to` may be written, and they do not
-    /// overlap.
+    /// `to` must be aligned to 64 bytes. `from` must be readable and `to` writable for `lines` lines, and the two
+    /// ranges must not overlap.
     #[inline]
     pub(super) unsafe fn stream(self, to: *mut u8, from: *const u8, lines: usize) {
         #[cfg(target_arch = "x86_64")]
         if lines > 1 && std::arch::is_x86_feature_detected!("avx") {
-            // SAFETY: the caller's promise, and the processor has AVX.
+            // SAFETY: the caller upholds the same contract, and the processor has AVX.
             return unsafe { stream_wide(to, from, lines) };
         }
         #[cfg(target_arch = "x86_64")]
         for part in 0..lines * (LINE / 16) {
-            // SAFETY: the part is within what the caller promised; `to` is a multiple of 64, so of 16. Every x86_64
-            // processor has SSE2.
+            // SAFETY: the part is within the ranges that the caller guarantees; `to` is aligned to 64 bytes, and so to
+            // 16. Every x86_64 processor has SSE2.
             unsafe {
                 let bytes = _mm_loadu_si128(from.add(part * 16).cast());
                 _mm_stream_si128(to.add(part * 16).cast::<__m128i>(), bytes);
             }
         }
         #[cfg(not(target_arch = "x86_64"))]
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that the ranges are valid and do not overlap.
         unsafe {
             std::ptr::copy_nonoverlapping(from, to, lines * LINE);
         }
@@ -158,7 +161,7 @@ impl Persist {
     /// Writes back the lines of `len` bytes from `at`. Does nothing for [`Flush::Msync`].
     ///
     /// # Safety
-    /// The bytes may be read.
+    /// The range must be readable.
     #[inline]
     pub(super) unsafe fn write_back(self, at: *const u8, len: usize) {
         #[cfg(target_arch = "x86_64")]
@@ -166,8 +169,8 @@ impl Persist {
             let end = at as usize + len;
             let mut line = at as usize & !(LINE - 1);
             while line < end {
-                // SAFETY: the line holds a byte that may be read, and lines do not cross pages. The instructions
-                // change no byte; `new` found that the processor has the one that is used.
+                // SAFETY: the line holds a readable byte, and lines do not cross pages. The instructions modify no
+                // memory, and `new` checked that the processor supports the one that is used.
                 unsafe {
                     match self.flush {
                         Flush::Clwb => std::arch::asm!("clwb [{}]", in(reg) line, options(nostack, preserves_flags)),
@@ -191,7 +194,7 @@ impl Persist {
     #[inline]
     pub(super) fn fence(self) {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: every x86_64 processor has SSE, and the fence touches no memory of ours.
+        // SAFETY: every x86_64 processor has SSE, and the fence accesses no memory.
         unsafe {
             _mm_sfence();
         }
@@ -206,7 +209,7 @@ impl Persist {
 #[target_feature(enable = "avx")]
 unsafe fn stream_wide(to: *mut u8, from: *const u8, lines: usize) {
     for half in 0..lines * 2 {
-        // SAFETY: the half is within what the caller promised; `to` is a multiple of 64, so of 32.
+        // SAFETY: the half is within the ranges that the caller guarantees; `to` is aligned to 64 bytes, and so to 32.
         unsafe { _mm256_stream_si256(to.add(half * 32).cast(), _mm256_loadu_si256(from.add(half * 32).cast())) };
     }
 }
@@ -225,7 +228,7 @@ mod tests {
             let persist = Persist::new(flush).unwrap();
             for lines in 0..=4 {
                 let mut to = Lines([0; 5 * LINE]);
-                // SAFETY: `to` is aligned and has 5 lines, `from` has 4 behind its first byte.
+                // SAFETY: `to` is aligned and has 5 lines, and `from` has 4 after its first byte.
                 unsafe {
                     persist.stream(to.0.as_mut_ptr(), from.as_ptr().add(1), lines);
                     persist.write_back(to.0.as_ptr(), to.0.len());

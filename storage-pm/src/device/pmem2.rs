@@ -44,7 +44,7 @@ enum Granularity {
 }
 
 fn error(what: &str, code: c_int) -> io::Error {
-    // SAFETY: the library returns a string of this thread, which is copied before the next call.
+    // SAFETY: the library returns a thread-local string, which is copied before the next call.
     let message = unsafe {
         let message = sys::pmem2_errormsg();
         if message.is_null() { String::new() } else { CStr::from_ptr(message).to_string_lossy().into_owned() }
@@ -72,10 +72,10 @@ struct Config(*mut sys::Config);
 impl Config {
     fn new(what: &str) -> io::Result<Self> {
         let mut config = null_mut();
-        // SAFETY: the library writes a pointer to where it is told.
+        // SAFETY: the library writes only to the valid out-pointer.
         check(what, unsafe { sys::pmem2_config_new(&mut config) })?;
         let config = Self(config);
-        // SAFETY: the config is one that the library made.
+        // SAFETY: the library created the config.
         let set = unsafe { sys::pmem2_config_set_required_store_granularity(config.0, sys::GRANULARITY_CACHE_LINE) };
         check(what, set).map(|()| config)
     }
@@ -83,7 +83,7 @@ impl Config {
 
 impl Drop for Config {
     fn drop(&mut self) {
-        // SAFETY: the config is one that the library made, and is not shared.
+        // SAFETY: the library created the config, and it is not shared.
         unsafe { sys::pmem2_config_delete(&mut self.0) };
     }
 }
@@ -94,14 +94,14 @@ impl Source {
     /// The source uses the file's descriptor, so it must be dropped before the file.
     fn new(file: &File, what: &str) -> io::Result<Self> {
         let mut source = null_mut();
-        // SAFETY: the library writes a pointer to where it is told.
+        // SAFETY: the library writes only to the valid out-pointer.
         check(what, unsafe { sys::pmem2_source_from_fd(&mut source, file.as_raw_fd()) })?;
         Ok(Self(source))
     }
 
     fn size(&self, what: &str) -> io::Result<u64> {
         let mut bytes = 0;
-        // SAFETY: the source is one that the library made; it writes a number to where it is told.
+        // SAFETY: the library created the source, and writes only to the valid out-pointer.
         check(what, unsafe { sys::pmem2_source_size(self.0, &mut bytes) })?;
         Ok(bytes as u64)
     }
@@ -109,7 +109,7 @@ impl Source {
 
 impl Drop for Source {
     fn drop(&mut self) {
-        // SAFETY: the source is one that the library made, and is not shared.
+        // SAFETY: the library created the source, and it is not shared.
         unsafe { sys::pmem2_source_delete(&mut self.0) };
     }
 }
@@ -126,23 +126,23 @@ struct Map {
     memcpy: sys::MemcpyFn,
 }
 
-// SAFETY: the mapping belongs to the process and not to a thread, and libpmem2's functions may be called from any.
-// Through a shared one bytes can only be read; writing is unsafe, and its caller answers for other readers.
+// SAFETY: the mapping belongs to the process, not to a thread, and libpmem2's functions may be called from any thread.
+// A shared reference only allows reads; writing is unsafe, and its caller must exclude other readers.
 unsafe impl Send for Map {}
 // SAFETY: as above.
 unsafe impl Sync for Map {}
 
 impl Map {
-    /// Maps all of `file`, which has `len` bytes or more, and all of them allocated.
+    /// Maps all of `file`, which must have at least `len` bytes, all of them allocated.
     fn new(file: &File, len: u64, what: &str) -> io::Result<Self> {
         let config = Config::new(what)?;
         let source = Source::new(file, what)?;
         let mut map = null_mut();
-        // SAFETY: config and source are the library's own; it writes a pointer to where it is told.
+        // SAFETY: the library created the config and the source, and writes only to the valid out-pointer.
         check(what, unsafe { sys::pmem2_map_new(&mut map, config.0, source.0) })?;
         let lacks = |lacking: &str| io::Error::other(format!("{what}: libpmem2 mapped it without {lacking}"));
         let map = NonNull::new(map).ok_or_else(|| lacks("saying where"))?;
-        // SAFETY: the map is one that the library made, and is not deleted before the last of these.
+        // SAFETY: the library created the map, which is not deleted before the last of these calls.
         let mapped = unsafe {
             let at = NonNull::new(sys::pmem2_map_get_address(map.as_ptr()).cast::<u8>());
             let functions = (
@@ -166,25 +166,27 @@ impl Map {
         };
         mapped.unwrap_or_else(|| {
             let mut map = map.as_ptr();
-            // SAFETY: the map is the library's, and is not in use.
+            // SAFETY: the library created the map, and it is not in use.
             unsafe { sys::pmem2_map_delete(&mut map) };
             Err(lacks("all of its bytes, its functions or the granularity that was asked for"))
         })
     }
 
-    /// Copies `parts`, one after the other, to `at`; durable once [`Map::drain`] returned.
+    /// Copies `parts` consecutively to `at`. They are durable once [`Map::drain`] returns.
     ///
     /// # Safety
-    /// The range is within the mapping, and nothing reads or writes it meanwhile.
+    /// The range must be within the mapping, and must not be read or written concurrently.
     unsafe fn copy(&self, at: usize, parts: &[&[u8]]) {
         // The range that was copied and must still be written back.
-        let (mut from, mut to) = (at, at);
+        let mut from = at;
+        let mut to = at;
         for part in parts {
             // Stream only whole lines, since a line that is both copied and streamed pays for both.
             let head = to.next_multiple_of(LINE) - to;
             let streamed = part.len().saturating_sub(head) / LINE * LINE;
             let (head, rest) = if streamed > STREAMING_THRESHOLD { part.split_at(head) } else { (*part, &[][..]) };
-            // SAFETY: the caller's promise. `part` cannot overlap the mapping, of which there is no other slice.
+            // SAFETY: the caller guarantees the range. `part` cannot overlap the mapping, of which no other slice
+            // exists.
             unsafe {
                 self.copy_plainly(&mut to, head);
                 if !rest.is_empty() {
@@ -197,37 +199,37 @@ impl Map {
                 }
             }
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that the range is within the mapping.
         unsafe { self.write_back(from, to) };
     }
 
     /// # Safety
     /// As [`Map::copy`].
     unsafe fn copy_plainly(&self, to: &mut usize, bytes: &[u8]) {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that the range is within the mapping and not otherwise accessed.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.at.as_ptr().add(*to), bytes.len()) };
         *to += bytes.len();
     }
 
     /// # Safety
-    /// The range is within the mapping.
+    /// The range must be within the mapping.
     unsafe fn write_back(&self, from: usize, to: usize) {
         if from < to {
-            // SAFETY: the caller's promise; at granularity `Byte` the function does nothing.
+            // SAFETY: the caller guarantees the range. At granularity `Byte` the function does nothing.
             unsafe { (self.flush)(self.at.as_ptr().add(from).cast(), to - from) };
         }
     }
 
     /// The memory fence.
     fn drain(&self) {
-        // SAFETY: it touches no memory of ours.
+        // SAFETY: the function accesses none of the program's memory.
         unsafe { (self.drain)() };
     }
 
     /// # Safety
-    /// The range is within the mapping, and nothing writes to it while the slice is there.
+    /// The range must be within the mapping, and must not be written while the slice lives.
     unsafe fn bytes(&self, at: usize, len: usize) -> &[u8] {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that the range is within the mapping and not written.
         unsafe { std::slice::from_raw_parts(self.at.as_ptr().add(at), len) }
     }
 }
@@ -236,7 +238,7 @@ impl Drop for Map {
     fn drop(&mut self) {
         self.guard.end();
         let mut map = self.map.as_ptr();
-        // SAFETY: the map is one that the library made; slices of it borrow `self`, so there are none.
+        // SAFETY: the library created the map. Slices of it borrow `self`, so none exists.
         unsafe { sys::pmem2_map_delete(&mut map) };
     }
 }
@@ -245,7 +247,7 @@ impl Drop for Map {
 #[derive(Debug)]
 pub struct Pmem2Device {
     area: AreaFile,
-    /// A description of the medium, for people.
+    /// A human-readable description of the medium.
     medium: String,
     /// A devdax device does not grow.
     fixed: bool,
@@ -259,7 +261,7 @@ impl Pmem2Device {
     /// Opens or creates the area at `path`: a file on a DAX file system, or (a link to) a devdax device.
     ///
     /// # Errors
-    /// `Unsupported` where libpmem2 cannot promise durability without msync, and for other kinds of files; those of
+    /// `Unsupported` if libpmem2 cannot guarantee durability without msync, and for other kinds of files; those of
     /// libpmem2 and of the file system.
     pub fn open(path: &Path) -> io::Result<Self> {
         let what = path.display().to_string();
@@ -323,7 +325,7 @@ fn allocate(file: &File, from: u64, to: u64, what: &str) -> io::Result<()> {
     })
 }
 
-/// Describes the medium and its guarantee, for people.
+/// Returns a human-readable description of the medium and its guarantee.
 fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<String> {
     let granularity = match granularity {
         Granularity::Byte => "byte",
@@ -331,19 +333,19 @@ fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<
     };
     // This variable overrides what libpmem2 detects, and may be wrong.
     let forced = std::env::var_os("PMEM2_FORCE_GRANULARITY").is_some();
-    let (on, promise) = match (is_device, fs_kind(file)?) {
+    let (on, guarantee) = match (is_device, fs_kind(file)?) {
         (true, _) => ("a devdax device", OUTLIVES),
         (false, FsKind::Memory) => ("tmpfs", "does not outlive the machine"),
         (false, FsKind::Disk) if forced => ("the page cache of a disk", "does not outlive the machine"),
         // Older kernels do not report DAX, but a successful mapping with MAP_SYNC proves it.
         (false, FsKind::Dax | FsKind::Disk) => ("a DAX file", OUTLIVES),
     };
-    let (forced, condition) = match (forced, promise) {
+    let (forced, condition) = match (forced, guarantee) {
         (true, OUTLIVES) => (", forced by PMEM2_FORCE_GRANULARITY", " if that is true"),
         (true, _) => (", forced by PMEM2_FORCE_GRANULARITY", ""),
         (false, _) => ("", ""),
     };
-    Ok(format!("pmem2 on {on}, granularity {granularity}{forced} ({promise}{condition})"))
+    Ok(format!("pmem2 on {on}, granularity {granularity}{forced} ({guarantee}{condition})"))
 }
 
 impl Device for Pmem2Device {
@@ -442,8 +444,8 @@ impl AreaReader for MapReader {
         if at.checked_add(into.len() as u64).is_none_or(|end| end > self.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // SAFETY: the range was checked, the mapping lives as long as `self`, and the caller promises that nothing
-        // writes to these bytes meanwhile.
+        // SAFETY: the range was checked, the mapping lives as long as `self`, and the caller guarantees that these
+        // bytes are not written concurrently.
         into.copy_from_slice(unsafe { self.map.bytes(at as usize, into.len()) });
         Ok(())
     }

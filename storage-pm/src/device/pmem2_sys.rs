@@ -1,8 +1,8 @@
 //! Declarations of the libpmem2 functions that the `pmem2` device calls.
 //!
-//! Written by hand from `libpmem2.h` 1.12, so that no build needs a C compiler. The library promises that these keep
-//! their form (symbol version `LIBPMEM2_1.0`). Functions that return an `int` return 0, or a negative number: that of
-//! `errno`, or one from [`E_FIRST`] down.
+//! Transcribed from `libpmem2.h` 1.12, so that no build needs a C compiler. The library guarantees that these
+//! signatures are stable (symbol version `LIBPMEM2_1.0`). Functions that return an `int` return 0 or a negative number:
+//! a negated `errno`, or one from [`E_FIRST`] down.
 #![allow(unsafe_code)]
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
@@ -46,9 +46,9 @@ pub(super) struct Map {
 
 /// Writes back the lines of a range.
 pub(super) type FlushFn = unsafe extern "C" fn(at: *const c_void, len: usize);
-/// Waits for what was written back or streamed.
+/// Waits until earlier write-backs and streamed writes have completed.
 pub(super) type DrainFn = unsafe extern "C" fn();
-/// Copies, and writes back what it copied, as the flags say.
+/// Copies bytes and writes them back, according to `flags`.
 pub(super) type MemcpyFn =
     unsafe extern "C" fn(to: *mut c_void, from: *const c_void, len: usize, flags: c_uint) -> *mut c_void;
 

@@ -16,13 +16,13 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 
 /// The possible page sizes: a normal page, or the huge pages of devdax.
 const PAGE_SIZES: [usize; 3] = [4 << 10, 2 << 20, 1 << 30];
-/// The number of lost pages tracked per mapping. Beyond that, the whole mapping counts as lost.
+/// The number of lost pages tracked per mapping. Beyond that, the whole mapping is treated as lost.
 const MAX_LOST_PAGES: usize = 32;
 
 /// The handler's record of a mapping. It is reused but never freed, because the handler may read it at any time.
 #[derive(Default)]
-struct Watched {
-    taken: AtomicBool,
+struct GuardedMapping {
+    in_use: AtomicBool,
     /// The start address, or 0 if the record is unused.
     start: AtomicUsize,
     len: AtomicUsize,
@@ -30,23 +30,23 @@ struct Watched {
     count: AtomicUsize,
     /// The byte ranges of those pages, relative to `start`.
     pages: [(AtomicUsize, AtomicUsize); MAX_LOST_PAGES],
-    next: AtomicPtr<Watched>,
+    next: AtomicPtr<GuardedMapping>,
 }
 
-static FIRST: AtomicPtr<Watched> = AtomicPtr::new(null_mut());
+static FIRST: AtomicPtr<GuardedMapping> = AtomicPtr::new(null_mut());
 /// The signal action that was installed before ours.
 static PREVIOUS_ACTION: OnceLock<libc::sigaction> = OnceLock::new();
 
-fn each_watched() -> impl Iterator<Item = &'static Watched> {
-    let at = |pointer: &AtomicPtr<Watched>| {
-        // SAFETY: what is in the list is whole before it gets there, and never freed.
+fn guarded_mappings() -> impl Iterator<Item = &'static GuardedMapping> {
+    let at = |pointer: &AtomicPtr<GuardedMapping>| {
+        // SAFETY: records are fully initialized before they are linked into the list, and are never freed.
         unsafe { pointer.load(Ordering::Acquire).as_ref() }
     };
-    std::iter::successors(at(&FIRST), move |watched| at(&watched.next))
+    std::iter::successors(at(&FIRST), move |mapping| at(&mapping.next))
 }
 
 /// Guards a mapping against SIGBUS. It must not outlive the mapping.
-pub(super) struct SigbusGuard(&'static Watched);
+pub(super) struct SigbusGuard(&'static GuardedMapping);
 
 impl std::fmt::Debug for SigbusGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -58,12 +58,12 @@ impl SigbusGuard {
     /// Guards the `len` bytes that are mapped at `start`.
     ///
     /// # Errors
-    /// The signal cannot be handled.
+    /// The signal handler cannot be installed.
     pub(super) fn new(start: *const u8, len: usize) -> io::Result<Self> {
         install()?;
-        let free = |watched: &&Watched| !watched.taken.swap(true, Ordering::AcqRel);
-        let watched = each_watched().find(free).unwrap_or_else(|| {
-            let new = Box::leak(Box::new(Watched { taken: true.into(), ..Watched::default() }));
+        let free = |mapping: &&GuardedMapping| !mapping.in_use.swap(true, Ordering::AcqRel);
+        let mapping = guarded_mappings().find(free).unwrap_or_else(|| {
+            let new = Box::leak(Box::new(GuardedMapping { in_use: true.into(), ..GuardedMapping::default() }));
             let mut first = FIRST.load(Ordering::Acquire);
             loop {
                 new.next.store(first, Ordering::Release);
@@ -73,15 +73,15 @@ impl SigbusGuard {
                 }
             }
         });
-        for (from, to) in &watched.pages {
+        for (from, to) in &mapping.pages {
             // A page that is counted but not yet recorded must match any range.
             from.store(0, Ordering::Release);
             to.store(usize::MAX, Ordering::Release);
         }
-        watched.count.store(0, Ordering::Release);
-        watched.len.store(len, Ordering::Release);
-        watched.start.store(start as usize, Ordering::Release);
-        Ok(Self(watched))
+        mapping.count.store(0, Ordering::Release);
+        mapping.len.store(len, Ordering::Release);
+        mapping.start.store(start as usize, Ordering::Release);
+        Ok(Self(mapping))
     }
 
     /// Stops guarding, before the mapping is unmapped.
@@ -110,7 +110,7 @@ impl SigbusGuard {
 impl Drop for SigbusGuard {
     fn drop(&mut self) {
         self.end();
-        self.0.taken.store(false, Ordering::Release);
+        self.0.in_use.store(false, Ordering::Release);
     }
 }
 
@@ -119,8 +119,8 @@ fn install() -> io::Result<()> {
     static INSTALLED: OnceLock<Option<i32>> = OnceLock::new();
     let failed = INSTALLED.get_or_init(|| {
         let mut previous = MaybeUninit::uninit();
-        // SAFETY: the first call writes the action that is in force to where it is told, and changes nothing; all zeros
-        // are an action, whose fields are then set; the handler has the form that SA_SIGINFO asks for.
+        // SAFETY: the first call only writes the current action to the valid out-pointer. An all-zero `sigaction` is
+        // valid, and its fields are then set. The handler has the signature that SA_SIGINFO requires.
         unsafe {
             if libc::sigaction(libc::SIGBUS, std::ptr::null(), previous.as_mut_ptr()) != 0 {
                 return io::Error::last_os_error().raw_os_error();
@@ -142,16 +142,16 @@ fn install() -> io::Result<()> {
 
 /// The signal handler. It makes only system calls, and takes no lock.
 extern "C" fn on_sigbus(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
-    // SAFETY: the kernel hands over what the signal is about, and the thread has its errno.
+    // SAFETY: the kernel passes a valid `siginfo_t`, and every thread has an errno location.
     let (code, at, errno) = unsafe { ((*info).si_code, (*info).si_addr() as usize, libc::__errno_location()) };
-    // SAFETY: as above; the interrupted code finds it as it was.
+    // SAFETY: as above. The value is saved, so that the interrupted code finds it unchanged.
     let saved_errno = unsafe { *errno };
     // Signals sent by other processes have no address.
-    let replaced = code > 0 && each_watched().any(|watched| watched.replace(at));
+    let replaced = code > 0 && guarded_mappings().any(|mapping| mapping.replace(at));
     if !replaced {
-        // SAFETY: an action that was in force, or all zeros, which is the default. The faulting thread touches the
-        // memory again when this returns, and is dealt with as before; what another process sent is sent again, to end
-        // this one.
+        // SAFETY: the action is either the one installed before ours, or all zeros, which is the default. When the
+        // handler returns, the faulting thread repeats the access and gets the previous action. A signal that another
+        // process sent is raised again, to terminate this one.
         unsafe {
             let previous = PREVIOUS_ACTION.get().copied().filter(|_| code > 0).unwrap_or_else(|| std::mem::zeroed());
             libc::sigaction(signal, &previous, null_mut());
@@ -164,10 +164,11 @@ extern "C" fn on_sigbus(signal: c_int, info: *mut libc::siginfo_t, _context: *mu
     unsafe { *errno = saved_errno };
 }
 
-impl Watched {
+impl GuardedMapping {
     /// Maps zeros over the page at `at`. Returns whether the page belongs to this mapping and was replaced.
     fn replace(&self, at: usize) -> bool {
-        let (start, len) = (self.start.load(Ordering::Acquire), self.len.load(Ordering::Acquire));
+        let start = self.start.load(Ordering::Acquire);
+        let len = self.len.load(Ordering::Acquire);
         if start == 0 || at < start || at - start >= len {
             return false;
         }
@@ -182,7 +183,8 @@ impl Watched {
             }
             let prot = libc::PROT_READ | libc::PROT_WRITE;
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
-            // SAFETY: the range is within a mapping that exists, as a thread touches it, and whose owner expects this.
+            // SAFETY: the range is within a mapping that exists, since a thread is accessing it, and whose owner
+            // expects the replacement.
             let mapped = unsafe { libc::mmap(from as *mut c_void, to - from, prot, flags, -1, 0) };
             if mapped != libc::MAP_FAILED {
                 return true;
@@ -208,7 +210,7 @@ mod tests {
             let map = MmapOptions::new().map_raw(&file).unwrap();
             let guard = SigbusGuard::new(map.as_ptr(), map.len()).unwrap();
             let other = SigbusGuard::new(std::ptr::without_provenance(4096), 4096).unwrap();
-            // SAFETY: the places are within the mapping.
+            // SAFETY: the offsets are within the mapping.
             let read = |at: usize| unsafe { map.as_ptr().add(at).read_volatile() };
             assert_eq!((read(4096), guard.any_lost()), (7, false));
             file.set_len(4096).unwrap();

@@ -28,7 +28,7 @@ impl SplitMix {
     }
 }
 
-/// Bytes of a line.
+/// Bytes of a cache line.
 const LINE: u64 = 64;
 /// Bytes of a page of the cache.
 const PAGE: usize = 4096;
@@ -116,7 +116,7 @@ impl State {
         }
         self.check()?;
         if self.done < self.started {
-            return Err(io::Error::other("a fence was started while another is under way"));
+            return Err(io::Error::other("a fence was started while another is in flight"));
         }
         self.started = fence;
         if self.fences == Fences::Lying {
@@ -232,7 +232,8 @@ impl SimMedia {
         // The survival probability, in eighths.
         let odds = draw.draw() % 9;
         for (_, at, bytes) in &state.writes {
-            let (mut at, mut bytes) = (*at as usize, bytes.as_slice());
+            let mut at = *at as usize;
+            let mut bytes = bytes.as_slice();
             while !bytes.is_empty() {
                 let n = bytes.len().min(grain - at % grain);
                 if draw.draw() % 8 < odds {
@@ -262,7 +263,8 @@ impl SimMedia {
         let state = self.state();
         let mut durable = state.durable.clone();
         for (_, line) in lines.iter().enumerate().filter(|(bit, _)| *bit < 64 && choice >> bit & 1 == 1) {
-            let (from, to) = ((line * LINE) as usize, (((line + 1) * LINE) as usize).min(durable.len()));
+            let from = (line * LINE) as usize;
+            let to = (((line + 1) * LINE) as usize).min(durable.len());
             durable[from..to].copy_from_slice(&state.visible[from..to]);
         }
         Self::of(durable, state.limit)
@@ -294,7 +296,8 @@ impl SimMedia {
     pub fn copy(&self) -> Self {
         let state = self.state();
         let writes = state.writes.iter().map(|(_, at, bytes)| (None, *at, bytes.clone())).collect();
-        let (visible, durable) = (state.visible.clone(), state.durable.clone());
+        let visible = state.visible.clone();
+        let durable = state.durable.clone();
         Self::with(State { visible, durable, writes, limit: state.limit, ..State::default() })
     }
 
@@ -324,7 +327,8 @@ impl SimMedia {
         // Update the pending writes, so that they do not undo the damage.
         let State { visible, writes, .. } = &mut *state;
         for (_, from, written) in writes {
-            let (from, to) = (*from as usize, *from as usize + written.len());
+            let from = *from as usize;
+            let to = from + written.len();
             written.copy_from_slice(&visible[from..to]);
         }
     }
@@ -413,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_keeps_what_was_fenced_and_any_part_of_the_rest() {
+    fn a_crash_keeps_fenced_writes_and_any_subset_of_the_rest() {
         let media = SimMedia::new(1 << 20);
         let mut device = media.device();
         device.grow(8192).unwrap();

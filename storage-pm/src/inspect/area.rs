@@ -13,7 +13,7 @@ use super::ssd::Tier;
 use crate::codec::{self, StagedMeta};
 use crate::layout::{HEAD_BYTES, Kind, LogAddress};
 use crate::open::{find_superblock, is_segment_size};
-use crate::recover::{Found, Reader, RecoveryError, Stored};
+use crate::recover::{Reader, RecoveredLog, RecoveryError, StoredEntry};
 use crate::superblock::{self, Superblock};
 
 /// Reads the superblock. Returns `None`, with the reason in the report, if nothing further can be read.
@@ -72,7 +72,7 @@ struct StagedAppend {
 /// The state collected from the log's entries.
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    waiting: FxHashMap<Token, StagedAppend>,
+    unnumbered: FxHashMap<Token, StagedAppend>,
     /// Numbers with a record in the area that did not move.
     assigned: RunSet,
     /// Numbers with a record in the area that was copied there and did not move.
@@ -80,7 +80,7 @@ pub(super) struct Log {
     /// Copied numbers that are intact repairs.
     repaired: RunSet,
     /// Copied numbers of which the area has more than one record.
-    twice: RunSet,
+    duplicated: RunSet,
     /// Numbers with a record in the area that the manifest says has moved.
     moved: RunSet,
     /// Numbers assigned to appends that are not in the area.
@@ -94,7 +94,7 @@ pub(super) struct Log {
     /// The indexes of damaged records whose numbers are not yet known, by their entry's area offset.
     damaged_entries: FxHashMap<u64, Vec<u32>>,
     /// The damaged records, with their entry's area offset.
-    bad: Vec<(Color, SeqNum, u64)>,
+    damaged_numbers: Vec<(Color, SeqNum, u64)>,
     /// Part of the area is damaged, so entries may be missing.
     damaged: bool,
     /// Appends that are staged again, because the entries that numbered them were truncated after the checkpoint.
@@ -132,8 +132,7 @@ pub(super) fn log<D: Device>(device: &D, superblock: &Superblock, tier: &Tier, l
         Some(RecoveryError::Corrupt(_)) | None => {}
     }
     if !live && !found.clean && !found.chain.is_empty() {
-        let what =
-            "the log ends here; what stands behind it was written and never durable, or stands there from before";
+        let what = "the log ends here; the bytes after it were never durable, or are left from an earlier use";
         report.area_note(report.log.offset, what);
     }
     for (color, run) in log.assigned.sort() {
@@ -144,8 +143,8 @@ pub(super) fn log<D: Device>(device: &D, superblock: &Superblock, tier: &Tier, l
     log.absent.sort();
     log.marked.sort();
     // Collect the numbers that have more than one copy.
-    log.twice.add_all(log.copied.sort());
-    log.twice.add_all(log.copied.shared(&log.assigned));
+    log.duplicated.add_all(log.copied.sort());
+    log.duplicated.add_all(log.copied.intersection(&log.assigned));
     log
 }
 
@@ -153,7 +152,7 @@ struct Walk<'a, D> {
     reader: &'a Reader<'a, D>,
     report: &'a mut Report,
     log: Log,
-    found: &'a Found,
+    found: &'a RecoveredLog,
     tier: &'a Tier,
     /// The lsn of the last entry, unless damage follows it.
     last: Option<Lsn>,
@@ -166,13 +165,13 @@ impl<D: Device> Walk<'_, D> {
             let generation = first.as_ref().ok().and_then(|first| first.as_ref()).map(|(generation, _)| *generation);
             let state = match first {
                 Err(error) => {
-                    self.report.area_fault(self.reader.byte(slot, 0), error.to_string());
+                    self.report.area_fault(self.reader.area_offset(slot, 0), error.to_string());
                     SegmentState::Unknown
                 }
                 Ok(None) if self.log.damaged => SegmentState::Unknown,
                 Ok(_) => SegmentState::Free,
             };
-            let offset = self.reader.byte(slot, 0);
+            let offset = self.reader.area_offset(slot, 0);
             self.report.segments.push(SegmentReport { slot, offset, state, generation, ..SegmentReport::default() });
         }
         self.report.chain.clone_from(&self.found.chain);
@@ -184,7 +183,7 @@ impl<D: Device> Walk<'_, D> {
             let slot =
                 self.found.chain.iter().find(|(_, end)| end.generation == name.generation).map(|(slot, _)| *slot);
             self.report.checkpoint = Some(Checkpoint {
-                offset: slot.map_or(0, |slot| self.reader.byte(slot, name.offset)),
+                offset: slot.map_or(0, |slot| self.reader.area_offset(slot, name.offset)),
                 upto: checkpoint.upto,
                 state_bytes: checkpoint.state.len() as u64,
                 staged: checkpoint.staged.len(),
@@ -225,12 +224,12 @@ impl<D: Device> Walk<'_, D> {
     fn damage(&mut self, slot: usize, offset: u32, what: String) {
         self.log.damaged = true;
         self.last = None;
-        self.report.area_fault(self.reader.byte(slot, offset), what);
+        self.report.area_fault(self.reader.area_offset(slot, offset), what);
     }
 
     /// Checks one entry. `is_intact` refers to its records. Returns `None` if its body cannot be decoded.
-    fn entry(&mut self, stored: Stored<'_>, is_intact: bool, ends: &BTreeMap<u32, LogAddress>) -> Option<()> {
-        let Stored { slot, address, at, kind, body } = stored;
+    fn entry(&mut self, stored: StoredEntry<'_>, is_intact: bool, ends: &BTreeMap<u32, LogAddress>) -> Option<()> {
+        let StoredEntry { slot, address, at, kind, body } = stored;
         self.report.log.entries += 1;
         self.report.segments[slot].entries[kind as usize - 1] += 1;
         if !is_intact {
@@ -244,7 +243,7 @@ impl<D: Device> Walk<'_, D> {
                 let Staged { token, records, .. } = meta.staged;
                 let before = self
                     .log
-                    .waiting
+                    .unnumbered
                     .insert(token, StagedAppend { address, at, records, slot, is_marked: meta.is_marked() });
                 if before.is_some_and(|before| before.address > self.found.checkpoint_at()) {
                     self.report.area_note(at, format!("the append {token} is here twice"));
@@ -261,7 +260,8 @@ impl<D: Device> Walk<'_, D> {
             },
             Kind::Copied | Kind::Repaired => {
                 let (meta, first) = codec::decode_copied(body)?;
-                let (color, run) = (meta.staged.color, Run::new(first, meta.staged.records, at));
+                let color = meta.staged.color;
+                let run = Run::new(first, meta.staged.records, at);
                 let moved = self.tier.moved.contains_key(&address.generation);
                 let set = if moved { &mut self.log.moved } else { &mut self.log.copied };
                 set.add(color, run);
@@ -271,7 +271,7 @@ impl<D: Device> Walk<'_, D> {
                 if kind == Kind::Repaired && !moved && is_intact {
                     self.log.repaired.add(color, run);
                 }
-                self.log.numbered(at, color, first);
+                self.log.note_numbered(at, color, first);
                 if is_unreadable() {
                     self.report.area_fault(at, format!("the records from {color}/{first} on cannot be read"));
                 }
@@ -290,7 +290,7 @@ impl<D: Device> Walk<'_, D> {
             Kind::Committed => _ = codec::decode_committed(body)?,
             Kind::Part => {}
             Kind::Continue => {
-                let before = codec::Continue::decode(body)?.before;
+                let before = codec::Continue::decode(body)?.previous_end;
                 if ends.get(&before.generation).is_some_and(|end| *end != before) {
                     self.report.area_fault(at, "the segment before this one does not end where this one says");
                 }
@@ -333,41 +333,42 @@ impl<D: Device> Walk<'_, D> {
 
     fn assign(&mut self, at: u64, lsn: Lsn, assign: &Assign, is_marked: bool) {
         for (token, first) in assign.each() {
-            let waiting = self.log.waiting.remove(&token);
-            if waiting.map_or(is_marked, |waiting| waiting.is_marked) {
+            let unnumbered = self.log.unnumbered.remove(&token);
+            if unnumbered.map_or(is_marked, |unnumbered| unnumbered.is_marked) {
                 self.log.marked.add(assign.color, Run::new(first, assign.records, at));
             }
-            let (set, at) = match waiting {
+            let (set, at) = match unnumbered {
                 None => (&mut self.log.absent, at),
-                Some(waiting) => {
-                    if waiting.records != assign.records {
-                        let what = format!("{token} has {} records, and {} numbers", waiting.records, assign.records);
+                Some(unnumbered) => {
+                    if unnumbered.records != assign.records {
+                        let what =
+                            format!("{token} has {} records, and {} numbers", unnumbered.records, assign.records);
                         self.report.area_fault(at, what);
                     }
-                    let moved = self.tier.moved.get(&waiting.address.generation).is_some_and(|upto| lsn <= *upto);
-                    (if moved { &mut self.log.moved } else { &mut self.log.assigned }, waiting.at)
+                    let moved = self.tier.moved.get(&unnumbered.address.generation).is_some_and(|upto| lsn <= *upto);
+                    (if moved { &mut self.log.moved } else { &mut self.log.assigned }, unnumbered.at)
                 }
             };
             set.add(assign.color, Run::new(first, assign.records, at));
-            self.log.numbered(at, assign.color, first);
+            self.log.note_numbered(at, assign.color, first);
         }
     }
 
     fn finish(self) -> Log {
         let Self { report, mut log, found, reader, .. } = self;
-        let may_wait = found.may_wait();
-        log.waiting.retain(|token, waiting| may_wait(waiting.address) || log.restaged.contains(token));
-        for (token, waiting) in &log.waiting {
-            report.segments[waiting.slot].staged += 1;
-            if log.damaged_entries.contains_key(&waiting.at) {
+        let may_be_staged = found.may_be_staged();
+        log.unnumbered.retain(|token, unnumbered| may_be_staged(unnumbered.address) || log.restaged.contains(token));
+        for (token, unnumbered) in &log.unnumbered {
+            report.segments[unnumbered.slot].staged += 1;
+            if log.damaged_entries.contains_key(&unnumbered.at) {
                 let what = format!("a record of the append {token}, which waits for its numbers, is damaged");
-                report.area_fault(waiting.at, what);
+                report.area_fault(unnumbered.at, what);
             }
         }
         let (slot, end) = found.end();
         let entries = report.log.entries;
         report.log = LogEnd {
-            offset: slot.map_or(HEAD_BYTES, |slot| reader.byte(slot, end.offset)),
+            offset: slot.map_or(HEAD_BYTES, |slot| reader.area_offset(slot, end.offset)),
             generation: end.generation,
             last: log.last,
             entries,
@@ -381,20 +382,19 @@ impl<D: Device> Walk<'_, D> {
 
 impl Log {
     /// Notes that the records of the entry at `at` have the numbers from `first` on.
-    fn numbered(&mut self, at: u64, color: Color, first: SeqNum) {
+    fn note_numbered(&mut self, at: u64, color: Color, first: SeqNum) {
         let damaged = self.damaged_entries.remove(&at).unwrap_or_default();
-        self.bad.extend(damaged.into_iter().filter_map(|index| Some((color, first.plus(index)?, at))));
+        self.damaged_numbers.extend(damaged.into_iter().filter_map(|index| Some((color, first.plus(index)?, at))));
     }
 
-    /// Reports each damaged record, as a fault unless it is trimmed or intact elsewhere. `is_ssd_known`: the SSD files
-    /// were read.
-    pub(super) fn damaged_records(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
-        for &(color, number, at) in &self.bad {
+    /// Reports each damaged record, as a fault unless it is trimmed or intact elsewhere. `is_ssd_known` says whether
+    /// the SSD files were read.
+    pub(super) fn report_damaged_records(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
+        for &(color, number, at) in &self.damaged_numbers {
             if self.trim(color).is_some_and(|point| point >= number) {
                 report.area_note(at, format!("the record {color}/{number}, which is trimmed, is damaged"));
             } else if self.repaired.has(color, number) || tier.numbers.has(color, number) {
-                report
-                    .area_note(at, format!("the record {color}/{number} is damaged here, and whole where it is read"));
+                report.area_note(at, format!("the record {color}/{number} is damaged here; reads use an intact copy"));
             } else if !is_ssd_known && self.moved.has(color, number) {
                 report
                     .area_note(at, format!("the record {color}/{number}, which moved to an SSD file, is damaged here"));
@@ -405,9 +405,9 @@ impl Log {
     }
 
     /// Whether the area has an intact record of this number that did not move.
-    pub(super) fn is_whole(&self, color: Color, number: SeqNum) -> bool {
+    pub(super) fn is_intact_in_area(&self, color: Color, number: SeqNum) -> bool {
         let bad = |(c, n, _): &(Color, SeqNum, u64)| (*c, *n) == (color, number);
-        self.repaired.has(color, number) || self.has(color, number) && !self.bad.iter().any(bad)
+        self.repaired.has(color, number) || self.has(color, number) && !self.damaged_numbers.iter().any(bad)
     }
 
     /// The untrimmed parts of `set`.
@@ -432,7 +432,7 @@ impl Log {
         present.sort();
         let report_lost = |report: &mut Report, set: &RunSet, present: &RunSet, what: &str| {
             for (color, run) in self.untrimmed(set) {
-                if let Some(number) = present.lacks(color, run) {
+                if let Some(number) = present.first_missing(color, run) {
                     report.area_fault(run.at, format!("the record {color}/{number} {what}, and is in no SSD file"));
                 }
             }
@@ -442,25 +442,25 @@ impl Log {
         present.add_all(self.assigned.each());
         present.sort();
         report_lost(report, &self.moved, &present, "moved from here");
-        let mut twice = self.twice.clone();
-        twice.add_all(self.assigned.shared(&tier.numbers).chain(self.copied.shared(&tier.numbers)));
-        twice.sort();
-        twice
+        let mut duplicated = self.duplicated.clone();
+        duplicated.add_all(self.assigned.intersection(&tier.numbers).chain(self.copied.intersection(&tier.numbers)));
+        duplicated.sort();
+        duplicated
     }
 
-    /// Adds a summary of each color to the report. `is_ssd_known`: the SSD files were read.
-    pub(super) fn colors(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
-        let mut left = RunSet::default();
-        left.add_all(self.untrimmed(&self.assigned).chain(self.untrimmed(&self.copied)));
-        left.sort();
-        let mut all = left.clone();
+    /// Adds a summary of each color to the report. `is_ssd_known` says whether the SSD files were read.
+    pub(super) fn report_colors(&self, tier: &Tier, is_ssd_known: bool, report: &mut Report) {
+        let mut in_area = RunSet::default();
+        in_area.add_all(self.untrimmed(&self.assigned).chain(self.untrimmed(&self.copied)));
+        in_area.sort();
+        let mut all = in_area.clone();
         all.add_all(self.untrimmed(&tier.numbers));
         all.sort();
         let colors: BTreeSet<Color> =
-            left.colors().chain(tier.colors.keys().chain(self.trims.keys()).copied()).collect();
+            in_area.colors().chain(tier.colors.keys().chain(self.trims.keys()).copied()).collect();
         let row = |color| ColorReport {
             color,
-            area: left.summary(color),
+            area: in_area.summary(color),
             ssd: tier.colors.get(&color).copied(),
             trim: self.trim(color),
             all: all.summary(color).filter(|_| is_ssd_known),

@@ -15,11 +15,11 @@ use super::report::Report;
 use super::run_set::RunSet;
 use crate::codec::{self, StagedMeta};
 use crate::layout::Kind;
-use crate::recover::{Reader, Stored};
+use crate::recover::{Reader, StoredEntry};
 use crate::superblock::Superblock;
 
 /// Checksums of records, by their numbers.
-pub(super) type Sums = BTreeMap<(Color, SeqNum), u32>;
+pub(super) type Checksums = BTreeMap<(Color, SeqNum), u32>;
 
 /// The checksum of a record without its attributes, which a copy from an older replica lacks. `None` if it is damaged.
 fn own_checksum(body: &[u8], (range, full_crc): (Range<usize>, u32)) -> Option<u32> {
@@ -27,25 +27,25 @@ fn own_checksum(body: &[u8], (range, full_crc): (Range<usize>, u32)) -> Option<u
     (stored_checksum(stored) == full_crc).then(|| crc32c(Attributes::split(stored).1))
 }
 
-/// Reports every number in `twice` whose copies differ, within the area or between it and the SSD files. `sums` has the
-/// checksums from the files.
+/// Reports every number in `duplicated` whose copies differ, within the area or between it and the SSD files.
+/// `checksums` has the checksums from the files.
 pub(super) fn compare<D: Device>(
     device: &D,
     superblock: &Superblock,
-    twice: &RunSet,
-    mut sums: Sums,
+    duplicated: &RunSet,
+    mut checksums: Checksums,
     report: &mut Report,
 ) -> io::Result<()> {
     let reader = Reader::new(device, superblock);
     // The record checksums of the appends that are staged so far.
-    let mut staged_sums: FxHashMap<Token, Vec<Option<u32>>> = FxHashMap::default();
+    let mut staged_checksums: FxHashMap<Token, Vec<Option<u32>>> = FxHashMap::default();
     // Compares the checksums of the records that the entry at `at` numbers from `first` on.
     let mut check = |report: &mut Report, color: Color, first: SeqNum, crcs: Vec<Option<u32>>, at: u64| {
         for (i, crc) in (0..).zip(crcs) {
-            let Some((number, crc)) = first.plus(i).filter(|number| twice.has(color, *number)).zip(crc) else {
+            let Some((number, crc)) = first.plus(i).filter(|number| duplicated.has(color, *number)).zip(crc) else {
                 continue;
             };
-            if sums.insert((color, number), crc).is_some_and(|before| before != crc) {
+            if checksums.insert((color, number), crc).is_some_and(|before| before != crc) {
                 report.area_fault(at, format!("the number {color}/{number} names two records"));
             }
         }
@@ -53,11 +53,11 @@ pub(super) fn compare<D: Device>(
     for (slot, end) in report.chain.clone() {
         let bytes = reader.segment(slot)?;
         // Invalid entries have already been reported.
-        for (Stored { address, at, kind, body, .. }, _) in reader.walk(slot, end, &bytes).flatten() {
+        for (StoredEntry { address, at, kind, body, .. }, _) in reader.walk(slot, end, &bytes).flatten() {
             let crcs = |meta: StagedMeta| meta.records(body).map(|record| own_checksum(body, record?)).collect();
             match kind {
                 Kind::Staged => {
-                    staged_sums.extend(StagedMeta::decode(body).map(|meta| (meta.staged.token, crcs(meta))))
+                    staged_checksums.extend(StagedMeta::decode(body).map(|meta| (meta.staged.token, crcs(meta))))
                 }
                 Kind::Copied | Kind::Repaired => {
                     if let Some((meta, first)) = codec::decode_copied(body) {
@@ -69,7 +69,7 @@ pub(super) fn compare<D: Device>(
                     let Some(Body::Assign(assigns)) = live_entry.map(|entry| entry.body) else { continue };
                     for assign in assigns {
                         for (token, first) in assign.each() {
-                            check(report, assign.color, first, staged_sums.remove(&token).unwrap_or_default(), at);
+                            check(report, assign.color, first, staged_checksums.remove(&token).unwrap_or_default(), at);
                         }
                     }
                 }

@@ -8,7 +8,7 @@ use flexlog_protocol::{Body, Condition, Entry, Extended, Guard, Lsn, Marks, Note
 use super::report::{EntryLine, KINDS, Report};
 use crate::codec::{self, Continue, PartMeta, StagedMeta, Truncate};
 use crate::layout::{ENTRY_HEADER, Kind};
-use crate::recover::{Reader, Stored};
+use crate::recover::{Reader, StoredEntry};
 use crate::segments::Span;
 
 /// Calls `each` with the entries of the log that `report` is about, until it returns `false`.
@@ -24,7 +24,7 @@ pub fn list_entries<D: Device>(
     let reader = Reader::new(device, superblock);
     for (slot, end) in &report.chain {
         let bytes = reader.segment(*slot)?;
-        for (Stored { address, at, kind, body, .. }, is_intact) in reader.walk(*slot, *end, &bytes).flatten() {
+        for (StoredEntry { address, at, kind, body, .. }, is_intact) in reader.walk(*slot, *end, &bytes).flatten() {
             let (lsn, mut says) = describe(kind, body).unwrap_or_else(|| (None, "?".to_owned()));
             if !is_intact {
                 says.push_str(" (damaged)");
@@ -32,7 +32,8 @@ pub fn list_entries<D: Device>(
             if lsn.is_some_and(|lsn| report.is_truncated(address, lsn)) {
                 says.push_str(" (taken back)");
             }
-            let (kind, bytes) = (KINDS[kind as usize - 1], (ENTRY_HEADER + body.len()) as u64);
+            let kind = KINDS[kind as usize - 1];
+            let bytes = (ENTRY_HEADER + body.len()) as u64;
             if !each(&EntryLine {
                 offset: at,
                 generation: address.generation,
@@ -54,8 +55,8 @@ fn describe(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
     let text = match kind {
         Kind::Staged => {
             let meta = StagedMeta::decode(body)?;
-            let (staged, marks) =
-                (meta.staged, meta.marks(body).map_or_else(String::new, |marks| describe_marks(&marks)));
+            let staged = meta.staged;
+            let marks = meta.marks(body).map_or_else(String::new, |marks| describe_marks(&marks));
             format!("append {} of {} records to color {}{marks}", staged.token, staged.records, staged.color)
         }
         Kind::Entry => return codec::decode_entry(body).map(|entry| (Some(entry.lsn), describe_body(&entry))),
@@ -76,8 +77,8 @@ fn describe(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
         Kind::Committed => format!("all up to {} is committed", codec::decode_committed(body)?),
         Kind::Part => PartMeta::decode(body).map(|meta| format!("part {} of {}", meta.part + 1, meta.parts))?,
         Kind::Continue => {
-            let Continue { slot, before } = Continue::decode(body)?;
-            format!("segment {slot} follows generation {}, {} bytes", before.generation, before.offset)
+            let Continue { slot, previous_end } = Continue::decode(body)?;
+            format!("segment {slot} follows generation {}, {} bytes", previous_end.generation, previous_end.offset)
         }
     };
     Some((None, text))

@@ -32,10 +32,10 @@ pub fn recover(folder: &Path) -> Result<(Superblock, Recovered), InspectError> {
     };
     let reader = Reader::new(&area, &superblock);
     let mut found = reader.find().map_err(to_error)?;
-    let kept = std::mem::take(&mut found.kept);
-    let Replayed { staged, waiting, numbered: mut marks, entries, committed, fence, .. } =
-        Replayed::of(&reader, &found, kept, None).map_err(to_error)?;
-    marks.extend(waiting);
+    let cached = std::mem::take(&mut found.cached);
+    let Replayed { staged, staged_marks, numbered_marks: mut marks, entries, committed, fence, .. } =
+        Replayed::of(&reader, &found, cached, None).map_err(to_error)?;
+    marks.extend(staged_marks);
     marks.sort_unstable_by_key(|(token, _)| *token);
     let staged = staged.into_values().map(|(_, _, staged)| staged).collect();
     let checkpoint = found.checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));

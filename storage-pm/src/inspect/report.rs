@@ -8,7 +8,7 @@ use crate::codec::Truncation;
 use crate::layout::LogAddress;
 use crate::superblock::Superblock;
 
-/// Further findings are only counted.
+/// The maximum number of findings that a report keeps. Further ones are only counted.
 const MAX_FINDINGS: usize = 1000;
 
 /// The kinds of entries, in the order of [`SegmentReport::entries`].
@@ -105,7 +105,7 @@ pub struct Checkpoint {
 pub struct LogEnd {
     /// The area offset of the next entry.
     pub offset: u64,
-    /// The generation of its segment; 0: the log is empty.
+    /// The generation of its segment, or 0 if the log is empty.
     pub generation: u32,
     /// The highest LSN, of any entry or of the checkpoint.
     pub last: Lsn,
@@ -118,9 +118,9 @@ pub struct LogEnd {
 /// A summary of a color's numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Numbers {
-    /// The lowest.
+    /// The lowest number.
     pub first: SeqNum,
-    /// The highest.
+    /// The highest number.
     pub last: SeqNum,
     /// The number of records.
     pub records: u64,
@@ -188,7 +188,7 @@ pub struct Report {
     pub segments: Vec<SegmentReport>,
     /// The newest checkpoint.
     pub checkpoint: Option<Checkpoint>,
-    /// Where the log ends.
+    /// The end of the log.
     pub log: LogEnd,
     /// The newest incarnation that a `Fence` names.
     pub fence: Option<Incarnation>,

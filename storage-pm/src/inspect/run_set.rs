@@ -40,14 +40,14 @@ impl RunSet {
 
     /// Sorts and merges the runs. Returns the numbers that were added twice, with the offset of the later run.
     pub(super) fn sort(&mut self) -> Vec<(Color, Run)> {
-        let mut twice = Vec::new();
+        let mut duplicated = Vec::new();
         for (color, runs) in &mut self.0 {
             runs.sort_by_key(|run| (run.first, run.last));
             let mut sorted: Vec<Run> = Vec::with_capacity(runs.len());
             for run in runs.drain(..) {
                 match sorted.last_mut() {
                     Some(before) if run.first <= before.last => {
-                        twice.push((*color, Run { last: run.last.min(before.last), ..run }));
+                        duplicated.push((*color, Run { last: run.last.min(before.last), ..run }));
                         before.last = before.last.max(run.last);
                     }
                     Some(before) if before.last.plus(1) == Some(run.first) => before.last = run.last,
@@ -56,7 +56,7 @@ impl RunSet {
             }
             *runs = sorted;
         }
-        twice
+        duplicated
     }
 
     pub(super) fn colors(&self) -> impl Iterator<Item = Color> {
@@ -73,7 +73,7 @@ impl RunSet {
     }
 
     /// The first number of `run` that the set lacks. The set must be sorted.
-    pub(super) fn lacks(&self, color: Color, run: Run) -> Option<SeqNum> {
+    pub(super) fn first_missing(&self, color: Color, run: Run) -> Option<SeqNum> {
         let mut next = run.first;
         for held in self.runs_from(color, next) {
             if held.first > next {
@@ -92,8 +92,8 @@ impl RunSet {
         self.runs_from(color, number).first().is_some_and(|held| held.first <= number)
     }
 
-    /// The runs of numbers that are in both.
-    pub(super) fn shared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Color, Run)> {
+    /// The runs of numbers that are in both sets.
+    pub(super) fn intersection<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Color, Run)> {
         self.each().flat_map(|(color, run)| {
             let both = other.runs_from(color, run.first).iter().take_while(move |held| held.first <= run.last);
             both.map(move |held| {
@@ -108,7 +108,8 @@ impl RunSet {
 
     pub(super) fn summary(&self, color: Color) -> Option<Numbers> {
         let runs = self.0.get(&color)?;
-        let (first, last) = (runs.first()?.first, runs.last()?.last);
+        let first = runs.first()?.first;
+        let last = runs.last()?.last;
         Some(Numbers { first, last, records: runs.iter().map(count).sum() })
     }
 }
@@ -154,9 +155,15 @@ mod tests {
             [(n(0), n(2)), (n(4), n(6)), (n(9), n(9))]
         );
         assert_eq!(set.summary(color), Some(Numbers { first: n(0), last: n(9), records: 7 }));
-        assert_eq!((set.lacks(color, run(0, 2)), set.lacks(color, run(5, 6))), (None, None));
-        assert_eq!((set.lacks(color, run(1, 4)), set.lacks(color, run(3, 4))), (Some(n(3)), Some(n(3))));
-        assert_eq!((set.lacks(color, run(9, 10)), set.lacks(Color(2), run(7, 7))), (Some(n(10)), Some(n(7))));
+        assert_eq!((set.first_missing(color, run(0, 2)), set.first_missing(color, run(5, 6))), (None, None));
+        assert_eq!(
+            (set.first_missing(color, run(1, 4)), set.first_missing(color, run(3, 4))),
+            (Some(n(3)), Some(n(3)))
+        );
+        assert_eq!(
+            (set.first_missing(color, run(9, 10)), set.first_missing(Color(2), run(7, 7))),
+            (Some(n(10)), Some(n(7)))
+        );
         for (number, held) in [(0, true), (2, true), (3, false), (6, true), (8, false), (9, true), (10, false)] {
             assert_eq!(set.has(color, n(number)), held, "{number}");
         }
@@ -165,9 +172,10 @@ mod tests {
         other.add(color, run(1, 4));
         other.add(color, run(6, 20));
         other.add(Color(2), run(0, 9));
-        let shared = |a: &RunSet, b: &RunSet| a.shared(b).map(|(_, run)| (run.first, run.last)).collect::<Vec<_>>();
+        let intersection =
+            |a: &RunSet, b: &RunSet| a.intersection(b).map(|(_, run)| (run.first, run.last)).collect::<Vec<_>>();
         let both = [(n(1), n(2)), (n(4), n(4)), (n(6), n(6)), (n(9), n(9))];
-        assert_eq!((shared(&set, &other), shared(&other, &set)), (both.to_vec(), both.to_vec()));
+        assert_eq!((intersection(&set, &other), intersection(&other, &set)), (both.to_vec(), both.to_vec()));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::Depth;
 use super::area::Log;
-use super::duplicates::Sums;
+use super::duplicates::Checksums;
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
 use super::run_set::{Run, RunSet};
 use crate::replay::moved_from;
@@ -39,7 +39,7 @@ pub(super) struct Tier {
     /// The faults of each file.
     faults: Vec<(String, Vec<Fault>)>,
     /// The checksums of the records that the area has too.
-    pub(super) sums: Sums,
+    pub(super) checksums: Checksums,
 }
 
 impl Tier {
@@ -122,11 +122,11 @@ impl Tier {
     }
 
     /// Reports the files' faults. Damage is only a remark if every affected record is trimmed or intact elsewhere.
-    pub(super) fn damaged_records(&mut self, log: &Log, report: &mut Report) {
+    pub(super) fn report_damaged_records(&mut self, log: &Log, report: &mut Report) {
         for (file, faults) in std::mem::take(&mut self.faults) {
             let is_harmless = |(color, number)| {
                 let trimmed = log.trim(color).is_some_and(|point| point >= number);
-                trimmed || self.numbers.has(color, number) || log.is_whole(color, number)
+                trimmed || self.numbers.has(color, number) || log.is_intact_in_area(color, number)
             };
             // The blocks with damage that was not repaired.
             let unrepaired: Vec<u64> = faults
@@ -138,7 +138,7 @@ impl Tier {
             for Fault { offset, what, record, .. } in &faults {
                 let of_block = record.is_none() && affected.contains(offset) && !unrepaired.contains(offset);
                 if record.is_some_and(is_harmless) || of_block {
-                    let what = format!("{what}, and what it hit is trimmed, or whole where it is read");
+                    let what = format!("{what}; the affected records are trimmed, or reads use an intact copy");
                     report.note(file.clone(), Some(*offset), what);
                 } else {
                     report.fault(file.clone(), Some(*offset), what.clone());
@@ -216,7 +216,7 @@ impl Tier {
             for (number, record) in &records {
                 self.numbers.add(color, Run { first: *number, last: *number, at: 0 });
                 if log.has(color, *number) {
-                    self.sums.insert((color, *number), record.crc());
+                    self.checksums.insert((color, *number), record.crc());
                 }
             }
             next = match result {

@@ -83,7 +83,7 @@ pub(crate) struct Remote {
     /// Held by the one reader that retries during an outage. The others fail at once, because their threads also serve
     /// local files.
     retry_lock: Mutex<()>,
-    /// Never retry after the first failure.
+    /// Whether the first failure is final, with no retry.
     strict: bool,
 }
 

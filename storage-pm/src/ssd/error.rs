@@ -136,7 +136,7 @@ pub enum Refusal {
         /// Its version.
         source: UnknownVersion,
     },
-    /// It belongs to another store.
+    /// The file belongs to another store.
     #[error("{file} belongs to the store {found}, not to {wanted}: choose the right folder")]
     OtherStore {
         /// The file.

@@ -23,7 +23,7 @@ use super::format::{
     Region, block_is_intact, decode_header, file_name, file_seed,
 };
 use super::manifest::{FileMeta, path};
-use super::read::{BlockItem, Cursor, Wanted, merge, walk};
+use super::read::{BlockItem, Cursor, Selection, merge, walk};
 use super::tags::{Part, TagEntries, TagParts};
 use crate::codec::decode_record;
 use crate::layout::{is_zero, u32_at};
@@ -177,7 +177,8 @@ impl SsdFile {
         if found != meta.bytes || found < (HEADER + FOOTER) as u64 {
             return Err(Refusal::Length { file: file(), found, wanted: meta.bytes }.into());
         }
-        let (mut header, mut footer) = ([0; HEADER], [0; FOOTER]);
+        let mut header = [0; HEADER];
+        let mut footer = [0; FOOTER];
         let footer_at = found - FOOTER as u64;
         reading.read_at(0, &mut header).map_err(io)?;
         reading.read_at(footer_at, &mut footer).map_err(io)?;
@@ -293,8 +294,8 @@ impl SsdFile {
         query: Query<'_>,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<(), SsdError> {
-        let wanted = query.tag.cloned().map_or(Wanted::All, Wanted::Tag);
-        let cursor = Cursor::new(self.clone(), index.clone(), query.color, query.from..query.upto, wanted);
+        let selection = query.tag.cloned().map_or(Selection::All, Selection::Tag);
+        let cursor = Cursor::new(self.clone(), index.clone(), query.color, query.from..query.upto, selection);
         merge(vec![cursor], query, into).map(|_| ())
     }
 

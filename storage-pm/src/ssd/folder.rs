@@ -93,7 +93,7 @@ pub trait Reading: Send + Sync + Debug {
     /// Those of the file system.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Whether the file is empty.
     ///
     /// # Errors
     /// As [`Reading::len`].

@@ -14,7 +14,7 @@
 //!   crc                 60..64   CRC32C over the preceding bytes
 //! block                          about 16 KiB; a record that is larger has one of its own
 //!   bytes                0..4    of the records
-//!   records              4..8    how many
+//!   records              4..8    number of records
 //!   zero                 8..12
 //!   crc                 12..16   over the block's offset in the file (u64), bytes, records, zero, and the records
 //! record

@@ -3,7 +3,7 @@
 //! ```text
 //! magic          0..8     "FLEXLOGM"
 //! version        8..12    1; 2 while any file is archived
-//! files         12..16    how many
+//! files         12..16    number of files
 //! store         16..32
 //! next id       32..40    no file has this id or one above it
 //! each file
@@ -11,10 +11,10 @@
 //!   bytes        8..16
 //!   records     16..24
 //!   upto        24..32    the committed LSN that the records were moved at
-//!   sources     32..36    how many
-//!   archived    36..40    1 where it is, else 0
+//!   sources     32..36    number of sources
+//!   archived    36..40    1 if the file is archived, else 0
 //!   each source           generation u32 of a segment that they were moved from; padded to 8
-//! zero           4        then
+//! zero           4        after the last file
 //! crc            4        CRC32C over the preceding bytes
 //! ```
 

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::error::{Refusal, SsdError};
 use super::file::{FileIndex, SsdFile};
-use super::read::{self, Cursor, Wanted, merge};
+use super::read::{self, Cursor, Selection, merge};
 use super::tags::{Part, TagParts};
 use super::tier::Tier;
 
@@ -41,18 +41,18 @@ impl Tier {
 
     /// The numbers that `lookup` finds in a file's tag index. If the index is damaged, falls back to a scan for the
     /// tag.
-    fn wanted(
+    fn selection(
         &self,
         file: &SsdFile,
         tag: &Tag,
         lookup: impl Fn(&TagParts) -> Result<Vec<SeqNum>, SsdError>,
-    ) -> Result<Wanted, SsdError> {
+    ) -> Result<Selection, SsdError> {
         match self.tag_parts(file).and_then(|parts| lookup(&parts)) {
             Err(SsdError::Refused(error @ Refusal::Damaged { .. })) => {
                 warn!(%error, "reading by tag looks at all records of the color");
-                Ok(Wanted::Tag(tag.clone()))
+                Ok(Selection::Tag(tag.clone()))
             }
-            numbers => numbers.map(Wanted::Numbers),
+            numbers => numbers.map(Selection::Numbers),
         }
     }
 
@@ -91,16 +91,17 @@ impl Tier {
         let mut cursors = Vec::new();
         let mut covered = upto;
         for (file, index) in self.files_with(color, from, upto, is_selected)? {
-            let mut wanted = Wanted::All;
+            let mut selection = Selection::All;
             if let Some(tag) = tag {
                 let load = |part: &Part| file.tag_part(part);
-                wanted = self.wanted(&file, tag, |parts| parts.first((color, tag), (from, upto), max_records, load))?;
+                selection =
+                    self.selection(&file, tag, |parts| parts.first((color, tag), (from, upto), max_records, load))?;
             }
-            if let Some(last) = wanted.numbers().last().filter(|_| wanted.numbers().len() == max_records) {
+            if let Some(last) = selection.numbers().last().filter(|_| selection.numbers().len() == max_records) {
                 // The file may have more matches after these.
                 covered = covered.min(last.above());
             }
-            cursors.push(Cursor::new(file, index, color, from..upto, wanted));
+            cursors.push(Cursor::new(file, index, color, from..upto, selection));
         }
         if covered < upto {
             cursors.iter_mut().for_each(|cursor| cursor.narrow(from..covered));
@@ -121,7 +122,7 @@ impl Tier {
     ) -> Result<Option<(SeqNum, Record)>, SsdError> {
         let mut files = self.files_with(color, from, upto, |_| true)?;
         let Some(tag) = tag else {
-            let cursor = |(file, index)| Cursor::new(file, index, color, from..upto, Wanted::All);
+            let cursor = |(file, index)| Cursor::new(file, index, color, from..upto, Selection::All);
             return read::last(files.into_iter().map(cursor).collect());
         };
         let last_of = |index: &FileIndex| index.color(color).map(|row| row.last);
@@ -133,10 +134,10 @@ impl Tier {
                 break;
             }
             let load = |part: &Part| file.tag_part(part);
-            let wanted =
-                self.wanted(&file, tag, |parts| parts.last((color, tag), (from, upto), load).map(Vec::from_iter))?;
-            from = wanted.numbers().last().copied().unwrap_or(from);
-            cursors.push(Cursor::new(file, index, color, from..upto, wanted));
+            let selection =
+                self.selection(&file, tag, |parts| parts.last((color, tag), (from, upto), load).map(Vec::from_iter))?;
+            from = selection.numbers().last().copied().unwrap_or(from);
+            cursors.push(Cursor::new(file, index, color, from..upto, selection));
         }
         read::last(cursors)
     }

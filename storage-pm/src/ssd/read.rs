@@ -29,7 +29,7 @@ pub(crate) enum BlockItem {
 }
 
 /// Calls `each` with the items of a block, in order, until it returns false. A record whose number is out of order or
-/// outside the block's range counts as a gap.
+/// outside the block's range is treated as a gap.
 pub(crate) fn walk(block: &[u8], row: &BlockRow, seed: u32, mut each: impl FnMut(BlockItem) -> bool) {
     let mut at = BLOCK_HEADER;
     let mut low = None;
@@ -81,7 +81,7 @@ impl Unreadable {
 type Item = Result<(SeqNum, Record), Unreadable>;
 
 /// Selects which of a color's records are read.
-pub(crate) enum Wanted {
+pub(crate) enum Selection {
     /// Every record.
     All,
     /// The records with these numbers, in ascending order.
@@ -90,7 +90,7 @@ pub(crate) enum Wanted {
     Tag(Tag),
 }
 
-impl Wanted {
+impl Selection {
     /// The explicitly listed numbers.
     pub(crate) fn numbers(&self) -> &[SeqNum] {
         if let Self::Numbers(numbers) = self { numbers } else { &[] }
@@ -118,7 +118,7 @@ pub(crate) struct Cursor {
     upto: SeqNum,
     blocks: Range<usize>,
     items: VecDeque<Item>,
-    wanted: Wanted,
+    selection: Selection,
 }
 
 impl Cursor {
@@ -127,17 +127,17 @@ impl Cursor {
         index: Arc<FileIndex>,
         color: Color,
         numbers: Range<SeqNum>,
-        wanted: Wanted,
+        selection: Selection,
     ) -> Self {
         // Use the color table too: the block index alone cannot rule out numbers of this color.
-        let ends = match &wanted {
-            Wanted::Numbers(numbers) => numbers.first().zip(numbers.last()),
-            Wanted::All | Wanted::Tag(_) => Some((&SeqNum::MIN, &SeqNum::MAX)),
+        let ends = match &selection {
+            Selection::Numbers(numbers) => numbers.first().zip(numbers.last()),
+            Selection::All | Selection::Tag(_) => Some((&SeqNum::MIN, &SeqNum::MAX)),
         };
         let in_file =
             index.color(color).zip(ends).map(|(row, (first, last))| row.first.max(*first)..row.last.min(*last).above());
         let Range { start: from, end: upto } = numbers;
-        let mut cursor = Self { file, index, color, from, upto, blocks: 0..0, items: VecDeque::new(), wanted };
+        let mut cursor = Self { file, index, color, from, upto, blocks: 0..0, items: VecDeque::new(), selection };
         cursor.narrow(in_file.unwrap_or(from..from));
         cursor
     }
@@ -164,7 +164,7 @@ impl Cursor {
         let row = self.index.blocks[nth];
         let low = if row.first.0 == self.color { row.first.1 } else { SeqNum::MIN };
         let end = if row.last.0 == self.color { row.last.1.above() } else { SeqNum::MAX };
-        if !self.wanted.any(low, end) {
+        if !self.selection.any(low, end) {
             return;
         }
         match self.file.block(nth, &row) {
@@ -172,7 +172,8 @@ impl Cursor {
             // The whole block is trimmed.
             Ok(None) => {}
             Err(source) => {
-                let (number, end) = (low.max(self.from), end.min(self.upto));
+                let number = low.max(self.from);
+                let end = end.min(self.upto);
                 self.items.push_back(Err(Unreadable { number, end, offset: row.offset, source: Some(source) }));
             }
         }
@@ -181,7 +182,10 @@ impl Cursor {
     /// Queues the block's items within the cursor's color and range. The block's checksum is not needed: the checksums
     /// of headers and records cover all returned bytes, and missing records show as gaps.
     fn parse_block(&mut self, row: &BlockRow, block: &Bytes) {
-        let (color, from, upto, wanted) = (self.color, self.from, self.upto, &self.wanted);
+        let color = self.color;
+        let from = self.from;
+        let upto = self.upto;
+        let selection = &self.selection;
         let items = &mut self.items;
         // The key of the last valid record, or `None` at the start of the block.
         let mut seen: Option<(Color, SeqNum)> = None;
@@ -198,14 +202,15 @@ impl Cursor {
                 None if row.first.0 > color => return None,
                 None => SeqNum::MIN,
             };
-            // Exclusive.
+            // The exclusive end of the numbers that the gap may hide.
             let high = match next.unwrap_or((row.last.0, row.last.1.above())) {
                 (next, number) if next == color => number,
                 (next, _) if next < color => return None,
                 _ => SeqNum::MAX,
             };
-            let (low, high) = (low.max(from), high.min(upto));
-            (low < high && wanted.any(low, high)).then(|| damaged(low, high, at))
+            let low = low.max(from);
+            let high = high.min(upto);
+            (low < high && selection.any(low, high)).then(|| damaged(low, high, at))
         };
         walk(block, row, self.file.seed, |item| match item {
             BlockItem::Gap { at } => {
@@ -217,12 +222,12 @@ impl Cursor {
                 items.extend(close_gap(seen, gap.take(), Some(key)));
                 seen = Some(key);
                 let number = header.number;
-                if header.color == color && (from..upto).contains(&number) && wanted.any(number, number.above()) {
+                if header.color == color && (from..upto).contains(&number) && selection.any(number, number.above()) {
                     // A small record must not keep its whole block in memory.
                     let bytes =
                         if row.records == 1 { block.slice(encoded) } else { Bytes::copy_from_slice(&block[encoded]) };
                     match decode_record(bytes, header.crc) {
-                        Some(record) if !wanted.matches(&record) => {}
+                        Some(record) if !selection.matches(&record) => {}
                         Some(record) => items.push_back(Ok((number, record))),
                         None => items.push_back(damaged(number, number.above(), at)),
                     }
@@ -241,7 +246,8 @@ impl Cursor {
     }
 
     fn error(&self, Unreadable { number, end, offset, source }: Unreadable) -> SsdError {
-        let (file, color) = (self.file.blocks_location().to_owned(), self.color);
+        let file = self.file.blocks_location().to_owned();
+        let color = self.color;
         match source {
             None => SsdError::Damaged { file, offset, color, number, end },
             Some(source) if Unavailable::is(&source) => SsdError::Unavailable { color, number, end, source },
@@ -264,7 +270,8 @@ pub(crate) fn merge(
     }
     let mut heap: BinaryHeap<_> =
         cursors.iter().enumerate().filter_map(|(nth, cursor)| Some(Reverse((cursor.bound()?, nth)))).collect();
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let mut last = None;
     // A file's unreadable range, which other files may still cover, with the index of its cursor.
     let mut damage: Option<(usize, Unreadable)> = None;

@@ -58,7 +58,7 @@ impl Inode {
     }
 
     /// A fully durable file with these contents.
-    fn settled(bytes: Vec<u8>) -> Self {
+    fn fully_durable(bytes: Vec<u8>) -> Self {
         let zero = |page: &usize| bytes.chunks(PAGE).nth(*page).is_some_and(|page| page.iter().all(|byte| *byte == 0));
         let whole = bytes.len() / PAGE;
         let holes = (0..whole).filter(zero).collect();
@@ -159,7 +159,7 @@ impl State {
         }
         // Visit every file, so that a choice means the same whichever names survive.
         let inodes: BTreeMap<u64, Inode> =
-            self.inodes.iter().map(|(id, inode)| (*id, Inode::settled(file(inode)))).collect();
+            self.inodes.iter().map(|(id, inode)| (*id, Inode::fully_durable(file(inode)))).collect();
         SimFolder::of(names, inodes, self)
     }
 }
@@ -191,11 +191,13 @@ impl SimFolder {
         let draw = std::cell::RefCell::new(SplitMix(seed));
         let next = |below: u64| draw.borrow_mut().draw() % below;
         // Survival probabilities, in eighths.
-        let (names, data) = (next(9), next(9));
+        let names = next(9);
+        let data = next(9);
         let grain = [8, PAGE, PAGE][next(3) as usize];
         let whole_length = next(2) == 0;
         let file = |inode: &Inode| {
-            let (from, to) = (inode.durable.len(), inode.visible.len());
+            let from = inode.durable.len();
+            let to = inode.visible.len();
             let len = if whole_length { to } else { from + next((to - from) as u64 + 1) as usize };
             let mut bytes = inode.durable.clone();
             bytes.resize(len, 0);
@@ -236,7 +238,8 @@ impl SimFolder {
             let synced = bytes.len();
             for page in inode.unsynced() {
                 if next() {
-                    let (from, to) = ((page * PAGE).max(synced), ((page + 1) * PAGE).min(inode.visible.len()));
+                    let from = (page * PAGE).max(synced);
+                    let to = ((page + 1) * PAGE).min(inode.visible.len());
                     bytes.resize(to, 0);
                     bytes[from..to].copy_from_slice(&inode.visible[from..to]);
                 }
@@ -263,7 +266,7 @@ impl SimFolder {
         let state = self.0.lock();
         let settled = |(id, inode): (&u64, &Inode)| {
             let durable = if inode.sync_failed { inode.durable.clone() } else { inode.visible.clone() };
-            (*id, Inode { durable, sync_failed: inode.sync_failed, ..Inode::settled(inode.visible.clone()) })
+            (*id, Inode { durable, sync_failed: inode.sync_failed, ..Inode::fully_durable(inode.visible.clone()) })
         };
         Self::of(state.visible.clone(), state.inodes.iter().map(settled).collect(), &state)
     }
@@ -349,7 +352,7 @@ impl SimFolder {
         let mut state = self.0.lock();
         state.next += 1;
         let id = state.next;
-        state.inodes.insert(id, Inode::settled(bytes.to_vec()));
+        state.inodes.insert(id, Inode::fully_durable(bytes.to_vec()));
         state.visible.insert(name.to_owned(), id);
         state.durable.insert(name.to_owned(), id);
         state.ops.retain(|op| op.name != name);
@@ -467,7 +470,7 @@ impl std::fmt::Debug for Handle {
 }
 
 fn missing_file() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "the simulated file is gone")
+    io::Error::new(io::ErrorKind::NotFound, "the simulated file no longer exists")
 }
 
 impl Writing for Handle {

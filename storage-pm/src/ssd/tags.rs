@@ -38,7 +38,8 @@ pub(super) struct TagEntries<'a>(pub(super) &'a [u8]);
 impl<'a> TagEntries<'a> {
     fn entry(bytes: &'a [u8]) -> Option<(TagEntry<'a>, &'a [u8])> {
         let (head, rest) = bytes.split_at_checked(TAG_HEADER)?;
-        let (count, len) = (u32_at(head, 16) as usize, u32_at(head, 20) as usize);
+        let count = u32_at(head, 16) as usize;
+        let len = u32_at(head, 20) as usize;
         if len > limits::MAX_TAG_BYTES || count == 0 {
             return None;
         }
@@ -107,7 +108,8 @@ impl TagParts {
         let mut at = 0;
         while let Some(entry) = entries.next() {
             let TagEntry { color, tag, numbers: bytes } = entry?;
-            let (start, end) = (at, index.len() - entries.0.len());
+            let start = at;
+            let end = index.len() - entries.0.len();
             at = end;
             let tag = || Tag::new(Bytes::copy_from_slice(tag)).ok();
             let first = SeqNum::from_raw(u64_at(bytes, 0));
@@ -209,7 +211,8 @@ mod tests {
         let mut index = Vec::new();
         let tags: Vec<(u64, Vec<u8>, Vec<SeqNum>)> = (0..300_u32)
             .map(|nth| {
-                let (color, name) = (u64::from(nth / 100), format!("{:03}", nth % 100).into_bytes());
+                let color = u64::from(nth / 100);
+                let name = format!("{:03}", nth % 100).into_bytes();
                 let count = if nth % 90 == 7 { 5000 } else { 1 + nth % 40 };
                 (color, name, (0..count).map(|i| n(nth + 3 * i)).collect())
             })

@@ -44,7 +44,7 @@ pub struct Moved<'a> {
     pub color: Color,
     /// Its number.
     pub number: SeqNum,
-    /// Its own checksum.
+    /// Its full checksum.
     pub crc: u32,
     /// Its encoded form: number of tags, each tag's length and bytes, the payload.
     pub encoded: Cow<'a, [u8]>,
@@ -79,7 +79,7 @@ pub struct Reclaimed {
 pub enum PlantedBug {
     /// The manifest lists a file whose data was never made durable.
     ManifestBeforeData,
-    /// A file counts as archived without having been read back.
+    /// A file is marked as archived without having been read back.
     ArchivedUnread,
     /// The manifest needs a stub that was never made durable.
     ManifestBeforeStub,
@@ -112,7 +112,7 @@ const TAGS_SHARE: u64 = 4;
 struct WriterState {
     next_id: u64,
     /// Whether there is a manifest on the disk.
-    listed: bool,
+    has_manifest: bool,
     /// Bytes of the spare file on the disk, or 0.
     spare: usize,
     /// The final error, if a write has failed.
@@ -163,10 +163,10 @@ impl Tier {
         let mut names = folder.list().map_err(io)?;
         names.sort_unstable();
         let manifest = Manifest::load(&*folder, store)?;
-        let listed = manifest.is_some();
+        let has_manifest = manifest.is_some();
         let id_in = |name: &str| file_id(name).or_else(|| stub_id(name));
         let first = names.iter().find(|name| id_in(name).is_some());
-        if let (false, Some(first)) = (listed, first) {
+        if let (false, Some(first)) = (has_manifest, first) {
             return Err(Refusal::NoManifest { folder: folder.describe(), file: path(&*folder, first) }.into());
         }
         let manifest = manifest.unwrap_or(Manifest { store, next_id: 1, files: Vec::new() });
@@ -203,7 +203,7 @@ impl Tier {
                 }
             }
         }
-        let state = WriterState { next_id: manifest.next_id, listed, spare, failed: None };
+        let state = WriterState { next_id: manifest.next_id, has_manifest, spare, failed: None };
         Ok(Self(Arc::new(Inner {
             folder,
             store,
@@ -219,7 +219,7 @@ impl Tier {
     /// Whether there is a manifest.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.0.state.lock().listed
+        self.0.state.lock().has_manifest
     }
 
     /// Creates the manifest if there is none. From then on a tier without one is refused.
@@ -231,9 +231,9 @@ impl Tier {
     }
 
     fn ensure_manifest(&self, state: &mut WriterState) -> Result<(), SsdError> {
-        if !state.listed {
+        if !state.has_manifest {
             self.manifest(state.next_id, &[]).save(&*self.0.folder)?;
-            state.listed = true;
+            state.has_manifest = true;
         }
         Ok(())
     }
@@ -284,7 +284,7 @@ impl Tier {
         self.0.indexes.peek(&file.meta().id).map_or_else(|| file.index(), Ok)
     }
 
-    /// Drops the colors that no file has any more. If an index is unreadable, all stay.
+    /// Drops the colors that no file has any more. If an index is unreadable, all colors are kept.
     fn recompute_highest(&self) {
         let mut highest = FxHashMap::default();
         for file in self.snapshot().iter() {
@@ -359,7 +359,7 @@ impl Tier {
         Ok(file.meta().clone())
     }
 
-    /// Runs a job that changes the tier, under its lock, unless an earlier job failed finally.
+    /// Runs a job that changes the tier, under its lock, unless an earlier job ended with a final error.
     fn change<T>(&self, job: impl FnOnce(&mut WriterState) -> Result<T, SsdError>) -> Result<T, SsdError> {
         let mut state = self.0.state.lock();
         if let Some(why) = state.failed.clone() {
@@ -412,12 +412,14 @@ impl Tier {
         let folder = &self.0.folder;
         let failed = |error| write_error(path(&**folder, &temporary(id)), error);
         let mut writer = Writer::new(folder.clone(), id, self.0.store).map_err(failed)?;
-        let (mut color, mut number) = (Color(0), SeqNum::MIN);
+        let mut color = Color(0);
+        let mut number = SeqNum::MIN;
         for record in records {
             let source_error =
                 |color, number, source| SsdError::Source { what: folder.describe(), color, number, source };
             let record = record.map_err(|source| source_error(color, number, source))?;
-            (color, number) = (record.color, record.number);
+            color = record.color;
+            number = record.number;
             writer.add(color, number, record.crc, &record.encoded).map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => source_error(color, number, error),
                 _ => failed(error),
@@ -436,7 +438,8 @@ impl Tier {
     }
 
     fn try_trim(&self, state: &mut WriterState, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
-        let (mut live, mut dead) = (Vec::new(), Vec::new());
+        let mut live = Vec::new();
+        let mut dead = Vec::new();
         let mut reclaimed = Reclaimed::default();
         let mut sparse = BTreeMap::new();
         for file in self.snapshot().iter() {

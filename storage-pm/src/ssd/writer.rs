@@ -180,7 +180,10 @@ impl Writer {
         self.end_block()?;
         self.end_color();
         let blocks_end = self.at();
-        let (mut colors, mut blocks, mut filter, mut source_bytes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut colors = Vec::new();
+        let mut blocks = Vec::new();
+        let mut filter = Vec::new();
+        let mut source_bytes = Vec::new();
         self.colors.iter().for_each(|row| row.put(&mut colors));
         self.blocks.iter().for_each(|row| row.put(&mut blocks));
         Filter::of(self.colors.iter().map(|row| row.color)).put(&mut filter);

@@ -8,7 +8,7 @@ use flexlog_protocol::media::{Device, LogStore, ReadError};
 use flexlog_protocol::{Color, SeqNum};
 
 use super::ReplicaStore;
-use crate::offload::Moved;
+use crate::offload::MovingRecord;
 
 /// The maximum number of blockers tracked per segment. The next move finds the others.
 const MAX_PER_SEGMENT: usize = 64;
@@ -16,19 +16,19 @@ const MAX_PER_SEGMENT: usize = 64;
 /// A damaged record that a move has found.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blocker {
-    record: Moved,
+    record: MovingRecord,
     /// The blocker is reported once a write of this size fits. `None` after the report.
     report_at_bytes: Option<u64>,
 }
 
 impl<D: Device> ReplicaStore<D> {
     /// Finds the records of a failed move that cannot be read from the segment `slot`.
-    pub(super) fn find_blockers(&mut self, slot: usize, records: &[Moved]) {
-        let is_here = |record: &Moved| self.log.slot_of(record.loc.entry()) == slot;
-        let is_damaged = |record: &Moved| self.read_at(record.color, record.number, record.loc).is_err();
+    pub(super) fn find_blockers(&mut self, slot: usize, records: &[MovingRecord]) {
+        let is_in_slot = |record: &MovingRecord| self.log.slot_of(record.loc.entry()) == slot;
+        let is_damaged = |record: &MovingRecord| self.read_at(record.color, record.number, record.loc).is_err();
         self.blockers = {
-            let others = self.blockers.iter().copied().filter(|blocker| !is_here(&blocker.record));
-            let damaged = records.iter().copied().filter(is_here).filter(is_damaged).take(MAX_PER_SEGMENT);
+            let others = self.blockers.iter().copied().filter(|blocker| !is_in_slot(&blocker.record));
+            let damaged = records.iter().copied().filter(is_in_slot).filter(is_damaged).take(MAX_PER_SEGMENT);
             others.chain(damaged.map(|record| Blocker { record, report_at_bytes: Some(0) })).collect()
         };
     }
@@ -37,7 +37,7 @@ impl<D: Device> ReplicaStore<D> {
     pub(super) fn release_blockers(&mut self) {
         self.blockers.retain(|Blocker { record, .. }| {
             let is_unchanged = self.index.find(record.color, record.number) == Some(record.loc);
-            self.log.segment_of(record.loc.entry()).stuck &= is_unchanged;
+            self.log.segment_of(record.loc.entry()).has_unreadable_record &= is_unchanged;
             is_unchanged
         });
     }
@@ -62,6 +62,8 @@ impl<D: Device> ReplicaStore<D> {
                 due.push(blocker.record);
             }
         }
-        due.into_iter().filter_map(|Moved { color, number, loc }| self.read_at(color, number, loc).err()).collect()
+        due.into_iter()
+            .filter_map(|MovingRecord { color, number, loc }| self.read_at(color, number, loc).err())
+            .collect()
     }
 }

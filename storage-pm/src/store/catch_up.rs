@@ -28,7 +28,7 @@ impl<D: Device> ReplicaStore<D> {
             Append::new(codec::copied_token(first), color, None, records.to_vec()).ok().filter(|_| is_in_range);
         let Some(append) = append else {
             debug_assert!(false, "{} records from {color}/{first} on are not an append", records.len());
-            return Err(self.log.full());
+            return Err(self.log.full_error());
         };
         let old_head = self.log.head();
         let entry = self.put_append(Kind::Copied, &append)?;
@@ -37,7 +37,7 @@ impl<D: Device> ReplicaStore<D> {
             let Some(number) = first.plus(at) else { break };
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
-        self.log.segment_of(entry).own.add(color, Span::new(first, append.count()));
+        self.log.segment_of(entry).stored.add(color, Span::new(first, append.count()));
         if old_head != self.log.head() {
             self.since.segments += 1;
             self.update_checkpoint_need();
@@ -76,7 +76,7 @@ impl<D: Device> ReplicaStore<D> {
                 let repaired = repaired.filter_map(|number| self.index.find(assign.color, number));
                 debug_assert!(
                     repaired.into_iter().any(|loc| self.is_repaired_at(loc.entry())) || self.may_have_moved(lsn),
-                    "{token} is not where {}/{first} is",
+                    "{token} is not the append stored at {}/{first}",
                     assign.color
                 );
                 continue;
@@ -155,9 +155,11 @@ mod tests {
     fn entries_whose_records_moved_can_be_truncated_and_rewritten() {
         let (media, ssd) = (SimMedia::new(1 << 20), SimFolder::new());
         let mut store = open(&media, &ssd);
-        let (mut entries, mut records) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut records = Vec::new();
         for seq in 1..=12 {
-            let (token, number) = (Token { seq, ..Token::default() }, SeqNum::new(Epoch(1), seq as u32 - 1));
+            let token = Token { seq, ..Token::default() };
+            let number = SeqNum::new(Epoch(1), seq as u32 - 1);
             let record = Record::new(vec![seq as u8; 1000]).unwrap();
             store.stage(&Append::new(token, COLOR, None, vec![record.clone()]).unwrap()).unwrap();
             let body = Body::Assign(vec![Assign::one(token, COLOR, number, 1)]);

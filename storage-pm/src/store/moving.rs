@@ -9,7 +9,7 @@ use flexlog_protocol::media::{Background, Device, StoreError};
 use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
-use crate::offload::{Batch, Moved, Offload, Outcome, Source};
+use crate::offload::{Batch, MovingRecord, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
 
@@ -31,22 +31,22 @@ impl<D: Device> ReplicaStore<D> {
 
     /// Whether the store has SSD files and knows of nothing that prevents a move.
     pub(super) fn may_move(&self) -> bool {
-        self.offload.as_ref().is_some_and(|offload| offload.refusal().is_none())
+        self.offload.as_ref().is_some_and(|offload| offload.move_error().is_none())
     }
 
     /// Whether a move is running, or will start once the entries that number its records are committed and durable.
     pub(super) fn will_move(&self) -> bool {
-        let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.own.is_empty());
-        self.may_move() && (self.offload.as_ref().is_some_and(Offload::busy) || has_records())
+        let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.stored.is_empty());
+        self.may_move() && (self.offload.as_ref().is_some_and(Offload::is_busy) || has_records())
     }
 
     /// The records that the index has in a segment.
-    pub(super) fn records_in(&self, slot: usize) -> Vec<Moved> {
+    pub(super) fn records_in(&self, slot: usize) -> Vec<MovingRecord> {
         let mut records = Vec::new();
-        for (color, Span { low, high }) in self.log.segments.get(slot).own.iter() {
+        for (color, Span { low, high }) in self.log.segments.get(slot).stored.iter() {
             let numbers = self.index.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high);
             let in_segment = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
-            records.extend(in_segment.map(|(number, loc)| Moved { color, number, loc }));
+            records.extend(in_segment.map(|(number, loc)| MovingRecord { color, number, loc }));
         }
         records
     }
@@ -55,10 +55,12 @@ impl<D: Device> ReplicaStore<D> {
     pub(super) fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
         let max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
-        let (mut records, mut held, mut sources) = (Vec::new(), Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut source_spans = Vec::new();
+        let mut sources = Vec::new();
         for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
             let mut in_segment = self.records_in(slot);
-            let spans = std::mem::take(&mut self.log.segments.get_mut(slot).own);
+            let spans = std::mem::take(&mut self.log.segments.get_mut(slot).stored);
             if in_segment.iter().all(|moved| moved.loc.is_removed()) {
                 self.forget_removed(&in_segment);
                 // The segment has no live records.
@@ -70,7 +72,7 @@ impl<D: Device> ReplicaStore<D> {
             let segment = self.log.segments.get_mut(slot);
             segment.moving = true;
             sources.push(Source { slot, generation: segment.generation, end: segment.end });
-            held.push((slot, spans));
+            source_spans.push((slot, spans));
             if sources.len() == max_segments {
                 break;
             }
@@ -81,24 +83,25 @@ impl<D: Device> ReplicaStore<D> {
             }
             return Ok(None);
         }
-        records.sort_unstable_by_key(|moved: &Moved| (moved.color, moved.number));
-        let batch = Batch { records: Arc::new(records), held };
+        records.sort_unstable_by_key(|moved: &MovingRecord| (moved.color, moved.number));
+        let batch = Batch { records: Arc::new(records), source_spans };
         let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
-        let (segment_bytes, upto) = (self.log.segment_bytes(), self.committed);
+        let segment_bytes = self.log.segment_bytes();
+        let upto = self.committed;
         Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto)))
     }
 
     /// Applies the outcome of finished background work.
     pub(super) fn apply_outcome(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
-        if let Outcome::Moved { left } = outcome {
-            self.apply_move(batch, &left);
+        if let Outcome::Moved { skipped_slots } = outcome {
+            self.apply_move(batch, &skipped_slots);
             return Ok(());
         }
-        batch.held.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
+        batch.source_spans.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
         match outcome {
             Outcome::Failed(why) => return Err(self.log.fail(&io::Error::other(why))),
             Outcome::Full(why) => warn!(why, "records stay in the area"),
-            Outcome::GivenUp(why) => {
+            Outcome::Abandoned(why) => {
                 warn!(why, "a move to SSD was given up and is tried again: records stay in the area meanwhile");
             }
             Outcome::Moved { .. } | Outcome::Reclaimed { .. } => {}
@@ -110,18 +113,19 @@ impl<D: Device> ReplicaStore<D> {
     fn cancel_move(&mut self, slot: usize, spans: Spans) {
         let segment = self.log.segments.get_mut(slot);
         segment.moving = false;
-        spans.iter().for_each(|(color, span)| segment.own.add(color, span));
+        spans.iter().for_each(|(color, span)| segment.stored.add(color, span));
     }
 
-    /// Applies a successful move. The records of the segments in `left` stayed in the area.
-    fn apply_move(&mut self, batch: Batch, left: &[usize]) {
-        for moved in batch.records.iter().filter(|moved| !left.contains(&self.log.slot_of(moved.loc.entry()))) {
+    /// Applies a successful move. The records of the segments in `skipped_slots` stayed in the area.
+    fn apply_move(&mut self, batch: Batch, skipped_slots: &[usize]) {
+        for moved in batch.records.iter().filter(|moved| !skipped_slots.contains(&self.log.slot_of(moved.loc.entry())))
+        {
             self.index.forget(moved.color, moved.number, moved.loc);
         }
-        for (slot, spans) in batch.held {
-            if left.contains(&slot) {
+        for (slot, spans) in batch.source_spans {
+            if skipped_slots.contains(&slot) {
                 self.cancel_move(slot, spans);
-                self.log.segments.get_mut(slot).stuck = true;
+                self.log.segments.get_mut(slot).has_unreadable_record = true;
                 self.find_blockers(slot, &batch.records);
             } else {
                 self.log.segments.get_mut(slot).moving = false;

@@ -12,7 +12,8 @@ use super::ReplicaStore;
 
 /// How long an area must be blocked before it grows, in microseconds.
 const DELAY_MICROS: u64 = 2_000_000;
-/// The same while many appends are staged. They usually wait for another member, but some are never numbered.
+/// The delay while many appends are staged, in microseconds. They usually wait for another member, but some are never
+/// numbered.
 const STAGED_DELAY_MICROS: u64 = 20_000_000;
 /// The maximum number of segments beyond the limit: enough for five members that each have another append of the
 /// largest size.
@@ -23,7 +24,7 @@ const MAX_EXTRA_SEGMENTS: usize = 4;
 pub(super) struct Overflow {
     /// A write of records was refused for lack of space.
     pub(super) has_refused: bool,
-    /// When the area grows, if it is still blocked.
+    /// The time at which the area grows, if it is still blocked.
     pub(super) due: Option<Time>,
 }
 
@@ -36,12 +37,12 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     fn is_blocked(&self) -> bool {
-        self.left_for_new_appends() == 0
+        self.bytes_left_for_new_appends() == 0
             && self.may_overflow()
             && (self.overflow.has_refused || !self.is_freeing_space())
     }
 
-    /// When an area that is blocked from `now` on should grow.
+    /// The time at which an area that is blocked from `now` on should grow.
     fn deadline(&self, now: Time) -> Time {
         let has_many_staged = self.log.segments.staged_bytes() > self.log.segment_bytes() / 8;
         now.after(if has_many_staged && !self.overflow.has_refused { STAGED_DELAY_MICROS } else { DELAY_MICROS })

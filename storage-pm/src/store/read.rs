@@ -33,7 +33,7 @@ impl<D: Device> ReplicaStore<D> {
         }
     }
 
-    /// The SSD files with their highest number of `color`, if they have any.
+    /// The SSD tier and its highest number of `color`, if it has any records of that color.
     fn files_of(&self, color: Color) -> Option<(&Offload, SeqNum)> {
         self.offload.as_ref().and_then(|offload| Some((offload, offload.tier.highest(color)?)))
     }
@@ -72,7 +72,9 @@ impl<D: Device> ReplicaStore<D> {
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
-        let (mut next, mut bytes, mut count) = (from, 0, 0);
+        let mut next = from;
+        let mut bytes = 0;
+        let mut count = 0;
         let cache = self.cache.as_ref().filter(|_| purpose == Purpose::Reader);
         // Look up the files only if the area lacks a number, because that takes a lock.
         let files = LazyCell::new(|| self.files_of(color));
@@ -126,7 +128,9 @@ impl<D: Device> ReplicaStore<D> {
             }
         }
         let may_be_on_ssd = |number| files.is_some_and(|(_, highest)| number <= highest);
-        let (mut next, mut bytes, mut count) = (from, 0, 0);
+        let mut next = from;
+        let mut bytes = 0;
+        let mut count = 0;
         for (number, loc) in in_area {
             if next < number && may_be_on_ssd(next) {
                 return Ok(Reading::Done { covered: next });

@@ -26,11 +26,11 @@ impl<D: Device> ReplicaStore<D> {
         if self.staged.len() == 0 || !self.is_short_of_space() {
             return None;
         }
-        let space = self.log.rest().checked_sub(self.relocation_margin())?;
-        let here = |color, span: Span| self.index.any(color, span.low, span.high);
-        self.log.segments.drained(self.log.head(), upto, here).find(|slot| {
+        let space = self.log.head_bytes_left().checked_sub(self.relocation_margin())?;
+        let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
+        self.log.segments.drained(self.log.head(), upto, has_records).find(|slot| {
             let segment = self.log.segments.get(*slot);
-            !segment.stuck && (1..=space).contains(&u64::from(segment.staged_bytes))
+            !segment.has_unreadable_record && (1..=space).contains(&u64::from(segment.staged_bytes))
         })
     }
 
@@ -49,7 +49,7 @@ impl<D: Device> ReplicaStore<D> {
         for (token, old) in appends {
             let Ok(Some(append)) = self.load_staged(token, old.entry) else {
                 error!(area = self.log.what, %token, "a staged append cannot be read: its segment stays in use");
-                self.log.segments.get_mut(slot).stuck = true;
+                self.log.segments.get_mut(slot).has_unreadable_record = true;
                 break;
             };
             let body_len = codec::staged_len(&append);

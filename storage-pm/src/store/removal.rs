@@ -9,14 +9,14 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 
 use super::ReplicaStore;
-use crate::offload::Moved;
+use crate::offload::MovingRecord;
 
 /// A request to remove records.
 #[derive(Clone, Debug)]
 pub(super) enum Removal {
-    /// See [`LogStore::trim_tag`].
+    /// A trim of one tag ([`LogStore::trim_tag`]).
     Tag { color: Color, tag: Tag, upto: SeqNum },
-    /// See [`LogStore::void`].
+    /// An append that is void ([`LogStore::void`]).
     Void { color: Color, first: SeqNum, count: u32 },
 }
 
@@ -39,8 +39,8 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     /// Drops a segment's removed records from the index. The segment must have no others.
-    pub(super) fn forget_removed(&mut self, removed: &[Moved]) {
-        for &Moved { color, number, loc } in removed {
+    pub(super) fn forget_removed(&mut self, removed: &[MovingRecord]) {
+        for &MovingRecord { color, number, loc } in removed {
             debug_assert!(loc.is_removed(), "{color}/{number} is in a segment that is being freed");
             self.index.forget(color, number, loc);
         }

@@ -50,13 +50,13 @@ impl<D: Device> ReplicaStore<D> {
         if let Some(damaged) = self.index.replace(color, number, Loc::new(entry, 0)) {
             let old = self.log.segment_of(damaged.entry());
             // Let the segment try to move again. The move finds any other damaged record.
-            old.stuck = false;
+            old.has_unreadable_record = false;
             let generation = old.generation;
             self.log.segments.note_repair(slot, generation);
         } else {
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
-        self.log.segments.get_mut(slot).own.add(color, Span { low: number, high: number });
+        self.log.segments.get_mut(slot).stored.add(color, Span { low: number, high: number });
         if old_head != self.log.head() {
             self.since.segments += 1;
         }

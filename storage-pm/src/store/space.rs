@@ -7,9 +7,9 @@ use crate::segments::Segment;
 
 impl<D: Device> ReplicaStore<D> {
     /// Bytes that can be staged, excluding space that the medium has refused to allocate.
-    pub(super) fn left(&self) -> u64 {
+    pub(super) fn staging_bytes_left(&self) -> u64 {
         let segments = self.log.available().checked_sub(self.reserve());
-        segments.map_or(0, |segments| segments as u64 * self.log.segment_bytes() + self.log.rest())
+        segments.map_or(0, |segments| segments as u64 * self.log.segment_bytes() + self.log.head_bytes_left())
     }
 
     /// An upper bound on the size of an append: a little more than half a segment.
@@ -21,33 +21,35 @@ impl<D: Device> ReplicaStore<D> {
     /// which two segments fill, or half of a small area's staging space.
     pub(super) fn is_short_of_space(&self) -> bool {
         let staging_segments = self.log.max_segments().saturating_sub(RESERVE) as u64;
-        self.left() <= (self.log.segment_bytes() * staging_segments.min(4) / 2).max(self.max_append_bytes())
+        self.staging_bytes_left()
+            <= (self.log.segment_bytes() * staging_segments.min(4) / 2).max(self.max_append_bytes())
     }
 
     /// Bytes left for new appends if no space will be freed. Some is held back for records that other members have
     /// already accepted.
-    pub(super) fn left_for_new_appends(&self) -> u64 {
-        self.left().saturating_sub(self.max_append_bytes())
+    pub(super) fn bytes_left_for_new_appends(&self) -> u64 {
+        self.staging_bytes_left().saturating_sub(self.max_append_bytes())
     }
 
     /// Whether a checkpoint or a move will free space, once the entries written so far are committed.
     pub(super) fn is_freeing_space(&self) -> bool {
         self.wants_checkpoint
             || self.wants_checkpoint_later
-            || self.log.segments.leaving() > 0
+            || self.log.segments.pending_free() > 0
             || self.will_move()
-            || self.is_stuck_in_head()
+            || self.must_close_head()
     }
 
     /// Whether the only space that can be freed is in the head segment, which must then be closed.
-    pub(super) fn is_stuck_in_head(&self) -> bool {
+    pub(super) fn must_close_head(&self) -> bool {
         let segments = &self.log.segments;
         // One free segment stays for the next opening.
-        if !self.is_short_of_space() || segments.free() <= 1 || segments.leaving() > 0 {
+        if !self.is_short_of_space() || segments.free() <= 1 || segments.pending_free() > 0 {
             return false;
         }
         let is_pinned = |segment: &Segment| segment.staged_bytes > 0 && !segment.moving && !self.has_records(segment);
-        let is_last_resort = self.left_for_new_appends() == 0 && !self.wants_checkpoint && !self.wants_checkpoint_later;
+        let is_last_resort =
+            self.bytes_left_for_new_appends() == 0 && !self.wants_checkpoint && !self.wants_checkpoint_later;
         if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
             return false;
         }
@@ -57,8 +59,8 @@ impl<D: Device> ReplicaStore<D> {
         gains_space && (self.may_move() || !self.has_records(head))
     }
 
-    /// Whether records that are still needed hold the segment.
+    /// Whether live records pin the segment.
     fn has_records(&self, segment: &Segment) -> bool {
-        segment.own.iter().chain(segment.given.iter()).any(|(color, span)| self.index.any(color, span.low, span.high))
+        segment.pinning_spans().any(|(color, span)| self.index.any(color, span.low, span.high))
     }
 }

@@ -127,7 +127,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_map(steps in proptest::collection::vec((any::<bool>(), 0u64..2, 0u64..8, 1u64..5), 1..40)) {
-            let (mut map, mut model) = (StagedMap::default(), BTreeMap::new());
+            let mut map = StagedMap::default();
+            let mut model = BTreeMap::new();
             // Straddle the wraparound of `seq`, since a client may send such values.
             let token = |session, seq: u64| {
                 let session = SessionId { lsn: Lsn(session), ..SessionId::default() };

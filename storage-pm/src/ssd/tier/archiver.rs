@@ -114,7 +114,7 @@ impl Archiver {
         self.archiving.closed.load(Ordering::SeqCst)
     }
 
-    /// See [`Tier::archive_warning`].
+    /// The tier's current warning about its archive ([`Tier::archive_warning`]).
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         self.tier.archive_warning()
@@ -135,7 +135,7 @@ impl Archiver {
             self.move_oldest(&mut objects).and(deleted).and(compacted).map(|()| objects)
         });
         *self.archiving.failure.lock() = result.as_ref().err().cloned();
-        // While objects are missing, list again each round, so that the warning ends when they are back.
+        // While objects are missing, list again each round, so that the warning ends when they are restored.
         self.objects = result.ok().filter(|_| self.archiving.missing.lock().is_none());
         self.objects.is_some()
     }
@@ -234,7 +234,8 @@ impl Archiver {
     }
 
     fn move_one(&self, file: &SsdFile) -> Result<(), MoveError> {
-        let (name, bytes) = (file_name(file.meta().id), file.meta().bytes);
+        let name = file_name(file.meta().id);
+        let bytes = file.meta().bytes;
         let unreadable = |why: String| MoveError::Unreadable(format!("{} stays on the disk: {why}", file.name()));
         // A stub with damaged indexes would be refused, so do not waste an upload.
         file.index().map_err(|error| unreadable(error.to_string()))?;
@@ -266,7 +267,8 @@ impl Archiver {
 
     /// Replaces an uploaded file by its stub.
     fn commit(&self, file: &SsdFile) -> Result<(), SsdError> {
-        let (tier, id) = (&self.tier, file.meta().id);
+        let tier = &self.tier;
+        let id = file.meta().id;
         let folder = &*tier.0.folder;
         tier.change(|state| {
             let mut files = tier.snapshot().to_vec();
@@ -295,7 +297,8 @@ impl Archiver {
     }
 
     fn write_stub(&self, file: &SsdFile) -> Result<(), SsdError> {
-        let (folder, name) = (&*self.tier.0.folder, stub_name(file.meta().id));
+        let folder = &*self.tier.0.folder;
+        let name = stub_name(file.meta().id);
         let header = file.load(0, HEADER as u64)?;
         let rest = file.load(file.blocks_end(), file.meta().bytes - file.blocks_end())?;
         let write = || {
