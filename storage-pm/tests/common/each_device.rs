@@ -22,7 +22,7 @@ pub fn assign(lsn: u64, seq: u64, color: u64, first: u32, records: u32) -> Entry
 }
 
 /// Runs `test` once for each device, with the device's name and a function that (re)opens the same store.
-pub fn with_each(options: Options, test: impl Fn(&str, &dyn Fn() -> (Box<dyn LogStore>, Recovered))) {
+pub fn with_each_device(options: Options, test: impl Fn(&str, &dyn Fn() -> (Box<dyn LogStore>, Recovered))) {
     let media = SimMedia::new(1 << 30);
     test("sim", &|| {
         let (store, recovered) = open(&media, options).unwrap();
@@ -40,7 +40,7 @@ pub fn with_each(options: Options, test: impl Fn(&str, &dyn Fn() -> (Box<dyn Log
     }
 }
 
-pub fn fence_any(store: &mut dyn LogStore) {
+pub fn fence_and_wait(store: &mut dyn LogStore) {
     let fence = store.fence().unwrap();
     while store.fenced().unwrap() < fence {
         std::thread::yield_now();

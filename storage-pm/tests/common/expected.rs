@@ -17,7 +17,7 @@ pub enum Write {
 }
 
 /// The entries that were not truncated, in order, each with its index among the writes.
-pub fn standing(writes: &[Write]) -> Vec<(usize, &Entry)> {
+pub fn surviving_entries(writes: &[Write]) -> Vec<(usize, &Entry)> {
     let mut entries: Vec<(usize, &Entry)> = Vec::new();
     for (at, write) in writes.iter().enumerate() {
         match write {
@@ -29,7 +29,7 @@ pub fn standing(writes: &[Write]) -> Vec<(usize, &Entry)> {
     entries
 }
 
-/// What a store must hold after some writes.
+/// The state that a store must have after some writes.
 #[derive(Default, PartialEq, Debug)]
 pub struct Expected {
     pub fence: Option<Incarnation>,
@@ -53,11 +53,11 @@ impl Expected {
         let mut expected = Self::default();
         let mut appends: BTreeMap<Token, Append> = BTreeMap::new();
         let mut numbers: BTreeMap<Token, (Color, SeqNum, u32)> = BTreeMap::new();
-        let standing: BTreeSet<usize> = standing(writes).into_iter().map(|(at, _)| at).collect();
+        let surviving: BTreeSet<usize> = surviving_entries(writes).into_iter().map(|(at, _)| at).collect();
         for (at, write) in writes.iter().enumerate() {
             match write {
-                // Truncated entries count as never written.
-                Write::Entry(_) if !standing.contains(&at) => {}
+                // Truncated entries are treated as never written.
+                Write::Entry(_) if !surviving.contains(&at) => {}
                 Write::Truncate(_) | Write::Repaired(..) => {}
                 Write::Copied(color, first, records) => {
                     for (i, record) in (0..).zip(records) {
@@ -65,7 +65,8 @@ impl Expected {
                     }
                 }
                 Write::Staged(append) => {
-                    let (token, color) = (append.token(), append.color());
+                    let token = append.token();
+                    let color = append.color();
                     expected.staged.push(Staged { token, color, records: append.count(), digest: append.digest() });
                     appends.insert(token, append.clone());
                 }

@@ -9,7 +9,7 @@ mod expected;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use expected::{Expected, Write, standing};
+pub use expected::{Expected, Write, surviving_entries};
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::media::{FenceId, LogStore, Query, ReadError, Recovered, StoreError};
 use flexlog_protocol::peer::Staged;
@@ -27,7 +27,7 @@ pub const OWNER: Owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica
 pub const STORE: StoreId = StoreId(Uuid::from_u128(3));
 
 pub fn options(segment_bytes: u64, segments: u64) -> Options {
-    // Without the cache every read shows what is on the medium.
+    // Without the cache, every read comes from the medium.
     Options { segment_bytes, limit_bytes: 8192 + segments * segment_bytes, cache_bytes: 0, ..Options::default() }
 }
 
@@ -92,7 +92,8 @@ pub fn prev(
 
 /// All records with a tag, a few at a time.
 pub fn read_all_tagged(store: &dyn LogStore, color: u64, tag: &Tag) -> Result<Vec<(SeqNum, Record)>, ReadError> {
-    let (mut records, mut from) = (Vec::new(), SeqNum::MIN);
+    let mut records = Vec::new();
+    let mut from = SeqNum::MIN;
     loop {
         let mut batch = Vec::new();
         store.read_through(
@@ -170,7 +171,7 @@ fn check_tags(
         if lost.is_some() || wrong.is_some() || !found.is_sorted_by(|a, b| a.0 < b.0) {
             return Err(format!("under {tag:?} color {color} lacks {lost:?}, and has {wrong:?}"));
         }
-        let at = |place: usize| found.get(place).map(|(number, _)| number.to_raw());
+        let at = |index: usize| found.get(index).map(|(number, _)| number.to_raw());
         let middle = at(found.len() / 2);
         for raw in [Some(u64::MAX), middle, middle.map(|raw| raw - 1)].into_iter().flatten() {
             let upto = SeqNum::from_raw(raw);
@@ -202,7 +203,7 @@ pub fn check(
             return Err("numbers are not in order".to_owned());
         }
         // Try only a few bounds, because this check follows each of very many crashes.
-        let at = |place: usize| found.get(place).map(|(number, _)| number.to_raw());
+        let at = |index: usize| found.get(index).map(|(number, _)| number.to_raw());
         let middle = at(found.len() / 2);
         let bounds =
             [Some(u64::MAX), middle, middle.map(|raw| raw.saturating_sub(1)), at(0).map(|raw| raw.saturating_sub(1))];
@@ -408,10 +409,10 @@ impl World {
             if staged.is_empty() {
                 break;
             }
-            let place = self.below(staged.len() as u64) as usize;
+            let index = self.below(staged.len() as u64) as usize;
             // Mostly pick the oldest, so that runs of consecutive seqs occur.
-            let place = if self.below(3) == 0 { place } else { 0 };
-            let Staged { token, color, records, .. } = staged.remove(place);
+            let index = if self.below(3) == 0 { index } else { 0 };
+            let Staged { token, color, records, .. } = staged.remove(index);
             let epoch = self.epoch;
             let first = *next.entry(color.0).or_insert(SeqNum::first_of(Epoch(epoch)));
             next.insert(color.0, first.plus(records).unwrap());
@@ -486,7 +487,7 @@ impl World {
             let of = |write: &Write| matches!(write, Write::Staged(append) if append.token() == *token && append.condition().is_some());
             self.writes.iter().any(of)
         };
-        let runs = standing(&self.writes).into_iter().filter_map(|(_, entry)| match &entry.body {
+        let runs = surviving_entries(&self.writes).into_iter().filter_map(|(_, entry)| match &entry.body {
             Body::Assign(assigns) => Some(assigns.clone()),
             _ => None,
         });
@@ -530,7 +531,8 @@ impl World {
             self.copied_upto = first.plus(count as u32).map(|end| (color, end));
             copy = (0..count as u32).map(|i| (first.plus(i).unwrap(), record(first.counter() + i))).collect();
         }
-        let (first, records) = (copy[0].0, copy.into_iter().map(|(_, record)| record).collect::<Vec<_>>());
+        let first = copy[0].0;
+        let records = copy.into_iter().map(|(_, record)| record).collect::<Vec<_>>();
         let result = self.store.copy(Color(color), first, &records);
         let done = self.record_write(result, Write::Copied(Color(color), first, records))?;
         self.copied += u64::from(done);
@@ -572,7 +574,7 @@ impl World {
     /// Truncates the last `share` percent of the uncommitted entries.
     pub fn truncate(&mut self, share: u64) -> Result<(), String> {
         let uncommitted: Vec<Arc<Entry>> = {
-            let entries = standing(&self.writes).into_iter().map(|(_, entry)| entry);
+            let entries = surviving_entries(&self.writes).into_iter().map(|(_, entry)| entry);
             entries.filter(|entry| entry.lsn > self.committed).cloned().map(Arc::new).collect()
         };
         let kept = uncommitted.len() - (uncommitted.len() * share as usize).div_ceil(100);
@@ -589,7 +591,7 @@ impl World {
             }
             // The next leader may assign the same numbers to other appends, within the same epoch.
             let mut ends = BTreeMap::new();
-            for (_, entry) in standing(&self.writes) {
+            for (_, entry) in surviving_entries(&self.writes) {
                 match &entry.body {
                     Body::Assign(assigns) => ends.extend(assigns.iter().map(|assign| (assign.color.0, assign.end()))),
                     Body::Hole { color, first, count } => ends.extend(first.plus(*count).map(|end| (color.0, end))),
@@ -608,7 +610,7 @@ impl World {
     }
 
     /// Writes a checkpoint far above the last entry, as at the end of a catch-up. It settles all entries.
-    pub fn jump(&mut self) -> Result<(), String> {
+    pub fn checkpoint_ahead(&mut self) -> Result<(), String> {
         let upto = Lsn(self.lsn.0 + 1 + self.below(50));
         let result = self.store.checkpoint(upto, b"jump");
         if self.record_write(result, Write::Checkpoint(upto, b"jump".to_vec()))? {
@@ -715,7 +717,7 @@ impl World {
     }
 
     /// The number of records that the store has dropped without a trim of their color.
-    pub fn given_up(&self) -> usize {
+    pub fn dropped_records(&self) -> usize {
         let expected = Expected::after(&self.writes);
         let readable =
             (1..=3).flat_map(|color| read_all(&self.store, color).into_iter().map(move |(n, _)| (Color(color), n)));
@@ -798,7 +800,8 @@ impl World {
 
     /// Numbers all staged appends.
     pub fn assign_all(&mut self) -> Result<(), String> {
-        let (mut assigns, mut next) = (Vec::new(), self.next.clone());
+        let mut assigns = Vec::new();
+        let mut next = self.next.clone();
         for Staged { token, color, records, .. } in self.staged() {
             let first = *next.entry(color.0).or_insert(SeqNum::first_of(Epoch(self.epoch)));
             next.insert(color.0, first.plus(records).unwrap());
@@ -815,7 +818,7 @@ impl World {
         self.put(Body::NewView(view)).map(|_| ())
     }
 
-    /// A checkpoint that covers everything, and a fence for it.
+    /// Writes a checkpoint that covers all entries, and fences it.
     pub fn checkpoint_all(&mut self) -> Result<(), String> {
         self.fence()?;
         self.finish_fence();
@@ -832,24 +835,28 @@ impl World {
             55..=56 => self.hole(),
             57 => self.new_epoch(),
             58..=60 => {
-                let (color, share) = (1 + self.below(3), 50 + self.below(51));
+                let color = 1 + self.below(3);
+                let share = 50 + self.below(51);
                 self.trim(color, share)
             }
             61 => self.drop_one(),
             62..=63 => {
-                let (color, count, again) = (1 + self.below(3), 1 + self.below(12), self.below(3) == 0);
+                let color = 1 + self.below(3);
+                let count = 1 + self.below(12);
+                let again = self.below(3) == 0;
                 self.copy(color, count, again).map(|_| ())
             }
             64 => {
                 let share = self.below(101);
                 self.truncate(share)
             }
-            65 => self.jump(),
+            65 => self.checkpoint_ahead(),
             66 => self.seal(),
             67 => self.checkpoint(),
             68..=72 if self.store.checkpoint_wanted() => self.checkpoint(),
             73 => {
-                let (color, share) = (1 + self.below(3), 50 + self.below(51));
+                let color = 1 + self.below(3);
+                let share = 50 + self.below(51);
                 self.trim_tag(color, share)
             }
             74 => self.void(),

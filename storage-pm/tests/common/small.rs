@@ -58,7 +58,7 @@ pub fn open(media: &SimMedia, folder: &SimFolder) -> Result<(ReplicaStore<SimDev
     closed.with_ssd(Arc::new(folder.clone())).open_alone(Uuid::from_u128(77))
 }
 
-pub fn look(media: &SimMedia, folder: &SimFolder) -> Report {
+pub fn verify_store(media: &SimMedia, folder: &SimFolder) -> Report {
     examine(&media.device(), "sim", Some(folder), Depth::Everything)
 }
 
@@ -118,7 +118,8 @@ impl Builder {
     /// Damages and repairs a record. The old bytes are then restored, although they are never read again.
     fn repair(&mut self, media: &SimMedia, color: u64, number: SeqNum) {
         let record = self.written.records[&(Color(color), number)].clone();
-        let (bytes, payload) = (media.bytes(), record.payload());
+        let bytes = media.bytes();
+        let payload = record.payload();
         let at = bytes.windows(payload.len()).position(|window| window == &payload[..]).unwrap();
         media.damage(at as u64, &[!payload[0]]);
         assert!(self.store.repair(Color(color), number, &record).unwrap());
@@ -187,7 +188,8 @@ pub fn small() -> Small {
     build.copy(3, 7, vec![record(b"copied".to_vec(), &[b"tag", b""]), record(Vec::new(), &[])]);
     build.repair(&media, 3, n(0));
     build.number_and_truncate(3, record(b"numbered twice".to_vec(), &[]));
-    let (decision, tag) = (token(77), Tag::new("tag").unwrap());
+    let decision = token(77);
+    let tag = Tag::new("tag").unwrap();
     build.append_if(2, vec![record(b"if".to_vec(), &[])], Some(Condition::Tail(n(9))));
     build.append_if(2, vec![record(Vec::new(), &[b"t"])], Some(Condition::Decided(decision)));
     build.put(Body::Note(Note::Decide { decision, commit: true }));

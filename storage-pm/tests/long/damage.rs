@@ -11,7 +11,7 @@ use std::io::Write;
 use std::ops::{AddAssign, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::small::{COLORS, FILE, Small, look, media_of, open, small};
+use crate::small::{COLORS, FILE, Small, media_of, open, small, verify_store};
 use flexlog_protocol::Color;
 use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
 use flexlog_protocol::{Attributes, Record, SeqNum, TraceContext};
@@ -63,7 +63,7 @@ impl Baseline {
     fn new() -> Self {
         let small = small();
         let area = small.media.bytes();
-        let report = look(&small.media, &small.folder);
+        let report = verify_store(&small.media, &small.folder);
         assert_eq!(report.findings, vec![]);
         let mut significant = vec![0..128, 4096..4096 + 128];
         list_entries(&small.media.device(), &report, &mut |entry| {
@@ -134,9 +134,9 @@ impl Baseline {
             count.shorter += 1;
             return Outcome::Shorter;
         }
-        // Not noticed so far.
-        if look(media, folder).findings.is_empty() {
-            assert!(!must_detect, "{what} is not noticed");
+        // Neither the opening nor the reads detected the damage.
+        if verify_store(media, folder).findings.is_empty() {
+            assert!(!must_detect, "{what} is not detected");
             count.harmless += 1;
         } else {
             count.verify += 1;
@@ -196,7 +196,7 @@ fn every_flipped_bit_of_the_area() {
         let outcome =
             baseline.check(&media, &baseline.small.folder, &["sim"], baseline.is_significant(at), &what, count);
         // For every entry but the last, a later entry proves that it was durable.
-        assert!(outcome != Outcome::Shorter || at >= baseline.last_entry(), "{what} costs durable entries");
+        assert!(outcome != Outcome::Shorter || at >= baseline.last_entry(), "{what} loses durable entries");
     });
     print_counts("bits of the area", &count);
     assert_eq!(count.tried as usize, baseline.area.len() * 8 / stride);
@@ -218,13 +218,13 @@ fn every_truncation_of_the_area() {
         assert!(outcome != Outcome::Same || len >= end, "{what}, and nothing is missing");
         // Losing whole segments from the end of the area leaves a valid, shorter log. The SSD files reveal most such
         // losses.
-        if outcome == Outcome::Shorter && look(&media, &baseline.small.folder).is_sound() {
+        if outcome == Outcome::Shorter && verify_store(&media, &baseline.small.folder).is_sound() {
             undetected.fetch_add(1, Ordering::Relaxed);
         }
     });
     let _ = writeln!(
         std::io::stderr(),
-        "{} of these cannot be told from a log that was never longer",
+        "{} of these cannot be distinguished from a log that was never longer",
         undetected.load(Ordering::Relaxed)
     );
     print_counts("truncations of the area", &count);
@@ -243,7 +243,7 @@ fn every_flipped_bit_and_truncation_of_the_files() {
             assert!(folder.damage(name, bit / 8, &[bytes[bit / 8] ^ 1 << (bit % 8)]));
             let what = format!("bit {} of byte {} of {name}", bit % 8, bit / 8);
             let outcome = baseline.check(&baseline.small.media, &folder, &[name], true, &what, count);
-            assert!(outcome != Outcome::Shorter, "{what} costs records");
+            assert!(outcome != Outcome::Shorter, "{what} loses records");
         });
         sum += in_parallel(bytes.len(), |len, count| {
             let folder = baseline.small.folder.copy();
@@ -258,11 +258,13 @@ fn every_flipped_bit_and_truncation_of_the_files() {
 }
 
 #[test]
-fn attributes_raise_the_version_and_each_of_their_bits_is_guarded() {
+fn attributes_raise_the_version_and_are_covered_by_the_checksum() {
     let Small { media, folder, .. } = small();
-    let version = || look(&media, &folder).identity.unwrap().version;
+    let version = || verify_store(&media, &folder).identity.unwrap().version;
     assert_eq!(version(), 5);
-    let (color, number, trace) = (Color(9), crate::small::n(0), TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap());
+    let color = Color(9);
+    let number = crate::small::n(0);
+    let trace = TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap();
     let plain = Record::new("payload").unwrap();
     let record = plain.clone().with_time(std::time::SystemTime::UNIX_EPOCH).with_trace_context(trace);
     let (mut store, _) = open(&media, &folder).unwrap();
@@ -272,7 +274,7 @@ fn attributes_raise_the_version_and_each_of_their_bits_is_guarded() {
         let fence = store.fence().unwrap();
         store.wait(fence).unwrap();
     }
-    assert_eq!((version(), look(&media, &folder).faults().count()), (7, 0));
+    assert_eq!((version(), verify_store(&media, &folder).faults().count()), (7, 0));
     assert_eq!(crate::common::read_all(&store, color.0)[0].1.attributes(), record.attributes());
 
     let area = media.bytes();

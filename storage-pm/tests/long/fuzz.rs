@@ -21,7 +21,7 @@ fn sample() -> Model {
 fn exercise(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
     let Ok(file) = SsdFile::open(folder, STORE, meta) else { return };
     let file = Arc::new(file);
-    let _ = file.verify(&never);
+    let _ = file.verify(&no_trims);
     let Ok(index) = file.index() else { return };
     let tag = Tag::new("t").unwrap();
     let _ = file.read(&index, Query::new(Color(5), SeqNum::MIN..SeqNum::MAX).with_tag(Some(&tag)), &mut Vec::new());
@@ -40,7 +40,7 @@ fn exercise(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
 }
 
 #[test]
-fn an_ssd_file_of_any_bytes() {
+fn an_ssd_file_of_arbitrary_bytes_causes_no_panic() {
     bolero::check!().with_type::<(Vec<u8>, u64)>().for_each(|(bytes, records)| {
         let folder = SimFolder::new();
         folder.put(FILE, bytes);
@@ -67,7 +67,8 @@ fn fix_checksums(bytes: &mut [u8]) {
     for nth in 0..5 {
         let row = footer + 56 + nth * 24;
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
-        let (at, of) = (word(row) as usize, word(row + 8) as usize);
+        let at = word(row) as usize;
+        let of = word(row + 8) as usize;
         if let Some(region) = at.checked_add(of).and_then(|end| bytes.get(at..end)) {
             let crc = crc32c_append(seed, region);
             bytes[row + 16..row + 20].copy_from_slice(&crc.to_le_bytes());
@@ -78,7 +79,7 @@ fn fix_checksums(bytes: &mut [u8]) {
 }
 
 #[test]
-fn an_ssd_file_that_was_changed() {
+fn a_mutated_ssd_file_returns_no_wrong_record() {
     let model = sample();
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
@@ -88,7 +89,8 @@ fn an_ssd_file_that_was_changed() {
         let mut bad = bytes.clone();
         for (at, to) in changes {
             // Every other change goes to the indexes and the footer, which are a small part of the file.
-            let (at, tail) = (*at as usize, 1400.min(bad.len()));
+            let at = *at as usize;
+            let tail = 1400.min(bad.len());
             let at = if at % 2 == 0 { at / 2 % bad.len() } else { bad.len() - 1 - at / 2 % tail };
             bad[at] = *to;
         }
@@ -102,7 +104,7 @@ fn an_ssd_file_that_was_changed() {
 }
 
 #[test]
-fn a_manifest_of_any_bytes() {
+fn a_decoded_manifest_round_trips() {
     bolero::check!().with_type::<(Vec<u8>, bool)>().for_each(|(bytes, fixes_checksums)| {
         let mut bytes = bytes.clone();
         if *fixes_checksums {

@@ -39,7 +39,7 @@ const SEGMENTS: u64 = 16;
 /// The store's folder. Set only in the child processes.
 const FOLDER: &str = "FLEXLOG_KILL_FOLDER";
 /// The durable progress that earlier processes reported.
-const PROGRESS: &str = "FLEXLOG_KILL_TOLD";
+const PROGRESS: &str = "FLEXLOG_KILL_PROGRESS";
 /// The class of work that the process should favor.
 const CLASS: &str = "FLEXLOG_KILL_CLASS";
 const SEED: &str = "FLEXLOG_KILL_SEED";
@@ -114,7 +114,9 @@ impl Progress {
     fn parse(line: &str) -> Self {
         let mut fields = line.split(' ').map(|field| field.parse::<u64>().unwrap());
         let mut next = || fields.next().unwrap();
-        let (staged, assigned, lsn) = (next(), next(), next());
+        let staged = next();
+        let assigned = next();
+        let lsn = next();
         Self { staged, assigned, lsn, trimmed: [(); 3].map(|()| next() as u32) }
     }
 }
@@ -190,7 +192,7 @@ impl Worker {
             segment_bytes: SEGMENT,
             limit_bytes: 8192 + SEGMENTS * SEGMENT,
             high_mark: 30,
-            // Every read shows what is on the medium.
+            // Without the cache, every read comes from the medium.
             cache_bytes: 0,
             ..Options::default()
         };
@@ -214,7 +216,8 @@ impl Worker {
                 sender.send(()).unwrap();
             }
         });
-        let (draw, done) = (SplitMix(seed), Progress::default());
+        let draw = SplitMix(seed);
+        let done = Progress::default();
         let mut worker =
             Self { store, draw, done, next: [0; 3], now: Time(0), work, ended, working: false, refused: 0 };
         worker.replay(&recovered);
@@ -226,8 +229,8 @@ impl Worker {
     fn replay(&mut self, recovered: &Recovered) {
         if let Some((upto, state)) = &recovered.checkpoint {
             let text = std::str::from_utf8(state).unwrap();
-            let (reported, filling) = text.split_once('\n').unwrap();
-            assert!(filling.bytes().all(|byte| byte == b'.'), "the filling of a checkpoint");
+            let (reported, padding) = text.split_once('\n').unwrap();
+            assert!(padding.bytes().all(|byte| byte == b'.'), "the padding of a checkpoint");
             self.done = Progress::parse(reported);
             assert_eq!(self.done.lsn, upto.0);
         }
@@ -236,12 +239,12 @@ impl Worker {
             self.done.lsn = entry.lsn.0;
             match &entry.body {
                 Body::Assign(assigns) => {
-                    // Assigns of one entry are by color; together they are the next seqs.
+                    // The assigns of one entry are grouped by color; together they cover the next seqs.
                     let mut seqs: Vec<u64> =
                         assigns.iter().flat_map(|assign| assign.each().map(|(token, _)| token.seq)).collect();
                     seqs.sort_unstable();
                     for seq in seqs {
-                        assert_eq!(seq, self.done.assigned + 1, "numbers are given in the order of the seqs");
+                        assert_eq!(seq, self.done.assigned + 1, "numbers are assigned in the order of the seqs");
                         self.done.assigned = seq;
                     }
                 }
@@ -282,7 +285,7 @@ impl Worker {
             for seq in (1..=done.assigned).filter(|seq| color_of(*seq) == color) {
                 for index in 0..records_of(seq) {
                     if counter >= trimmed {
-                        let (at, record) = found.next().unwrap_or_else(|| panic!("{color}/{counter} is not there"));
+                        let (at, record) = found.next().unwrap_or_else(|| panic!("{color}/{counter} is missing"));
                         assert_eq!(at, number(counter), "of color {color}");
                         assert_eq!(record.payload(), &payload(seq, index)[..], "the bytes of {color}/{counter}");
                     }
@@ -290,7 +293,7 @@ impl Worker {
                 }
             }
             let more: Vec<SeqNum> = found.map(|(number, _)| number).collect();
-            assert!(more.is_empty(), "color {color} ends at {counter}, found besides: {more:?}");
+            assert!(more.is_empty(), "color {color} ends at {counter}, found extra records: {more:?}");
         }
     }
 
@@ -319,7 +322,7 @@ impl Worker {
             }
             Err(StoreError::Full { .. }) => {
                 self.refused += 1;
-                assert!(self.refused < 10_000, "there is no room, and never will be: {:?}", self.store.usage());
+                assert!(self.refused < 10_000, "the store never frees space: {:?}", self.store.usage());
                 self.free_space();
             }
             Err(error) => panic!("{error}"),
@@ -345,7 +348,8 @@ impl Worker {
         let upto = (self.done.assigned + 1 + self.below(12)).min(self.done.staged);
         let mut assigns = Vec::new();
         for seq in self.done.assigned + 1..=upto {
-            let (color, records) = (color_of(seq), records_of(seq));
+            let color = color_of(seq);
+            let records = records_of(seq);
             let next = &mut self.next[color as usize - 1];
             push_assign(&mut assigns, Assign::one(token(seq), Color(color), number(*next), records));
             *next += records;
@@ -361,20 +365,21 @@ impl Worker {
         let color = self.below(COLORS);
         let upto = self.next[color as usize].saturating_sub(500 + self.below(1000) as u32);
         if upto > self.done.trimmed[color as usize] {
-            let (color_id, last) = (Color(color + 1), number(upto - 1));
+            let color_id = Color(color + 1);
+            let last = number(upto - 1);
             self.entry(Body::Trim { color: color_id, upto: last });
             self.fence();
-            // Count the trim only now that its entry is durable.
+            // Record the trim only now that its entry is durable.
             self.done.trimmed[color as usize] = upto;
             self.store.trim(color_id, last);
             report(&format!("durable {}", self.done.line()));
         }
     }
 
-    fn checkpoint(&mut self, filling: u64) {
+    fn checkpoint(&mut self, padding: u64) {
         // The checkpoint's state must be committed.
         self.fence();
-        let state = format!("{}\n{:.<2$}", self.done.line(), "", filling as usize);
+        let state = format!("{}\n{:.<2$}", self.done.line(), "", padding as usize);
         report("begin checkpoint");
         match self.store.checkpoint(Lsn(self.done.lsn), state.as_bytes()) {
             Ok(()) => {
@@ -417,8 +422,8 @@ impl Worker {
             let has_space = usage.used_bytes + 6 * SEGMENT <= SEGMENTS * SEGMENT;
             if self.store.checkpoint_wanted() || has_space && self.below(interval) == 0 {
                 // The store reserves space for a checkpoint about as large as the last.
-                let filling = if has_space { self.below(SEGMENT / 2) } else { 100 };
-                self.checkpoint(filling);
+                let padding = if has_space { self.below(SEGMENT / 2) } else { 100 };
+                self.checkpoint(padding);
             }
             if self.below(20) == 0 {
                 // Trimmed space is reclaimed once a second.
@@ -483,7 +488,7 @@ impl ChildProcess {
                 return;
             }
         }
-        panic!("the process ended before it said `{wanted}`: {}", self.process.wait().unwrap());
+        panic!("the process exited before it reported `{wanted}`: {}", self.process.wait().unwrap());
     }
 
     /// Kills the process. Returns its reported progress and the activity that was interrupted.
@@ -491,7 +496,7 @@ impl ChildProcess {
         self.process.kill().unwrap();
         let status = self.process.wait().unwrap();
         while self.next().is_some() {}
-        assert_eq!(status.code(), None, "the process ended by itself, with {status}");
+        assert_eq!(status.code(), None, "the process exited by itself, with {status}");
         let within = |class: Class| self.within.iter().any(|within| within == class.name());
         let found = [Class::Recovery, Class::Move, Class::Checkpoint].into_iter().find(|class| within(*class));
         (self.reported, found.or(self.compared.then_some(Class::Append)))
@@ -504,7 +509,9 @@ fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
     std::fs::create_dir(folder.join("replica")).unwrap();
     assert_eq!(flexlog_storage_pm::device::device_for(&folder.join("replica")).unwrap(), kind);
     let mut draw = SplitMix(seed);
-    let (mut reported, mut hits, mut elsewhere) = (Progress::default(), [0; CLASSES.len()], 0);
+    let mut reported = Progress::default();
+    let mut hits = [0; CLASSES.len()];
+    let mut elsewhere = 0;
     for kill in 0.. {
         // On a busy disk the processes append little before they die, and a color is trimmed only once it is long.
         if kill >= KILLS
@@ -516,7 +523,7 @@ fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
         assert!(kill < MAX_KILLS, "{medium}: {kill} kills, and only {hits:?} of {CLASSES:?}, or no trim: {reported:?}");
         let class = CLASSES.into_iter().min_by_key(|class| hits[*class as usize]).unwrap();
         let mut child_process = ChildProcess::start(folder, reported, class, draw.draw());
-        // The longest delay, as a power of 2 of a microsecond.
+        // The longest delay is 2 to this power, in microseconds.
         let longest = match class {
             Class::Recovery => 14,
             Class::Move | Class::Checkpoint => 10,

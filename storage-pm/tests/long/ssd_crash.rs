@@ -9,7 +9,7 @@ use flexlog_protocol::{Color, SeqNum};
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::ssd::SimFolder;
 
-/// What the crash images are compared with.
+/// The expected contents of the crash images.
 #[derive(Clone, Default)]
 struct Expected {
     /// Files that were reported added.
@@ -70,7 +70,9 @@ struct Findings {
 /// Checks crash images of `folder` after each of its steps.
 fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc<Mutex<Findings>> {
     let found = Arc::new(Mutex::new(Findings::default()));
-    let (view, expected, into) = (folder.clone(), expected.clone(), found.clone());
+    let view = folder.clone();
+    let expected = expected.clone();
+    let into = found.clone();
     folder.on_step(Box::new(move || {
         let expected = expected.lock().unwrap().clone();
         let mut found = into.lock().unwrap();
@@ -136,7 +138,7 @@ fn run_workload(seed: u64, skips_sync: bool, holes: bool) -> Findings {
         let points = expected.lock().unwrap().points.clone();
         tier.trim(&|color| points.get(&color).copied()).unwrap();
     }
-    // The observer holds the folder.
+    // Remove the observer, which holds a reference to the folder.
     folder.on_step(Box::new(|| {}));
     std::mem::take(&mut *found.lock().unwrap())
 }

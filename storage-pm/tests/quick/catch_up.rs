@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::common::{append, open, open_tiered, options, read_all, token};
-use crate::each_device::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_and_wait, n, with_each_device};
 use flexlog_protocol::media::{LogStore, Recovered, StoreError};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::Options;
@@ -32,7 +32,7 @@ fn entries(list: &[Entry]) -> Vec<Arc<Entry>> {
     list.iter().cloned().map(Arc::new).collect()
 }
 
-fn look(media: &SimMedia, folder: Option<&SimFolder>) -> Report {
+fn verify_store(media: &SimMedia, folder: Option<&SimFolder>) -> Report {
     let folder = folder.map(|folder| folder as &dyn flexlog_storage_pm::ssd::Folder);
     examine(&media.device(), "sim", folder, Depth::Everything)
 }
@@ -47,7 +47,7 @@ fn lsns(recovered: &Recovered) -> Vec<(u64, u32)> {
 
 #[test]
 fn copied_records_read_like_numbered_ones_on_every_device() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         // One existing record, then copies into its color and into two epochs of another.
         store.stage(&append(1, 1, &[b"own".to_vec()])).unwrap();
@@ -71,7 +71,7 @@ fn copied_records_read_like_numbered_ones_on_every_device() {
             assert_eq!((store.usage().records, store.usage().staged_tokens), (307, 0), "{name}, {when}");
         };
         check(&*store, "before any fence");
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         check(&*store, "after");
         drop(store);
         let (store, recovered) = reopen();
@@ -98,11 +98,11 @@ fn a_record_copied_twice_is_read_once() {
         assert_eq!(read_all(&store, 1), numbered(n(0), &all));
         assert_eq!(store.usage().records, 36);
     }
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     drop(store);
     let (mut store, _) = open(&media.crash(1), options(4096, 12)).unwrap();
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
-    assert_eq!(look(&media, None).findings, vec![]);
+    assert_eq!(verify_store(&media, None).findings, vec![]);
     // A trim removes all copies.
     store.trim(Color(1), n(20));
     assert_eq!(read_all(&store, 1), numbered(n(21), &all[21..]));
@@ -112,7 +112,7 @@ fn a_record_copied_twice_is_read_once() {
 
 #[test]
 fn copies_are_refused_when_full_until_a_trim_frees_space() {
-    with_each(options(65536, 6), |name, reopen| {
+    with_each_device(options(65536, 6), |name, reopen| {
         let (mut store, _) = reopen();
         let record = Record::new(vec![5; 1000]).unwrap();
         let (mut next, mut upto) = (0, 0);
@@ -139,7 +139,7 @@ fn copies_are_refused_when_full_until_a_trim_frees_space() {
             assert_eq!(read_all(&*store, 1), [(n(next - 1), record.clone())], "{name}");
             assert!(store.checkpoint_wanted(), "{name}");
             store.checkpoint(Lsn(upto), b"state").unwrap();
-            fence_any(&mut *store);
+            fence_and_wait(&mut *store);
         }
         drop(store);
         let (store, recovered) = reopen();
@@ -158,7 +158,7 @@ fn copied_records_move_to_ssd_files_without_any_entry() {
         for at in (from..upto).step_by(10) {
             store.copy(Color(1), n(at as u32), &all[at..at + 10]).unwrap();
         }
-        fence_any(store);
+        fence_and_wait(store);
     };
     copy(&mut store, 0, 200);
     let mut now = Time(0);
@@ -175,20 +175,20 @@ fn copied_records_move_to_ssd_files_without_any_entry() {
     let copies = (media.crash(3), folder.crash(3));
     let (mut store, _) = open_tiered(&copies.0, &copies.1, options).unwrap();
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
-    assert_eq!(look(&copies.0, Some(&copies.1)).findings, vec![]);
+    assert_eq!(verify_store(&copies.0, Some(&copies.1)).findings, vec![]);
     store.trim(Color(1), n(149));
     assert_eq!(read_all(&store, 1), numbered(n(150), &all[150..]));
 }
 
 /// A segment may move before any of the next one is durable. After a crash the log then ends in it, with space left.
 #[test]
-fn copies_after_a_moved_segment_do_not_count_as_moved() {
+fn copies_after_a_moved_segment_are_not_treated_as_moved() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 1, ..options(4096, 16) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
     let all = [3000, 10, 2000].map(|bytes| Record::new(vec![7; bytes]).unwrap());
     store.copy(Color(1), n(0), &all[..1]).unwrap();
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     store.copy(Color(1), n(1), &all[1..]).unwrap();
     while let Some(work) = store.background(Time(0), Lsn(0)).unwrap() {
         work();
@@ -201,12 +201,12 @@ fn copies_after_a_moved_segment_do_not_count_as_moved() {
     assert_eq!(read_all(&store, 1), numbered(n(0), &all[..1]));
     store.copy(Color(1), n(1), &all[1..2]).unwrap();
     store.copy(Color(1), n(2), &all[2..]).unwrap();
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     drop(store);
 
     let (store, _) = open_tiered(&media, &folder, options).unwrap();
     assert_eq!(read_all(&store, 1), numbered(n(0), &all));
-    assert_eq!(look(&media, Some(&folder)).findings, vec![]);
+    assert_eq!(verify_store(&media, Some(&folder)).findings, vec![]);
 }
 
 /// Writes entries 1 and 2, which stay, and returns 3 to 5 for truncation. Those number three appends, one of two
@@ -227,17 +227,17 @@ fn half_settled(store: &mut dyn LogStore) -> Vec<Arc<Entry>> {
     entries(&unsettled)
 }
 
-fn later(lsn: u64, epoch: u32, body: Body) -> Entry {
+fn entry_in_epoch(lsn: u64, epoch: u32, body: Body) -> Entry {
     Entry { lsn: Lsn(lsn), epoch: Epoch(epoch), body }
 }
 
-fn one(seq: u64, first: SeqNum, records: u32) -> Body {
+fn assign_one(seq: u64, first: SeqNum, records: u32) -> Body {
     Body::Assign(vec![Assign::one(token(seq), Color(1), first, records)])
 }
 
 #[test]
 fn truncated_appends_are_staged_again_on_every_device() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let unsettled = half_settled(&mut *store);
         store.truncate(Lsn(5), &[]).unwrap();
@@ -256,24 +256,25 @@ fn truncated_appends_are_staged_again_on_every_device() {
             }
         };
         check(&*store);
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (mut store, recovered) = reopen();
         assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![(1, 1), (2, 1)], vec![2, 3, 4, 5]), "{name}");
         check(&*store);
         // Continue in a higher epoch, with other numbers, another order, and one number that another record had.
-        store.append(&later(3, 2, one(4, n(1), 1))).unwrap();
-        store.append(&later(4, 2, one(2, at(2, 0), 2))).unwrap();
+        store.append(&entry_in_epoch(3, 2, assign_one(4, n(1), 1))).unwrap();
+        store.append(&entry_in_epoch(4, 2, assign_one(2, at(2, 0), 2))).unwrap();
         // Truncate again.
-        let unsettled = [later(5, 2, one(3, at(2, 2), 1)), later(6, 2, one(5, at(2, 3), 1))];
+        let unsettled =
+            [entry_in_epoch(5, 2, assign_one(3, at(2, 2), 1)), entry_in_epoch(6, 2, assign_one(5, at(2, 3), 1))];
         unsettled.iter().for_each(|entry| store.append(entry).unwrap());
         store.truncate(Lsn(5), &entries(&unsettled[1..])).unwrap();
         store.truncate(Lsn(4), &entries(&unsettled[..1])).unwrap();
-        store.append(&later(5, 3, one(5, at(2, 2), 1))).unwrap();
+        store.append(&entry_in_epoch(5, 3, assign_one(5, at(2, 2), 1))).unwrap();
         let expected = [(n(0), 1), (n(1), 4), (at(2, 0), 2), (at(2, 1), 2), (at(2, 2), 5)];
         let expected = expected.map(|(number, byte)| (number, Record::new(vec![byte; 30]).unwrap()));
         assert_eq!(read_all(&*store, 1), expected, "{name}");
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (store, recovered) = reopen();
         assert_eq!(lsns(&recovered), [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)], "{name}");
@@ -297,8 +298,8 @@ fn a_checkpoint_before_or_after_a_truncation_changes_nothing() {
             store.checkpoint(Lsn(2), b"behind").unwrap();
         }
         for round in 0..2 {
-            fence_any(&mut store);
-            assert_eq!(look(&media, None).findings, vec![], "{before} {after}");
+            fence_and_wait(&mut store);
+            assert_eq!(verify_store(&media, None).findings, vec![], "{before} {after}");
             let (again, recovered) = open(&media.copy(), options(4096, 12)).unwrap();
             let remaining = if before || after || round > 0 { vec![] } else { vec![(1, 1), (2, 1)] };
             assert_eq!(
@@ -310,10 +311,10 @@ fn a_checkpoint_before_or_after_a_truncation_changes_nothing() {
             // The next checkpoint covers all remaining entries.
             store.checkpoint(Lsn(2), b"last").unwrap();
         }
-        store.append(&later(3, 2, one(3, n(1), 1))).unwrap();
+        store.append(&entry_in_epoch(3, 2, assign_one(3, n(1), 1))).unwrap();
         store.drop_staged(&[token(4)]);
         store.checkpoint(Lsn(3), b"on").unwrap();
-        fence_any(&mut store);
+        fence_and_wait(&mut store);
         let (again, recovered) = open(&media.copy(), options(4096, 12)).unwrap();
         assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![], vec![2, 5]), "{before} {after}");
         assert_eq!(read_all(&again, 1).len(), 2);
@@ -329,11 +330,11 @@ fn a_dropped_append_stays_dropped_when_its_lsn_is_truncated_again() {
     store.truncate(Lsn(0), &first).unwrap();
     store.drop_staged(&[token(2)]);
     store.checkpoint(Lsn(0), b"").unwrap();
-    let again = later(1, 2, one(3, at(2, 0), 1));
+    let again = entry_in_epoch(1, 2, assign_one(3, at(2, 0), 1));
     store.append(&again).unwrap();
     store.truncate(Lsn(0), &entries(&[again])).unwrap();
-    fence_any(&mut store);
-    assert_eq!(look(&media, None).findings, vec![]);
+    fence_and_wait(&mut store);
+    assert_eq!(verify_store(&media, None).findings, vec![]);
     let (store, recovered) = open(&media, options(4096, 12)).unwrap();
     assert_eq!((lsns(&recovered), tokens(&recovered), store.usage().staged_tokens), (vec![], vec![3], 1));
 }
@@ -359,20 +360,20 @@ fn a_truncation_survives_the_reuse_of_its_segment() {
     fill(&mut store, 3);
     store.truncate(Lsn(1), &unsettled).unwrap();
     fill(&mut store, 3);
-    store.append(&later(2, 2, one(3, at(2, 0), 1))).unwrap();
+    store.append(&entry_in_epoch(2, 2, assign_one(3, at(2, 0), 1))).unwrap();
     let mut lsn = 2;
     for _ in 0..20 {
         lsn += 1;
-        store.append(&later(lsn, 2, Body::OpenSession { nonce: Uuid::from_u128(lsn.into()) })).unwrap();
+        store.append(&entry_in_epoch(lsn, 2, Body::OpenSession { nonce: Uuid::from_u128(lsn.into()) })).unwrap();
         fill(&mut store, 3);
         store.checkpoint(Lsn(lsn), b"").unwrap();
-        fence_any(&mut store);
+        fence_and_wait(&mut store);
         let (again, recovered) = open(&media.copy(), options(4096, 12)).unwrap();
         assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![], vec![2]), "{lsn}");
         let one = read_all(&again, 1);
         assert_eq!(one, [(at(2, 0), Record::new(vec![3; 30]).unwrap())]);
         assert_eq!(read_all(&again, 2), [(n(0), Record::new("stays").unwrap())]);
-        let report = look(&media, None);
+        let report = verify_store(&media, None);
         assert_eq!(report.findings, vec![]);
         let mut kinds = Vec::new();
         list_entries(&media.device(), &report, &mut |line| {
@@ -380,7 +381,11 @@ fn a_truncation_survives_the_reuse_of_its_segment() {
             true
         })
         .unwrap();
-        assert_eq!(kinds.iter().filter(|(_, back)| *back).count(), 2, "the truncated entries are listed as such");
+        assert_eq!(
+            kinds.iter().filter(|(_, is_truncated)| *is_truncated).count(),
+            2,
+            "the truncated entries are listed as such"
+        );
         if lsn > 4 {
             assert!(kinds.iter().all(|(kind, _)| *kind != "truncate"), "the truncation's segment is freed");
         }
@@ -399,7 +404,7 @@ fn half_settled_at(store: &mut dyn LogStore, lsn: u64) -> Vec<Arc<Entry>> {
 
 #[test]
 fn the_log_continues_from_a_checkpoint_far_above_its_last_entry() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let unsettled = half_settled(&mut *store);
         store.truncate(Lsn(2), &unsettled).unwrap();
@@ -407,8 +412,8 @@ fn the_log_continues_from_a_checkpoint_far_above_its_last_entry() {
         store.checkpoint(Lsn(1000), b"copied").unwrap();
         // Drop the appends that the other members settled meanwhile.
         store.drop_staged(&[token(2), token(3), token(4)]);
-        store.append(&later(1001, 9, one(5, at(9, 0), 1))).unwrap();
-        fence_any(&mut *store);
+        store.append(&entry_in_epoch(1001, 9, assign_one(5, at(9, 0), 1))).unwrap();
+        fence_and_wait(&mut *store);
         let mut expected = numbered(n(0), &[Record::new(vec![1; 30]).unwrap()]);
         expected.extend(numbered(n(1), &records(1, 40)));
         expected.extend(numbered(at(9, 0), &[Record::new(vec![5; 30]).unwrap()]));
@@ -422,7 +427,7 @@ fn the_log_continues_from_a_checkpoint_far_above_its_last_entry() {
             assert_eq!(read_all(&*store, 1), expected, "{name}");
             store.drop_staged(&[token(2), token(3), token(4)]);
             store.checkpoint(Lsn(1001), b"on").unwrap();
-            fence_any(&mut *store);
+            fence_and_wait(&mut *store);
         }
     });
 }
@@ -438,17 +443,17 @@ fn a_whole_catch_up_passes_verification() {
         store.copy(Color(1), n(1 + 10 * at), &records(1 + 10 * at, 10)).unwrap();
     }
     store.checkpoint(Lsn(1000), b"copied").unwrap();
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     let mut now = Time(0);
     while let Some(work) = store.background(now, Lsn(1000)).unwrap() {
         work();
         now = now.after(2_000_000);
     }
-    store.append(&later(1001, 9, one(2, at(9, 0), 2))).unwrap();
-    store.append(&later(1002, 9, Body::OpenSession { nonce: Uuid::nil() })).unwrap();
-    fence_any(&mut store);
+    store.append(&entry_in_epoch(1001, 9, assign_one(2, at(9, 0), 2))).unwrap();
+    store.append(&entry_in_epoch(1002, 9, Body::OpenSession { nonce: Uuid::nil() })).unwrap();
+    fence_and_wait(&mut store);
     assert!(store.usage().ssd_records > 0);
-    let report = look(&media, Some(&folder));
+    let report = verify_store(&media, Some(&folder));
     assert_eq!(report.findings, vec![]);
     assert_eq!((report.log.last, report.records()), (Lsn(1002), 203));
     let (store, recovered) = open_tiered(&media.crash(1), &folder.crash(1), options).unwrap();
@@ -458,13 +463,13 @@ fn a_whole_catch_up_passes_verification() {
 
 #[test]
 fn a_copy_is_as_large_as_an_append_may_be() {
-    with_each(options(16 << 20, 4), |name, reopen| {
+    with_each_device(options(16 << 20, 4), |name, reopen| {
         let (mut store, _) = reopen();
         let many: Vec<Record> = (0..limits::MAX_RECORDS_PER_TOKEN).map(|_| Record::new("x").unwrap()).collect();
         store.copy(Color(1), n(0), &many).unwrap();
         let large = vec![Record::new(vec![7; limits::MAX_RECORD_BYTES]).unwrap()];
         store.copy(Color(2), at(3, u32::MAX - 1), &large).unwrap();
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (store, _) = reopen();
         assert!(read_all(&*store, 1) == numbered(n(0), &many), "{name}");
@@ -473,12 +478,12 @@ fn a_copy_is_as_large_as_an_append_may_be() {
 }
 
 #[test]
-fn a_number_that_is_given_again_is_not_read_from_the_cache() {
-    with_each(Options { cache_bytes: 1 << 20, ..options(65536, 8) }, |name, reopen| {
+fn a_reassigned_number_is_not_read_from_the_cache() {
+    with_each_device(Options { cache_bytes: 1 << 20, ..options(65536, 8) }, |name, reopen| {
         let (mut store, _) = reopen();
         let unsettled = half_settled_at(&mut *store, 1);
-        fence_any(&mut *store);
-        // Twice, so that the cache has them.
+        fence_and_wait(&mut *store);
+        // Read twice, so that the record would be cached.
         for _ in 0..2 {
             assert_eq!(
                 crate::common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
@@ -487,7 +492,7 @@ fn a_number_that_is_given_again_is_not_read_from_the_cache() {
             );
         }
         store.truncate(Lsn(0), &unsettled).unwrap();
-        store.append(&later(1, 2, one(3, n(0), 1))).unwrap();
+        store.append(&entry_in_epoch(1, 2, assign_one(3, n(0), 1))).unwrap();
         assert_eq!(
             crate::common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
             [3; 30],
@@ -501,12 +506,13 @@ fn conflicting_copies_of_a_number_are_reported() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
     let options = Options { high_mark: 1, ..options(4096, 16) };
     let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
-    let (first, other) = (vec![Record::new(vec![1; 3000]).unwrap()], vec![Record::new("other").unwrap()]);
+    let first = vec![Record::new(vec![1; 3000]).unwrap()];
+    let other = vec![Record::new("other").unwrap()];
     store.copy(Color(1), n(0), &first).unwrap();
     store.copy(Color(2), n(0), &first).unwrap();
     store.copy(Color(2), n(0), &first).unwrap();
-    fence_any(&mut store);
-    assert!(look(&media, Some(&folder)).is_sound(), "the same record, twice");
+    fence_and_wait(&mut store);
+    assert!(verify_store(&media, Some(&folder)).is_sound(), "the same record, twice");
     let mut now = Time(0);
     while let Some(work) = store.background(now, Lsn(0)).unwrap() {
         work();
@@ -514,12 +520,12 @@ fn conflicting_copies_of_a_number_are_reported() {
     }
     assert_eq!(store.usage().ssd_records, 2);
     store.copy(Color(1), n(0), &first).unwrap();
-    fence_any(&mut store);
-    assert!(look(&media, Some(&folder)).is_sound(), "the same record in both tiers");
+    fence_and_wait(&mut store);
+    assert!(verify_store(&media, Some(&folder)).is_sound(), "the same record in both tiers");
     // Conflicting copies in the area and in an SSD file.
     store.copy(Color(1), n(0), &other).unwrap();
-    fence_any(&mut store);
-    let report = look(&media, Some(&folder));
+    fence_and_wait(&mut store);
+    let report = verify_store(&media, Some(&folder));
     assert!(report.faults().all(|fault| fault.what.contains("1/1.0 names two records")), "{:?}", report.findings);
     assert_eq!(report.faults().count(), 1);
 }

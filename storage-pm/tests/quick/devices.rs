@@ -1,4 +1,4 @@
-//! One suite that every device passes.
+//! The conformance suite of all devices.
 
 use std::io::ErrorKind;
 #[cfg(feature = "pmem2")]
@@ -54,11 +54,11 @@ fn memory_folder() -> Option<tempfile::TempDir> {
 const SUITE: [&str; 4] = [
     "it_starts_empty_and_grows_with_zeros",
     "access_beyond_the_end_is_refused_and_changes_nothing",
-    "fences_count_up_and_are_done_when_waited_for",
+    "fence_ids_increase_and_waiting_completes_a_fence",
     "writes_are_readable_at_once_during_a_fence_and_after_reopening",
 ];
 
-fn with_each(test: impl Fn(&str, Open)) {
+fn with_each_device(test: impl Fn(&str, Open)) {
     #[cfg(feature = "pmem2")]
     if is_child() {
         let folder = memory_folder().expect("these tests need a tmpfs at /dev/shm");
@@ -95,7 +95,7 @@ fn read(device: &dyn Device, at: u64, len: usize) -> Vec<u8> {
 
 #[test]
 fn it_starts_empty_and_grows_with_zeros() {
-    with_each(|name, mut open| {
+    with_each_device(|name, mut open| {
         let mut device = open();
         assert!(device.is_empty() && !device.describe().is_empty(), "{name}");
         device.grow(4096).unwrap();
@@ -110,7 +110,7 @@ fn it_starts_empty_and_grows_with_zeros() {
 
 #[test]
 fn access_beyond_the_end_is_refused_and_changes_nothing() {
-    with_each(|name, mut open| {
+    with_each_device(|name, mut open| {
         let mut device = open();
         device.grow(4096).unwrap();
         assert!(device.write(4090, &[b"1234567"]).is_err(), "{name}");
@@ -123,8 +123,8 @@ fn access_beyond_the_end_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn fences_count_up_and_are_done_when_waited_for() {
-    with_each(|name, mut open| {
+fn fence_ids_increase_and_waiting_completes_a_fence() {
+    with_each_device(|name, mut open| {
         let mut device = open();
         device.grow(4096).unwrap();
         let woken = Arc::new(AtomicU64::new(0));
@@ -147,7 +147,7 @@ fn fences_count_up_and_are_done_when_waited_for() {
 
 #[test]
 fn writes_are_readable_at_once_during_a_fence_and_after_reopening() {
-    with_each(|name, mut open| {
+    with_each_device(|name, mut open| {
         let mut device = open();
         device.grow(LIMIT).unwrap();
         let mut model = vec![0; LIMIT as usize];
@@ -199,7 +199,7 @@ fn writes_are_readable_at_once_during_a_fence_and_after_reopening() {
 }
 
 #[test]
-fn a_device_beyond_its_limit_stays_as_it_was() {
+fn growth_beyond_the_limit_leaves_the_device_unchanged() {
     let media = SimMedia::new(LIMIT);
     let folder = memory_folder().unwrap();
     let mapping = Mapping { limit: LIMIT, prefault: false };
@@ -241,9 +241,9 @@ fn limit_files(bytes: u64) {
 }
 
 #[test]
-fn the_file_device_reports_the_disks_error_for_good() {
+fn a_disk_error_of_the_file_device_is_final() {
     if !is_child() {
-        return passes_in_child(&["the_file_device_reports_the_disks_error_for_good"], &[]);
+        return passes_in_child(&["a_disk_error_of_the_file_device_is_final"], &[]);
     }
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("area");
@@ -267,12 +267,13 @@ fn the_file_device_reports_the_disks_error_for_good() {
 }
 
 #[test]
-fn a_medium_without_room_leaves_the_device_as_it_was() {
+fn a_full_medium_leaves_the_device_unchanged() {
     if !is_child() {
         let granularity = (FORCE_GRANULARITY, "CACHE_LINE");
-        return passes_in_child(&["a_medium_without_room_leaves_the_device_as_it_was"], &[granularity]);
+        return passes_in_child(&["a_full_medium_leaves_the_device_unchanged"], &[granularity]);
     }
-    let (disk, memory) = (tempfile::tempdir().unwrap(), memory_folder().unwrap());
+    let disk = tempfile::tempdir().unwrap();
+    let memory = memory_folder().unwrap();
     let file = FileDevice::open(&disk.path().join("area"), LIMIT).unwrap();
     let mapping = Mapping { limit: LIMIT, prefault: false };
     let mmap = MmapDevice::open(&memory.path().join("area"), mapping).unwrap();
@@ -299,30 +300,30 @@ fn a_medium_without_room_leaves_the_device_as_it_was() {
 }
 
 #[test]
-fn the_environment_says_how_mmap_writes_back() {
+fn the_environment_selects_the_flush_method_of_mmap() {
     if !is_child() {
-        let run = |asked| {
-            passes_in_child(&["the_environment_says_how_mmap_writes_back"], &[("FLEXLOG_FLUSH", asked)]);
+        let run = |requested| {
+            passes_in_child(&["the_environment_selects_the_flush_method_of_mmap"], &[("FLEXLOG_FLUSH", requested)]);
         };
         for method in [Flush::Clwb, Flush::ClflushOpt, Flush::Clflush, Flush::Msync] {
             run(method.name());
         }
         return run("sfence");
     }
-    let asked = std::env::var("FLEXLOG_FLUSH").unwrap();
+    let requested = std::env::var("FLEXLOG_FLUSH").unwrap();
     let folder = memory_folder().unwrap();
     let opened = MmapDevice::open(&folder.path().join("area"), Mapping { limit: LIMIT, prefault: false });
-    if Flush::here().iter().any(|method| method.name() == asked) {
-        assert!(opened.unwrap().describe().contains(&format!(", {asked} ")));
+    if Flush::here().iter().any(|method| method.name() == requested) {
+        assert!(opened.unwrap().describe().contains(&format!(", {requested} ")));
     } else {
         let error = opened.unwrap_err().to_string();
-        assert!(error.contains(&format!("FLEXLOG_FLUSH is `{asked}`")) && error.contains("msync"), "{error}");
+        assert!(error.contains(&format!("FLEXLOG_FLUSH is `{requested}`")) && error.contains("msync"), "{error}");
     }
 }
 
 #[cfg(feature = "pmem2")]
 #[test]
-fn pmem2_passes_the_suite_at_each_granularity_that_it_takes() {
+fn pmem2_passes_the_suite_at_each_supported_granularity() {
     for granularity in ["CACHE_LINE", "BYTE"] {
         passes_in_child(&SUITE, &[(FORCE_GRANULARITY, granularity)]);
     }
@@ -330,15 +331,16 @@ fn pmem2_passes_the_suite_at_each_granularity_that_it_takes() {
 
 #[cfg(feature = "pmem2")]
 #[test]
-fn pmem2_says_what_it_is_on_and_promises() {
+fn pmem2_describes_its_medium_and_guarantee() {
     if !is_child() {
         for granularity in ["CACHE_LINE", "BYTE"] {
-            passes_in_child(&["pmem2_says_what_it_is_on_and_promises"], &[(FORCE_GRANULARITY, granularity)]);
+            passes_in_child(&["pmem2_describes_its_medium_and_guarantee"], &[(FORCE_GRANULARITY, granularity)]);
         }
         return;
     }
     let granularity = std::env::var(FORCE_GRANULARITY).unwrap().to_lowercase().replace('_', " ");
-    let (disk, memory) = (tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap(), memory_folder().unwrap());
+    let disk = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let memory = memory_folder().unwrap();
     for (folder, on) in [(&disk, "the page cache of a disk"), (&memory, "tmpfs")] {
         let device = Pmem2Device::open(&folder.path().join("area")).unwrap();
         let forced = format!("granularity {granularity}, forced by PMEM2_FORCE_GRANULARITY");
@@ -348,14 +350,15 @@ fn pmem2_says_what_it_is_on_and_promises() {
 
 #[cfg(feature = "pmem2")]
 #[test]
-fn pmem2_refuses_what_would_need_msync_by_name() {
+fn pmem2_refuses_an_area_that_needs_msync_by_name() {
     if !is_child() {
-        let name = "pmem2_refuses_what_would_need_msync_by_name";
+        let name = "pmem2_refuses_an_area_that_needs_msync_by_name";
         passes_in_child(&[name], &[(FORCE_GRANULARITY, "PAGE")]);
         // Neither a disk nor tmpfs is persistent memory, so libpmem2 also detects this by itself.
         return passes_in_child(&[name], &[]);
     }
-    let (disk, memory) = (tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap(), memory_folder().unwrap());
+    let disk = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let memory = memory_folder().unwrap();
     for folder in [&disk, &memory] {
         let path = folder.path().join("area");
         for left in [None, Some(8192)] {

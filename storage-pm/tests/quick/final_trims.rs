@@ -1,11 +1,11 @@
-//! The trim points of forgotten colors leave the store, but not before their records do.
+//! The store drops the trim points of forgotten colors, but not before their records.
 
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Lsn, SeqNum};
 use flexlog_storage_pm::device::SimMedia;
 
 use crate::common::{append, open, options, read_all};
-use crate::each_device::{assign, fence_any};
+use crate::each_device::{assign, fence_and_wait};
 
 #[test]
 fn short_lived_colors_do_not_accumulate() {
@@ -23,7 +23,7 @@ fn short_lived_colors_do_not_accumulate() {
         }
         if color % 50 == 0 {
             store.checkpoint(Lsn(color), b"state").unwrap();
-            fence_any(&mut store);
+            fence_and_wait(&mut store);
         }
     }
     drop(store);

@@ -77,7 +77,7 @@ fn a_retracted_opening_is_not_counted_and_loses_nothing() {
 
 /// A power cut within a step leaves the state before it or after it.
 #[test]
-fn a_torn_step_did_not_happen() {
+fn a_torn_step_is_atomic() {
     use flexlog_storage_pm::device::Fences;
     let prepared = SimMedia::new(1 << 20);
     drop(closed(&prepared).intend(A).unwrap().advance().unwrap());
@@ -101,15 +101,15 @@ fn a_torn_step_did_not_happen() {
             media.set_fences(Fences::Lying);
             run(opened);
             let mark = closed(&media.crash(seed)).mark();
-            let place = marks.iter().position(|expected| *expected == mark);
-            seen[place.unwrap_or_else(|| panic!("step {step}, seed {seed}: {mark:?}"))] += 1;
+            let index = marks.iter().position(|expected| *expected == mark);
+            seen[index.unwrap_or_else(|| panic!("step {step}, seed {seed}: {mark:?}"))] += 1;
         }
         assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
     }
 }
 
 #[test]
-fn a_torn_format_is_done_again() {
+fn a_torn_format_is_repeated() {
     use flexlog_storage_pm::device::Fences;
     for seed in 0..100 {
         let media = SimMedia::new(1 << 20);

@@ -1,6 +1,6 @@
 //! Inspection reports, golden files and format versions.
 
-use crate::small::{COLORS, FILE, Small, look, media_of, n, open, small};
+use crate::small::{COLORS, FILE, Small, media_of, n, open, small, verify_store};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Condition, Lsn, Tag};
@@ -11,7 +11,7 @@ use flexlog_storage_pm::ssd::{Refusal, SimFolder, SsdError};
 #[test]
 fn a_sound_store_is_reported_completely_and_without_faults() {
     let Small { media, folder, written } = small();
-    let report = look(&media, &folder);
+    let report = verify_store(&media, &folder);
     assert_eq!(report.findings, vec![], "{report:#?}");
     let identity = report.identity.unwrap();
     assert_eq!((identity.version, identity.opened, identity.tiered, identity.intent), (5, 1, true, false));
@@ -62,18 +62,19 @@ fn a_sound_store_is_reported_completely_and_without_faults() {
 fn damage_in_two_places_is_reported_twice() {
     let Small { media, folder, .. } = small();
     let bytes = media.bytes();
-    let report = look(&media, &folder);
+    let report = verify_store(&media, &folder);
     let mut offsets_of_entries = Vec::new();
     list_entries(&media.device(), &report, &mut |entry| {
         offsets_of_entries.push(entry.offset);
         true
     })
     .unwrap();
-    let (a, b) = (offsets_of_entries[1], offsets_of_entries[offsets_of_entries.len() - 4]);
+    let a = offsets_of_entries[1];
+    let b = offsets_of_entries[offsets_of_entries.len() - 4];
     for at in [a, b] {
         media.damage(at + 30, &[bytes[at as usize + 30] ^ 1]);
     }
-    let report = look(&media, &folder);
+    let report = verify_store(&media, &folder);
     let offsets: Vec<u64> = report.faults().filter_map(|finding| finding.offset).collect();
     assert!(offsets.contains(&a) && offsets.contains(&b), "{a} {b} {:#?}", report.findings);
     // Inspection continues past damage. Nothing proves that the last entry was durable.
@@ -87,31 +88,31 @@ fn missing_and_leftover_files_are_reported() {
     let more = folder.copy();
     more.put("0000000009.ssd", b"left over");
     more.put("manifest.tmp", b"");
-    let report = look(&media, &more);
+    let report = verify_store(&media, &more);
     assert!(report.is_sound() && report.findings.len() == 2, "{:?}", report.findings);
-    let gone = SimFolder::new();
-    gone.put("manifest", &folder.contents("manifest").unwrap());
-    let report = look(&media, &gone);
+    let without_file = SimFolder::new();
+    without_file.put("manifest", &folder.contents("manifest").unwrap());
+    let report = verify_store(&media, &without_file);
     assert!(
         report.faults().any(|fault| fault.file.ends_with(FILE) && fault.what.contains("missing")),
         "{:?}",
         report.findings
     );
     // A missing manifest is a fault too.
-    let report = look(&media, &SimFolder::new());
+    let report = verify_store(&media, &SimFolder::new());
     assert!(report.faults().any(|fault| fault.file.ends_with("/manifest") && fault.what.contains("missing")));
     let report = examine(&media.device(), "sim", None, Depth::Everything);
     assert!(report.faults().any(|fault| fault.what.contains("--ssd")), "{:?}", report.findings);
     let short = folder.copy();
     assert!(short.truncate(FILE, 500));
-    let report = look(&media, &short);
+    let report = verify_store(&media, &short);
     assert!(report.faults().any(|fault| fault.file.ends_with(FILE) && fault.what.contains("500 bytes")));
 }
 
 #[test]
-fn an_area_that_lost_its_newest_segments_does_not_fit_the_files() {
+fn an_area_that_lost_its_newest_segments_contradicts_the_files() {
     let Small { media, folder, .. } = small();
-    let report = look(&media_of(&media.bytes()[..8192]), &folder);
+    let report = verify_store(&media_of(&media.bytes()[..8192]), &folder);
     assert!(report.faults().any(|fault| fault.what.contains("the area lost its end")), "{:?}", report.findings);
 }
 
@@ -135,10 +136,11 @@ fn golden_files_of_version_5_are_read_and_written() {
         }
         assert!(bytes == golden(name), "{name} is not written as version 5 was");
     }
-    let (media, folder) = (media_of(&golden("v5.area")), SimFolder::new());
+    let media = media_of(&golden("v5.area"));
+    let folder = SimFolder::new();
     folder.put(FILE, &golden("v5.area.ssd"));
     folder.put("manifest", &golden("v5.area.manifest"));
-    assert_eq!(look(&media, &folder).findings, vec![]);
+    assert_eq!(verify_store(&media, &folder).findings, vec![]);
     let (store, recovered) = open(&media, &folder).unwrap();
     let (upto, state) = recovered.checkpoint.unwrap();
     assert_eq!(&state[..], b"the second state");
@@ -168,7 +170,7 @@ fn make_version(bytes: &mut [u8], version: u32) {
 }
 
 #[test]
-fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
+fn another_version_of_each_file_is_refused_by_name_and_left_unchanged() {
     let area = golden("v5.area");
     let files = || {
         let folder = SimFolder::new();
@@ -182,17 +184,19 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
     {
         let mut area = area.clone();
         make_version(&mut area[copy..copy + 128], version);
-        let (media, folder) = (media_of(&area), files());
+        let media = media_of(&area);
+        let folder = files();
         let message = format!("format {version}, this program reads 5 to 8; use {advice}");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Version { .. }), "{error}");
         assert_eq!(error.to_string(), format!("sim has {message}. It was left as it is"));
-        let report = look(&media, &folder);
+        let report = verify_store(&media, &folder);
         assert!(report.faults().any(|fault| fault.file == "sim" && fault.what.contains(&message)));
         assert!(media.bytes() == area, "it was left as it is");
     }
     for (name, end, known) in [(FILE, 64, "1"), ("manifest", golden("v5.area.manifest").len(), "1 to 2")] {
-        let (media, folder) = (media_of(&area), files());
+        let media = media_of(&area);
+        let folder = files();
         let mut newer = folder.contents(name).unwrap();
         make_version(&mut newer[..end], 3);
         folder.put(name, &newer);
@@ -203,7 +207,7 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
         assert!(folder.contents(name).unwrap() == newer, "{name} was left as it is");
         // The manifest is checked before the area is written to.
         assert!(name == FILE || media.bytes() == area);
-        let report = look(&media_of(&area), &folder);
+        let report = verify_store(&media_of(&area), &folder);
         let is_reported =
             |fault: &flexlog_storage_pm::inspect::Finding| fault.file.ends_with(name) && fault.what.contains(message);
         assert!(report.faults().any(is_reported), "{:?}", report.findings);

@@ -16,7 +16,7 @@ fn walk(seed: u64, segments: u64, fences: Fences, steps: &[u64]) -> Result<World
 
 proptest! {
     #[test]
-    fn a_crash_leaves_a_prefix_with_all_that_was_fenced(
+    fn a_crash_leaves_a_prefix_with_all_fenced_writes(
         seed: u64, segments in 4u64..24, late: bool, steps in proptest::collection::vec(0u64..100, 1..250),
     ) {
         let fences = if late { Fences::WhenTold } else { Fences::AtOnce };
@@ -78,7 +78,7 @@ fn the_walks_fill_the_area_and_free_segments() {
     assert!(copied > 20 && truncated > 20, "{copied} times copied, {truncated} entries truncated");
 }
 
-/// The checker notices a medium whose fences do nothing.
+/// The checker detects a medium whose fences do nothing.
 #[test]
 fn fences_that_do_nothing_are_caught() {
     let found = (0..50).filter(|seed| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::{append, open_tiered, options, read_all, token};
-use crate::each_device::{assign, entry, fence_any, n};
+use crate::each_device::{assign, entry, fence_and_wait, n};
 use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
@@ -41,7 +41,8 @@ impl World {
     fn new(seed: u64) -> Self {
         let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
         let (store, _) = open_tiered(&media, &folder, small()).unwrap();
-        let (records, draw) = (BTreeMap::new(), SplitMix(seed));
+        let records = BTreeMap::new();
+        let draw = SplitMix(seed);
         Self {
             media,
             folder,
@@ -66,11 +67,12 @@ impl World {
     fn put(&mut self, body: Body) {
         self.lsn += 1;
         self.store.append(&entry(self.lsn, body)).unwrap();
-        fence_any(&mut self.store);
+        fence_and_wait(&mut self.store);
     }
 
     fn append(&mut self) {
-        let (color, count) = (1 + self.below(2), 1 + self.below(3));
+        let color = 1 + self.below(2);
+        let count = 1 + self.below(3);
         let payloads: Vec<Vec<u8>> = (0..count)
             .map(|_| {
                 let words = 3 + self.below(20);
@@ -96,7 +98,7 @@ impl World {
         self.folder.list().unwrap().into_iter().filter(|name| name.ends_with(".ssd")).collect()
     }
 
-    /// Flips a bit in every copy of a random record. With `head`, a file's copy is hit in its header instead.
+    /// Flips a bit in every copy of a random record. With `head`, a file's copy is damaged in its header instead.
     fn corrupt(&mut self, head: bool) {
         let keys: Vec<_> = self.records.keys().copied().collect();
         if keys.is_empty() {
@@ -105,7 +107,8 @@ impl World {
         let key = keys[self.below(keys.len() as u64) as usize];
         let payload = self.records[&key].payload().clone();
         let find = |bytes: &[u8]| bytes.windows(payload.len()).position(|window| window == &payload[..]);
-        let (byte, bit) = (self.below(payload.len() as u64) as usize, 1 << self.below(8));
+        let byte = self.below(payload.len() as u64) as usize;
+        let bit = 1 << self.below(8);
         let mut hit = false;
         if let Some(at) = find(&self.media.bytes()) {
             self.media.damage((at + byte) as u64, &[payload[byte] ^ bit]);
@@ -155,7 +158,7 @@ impl World {
                         tries += 1;
                     }
                 }
-                fence_any(&mut self.store);
+                fence_and_wait(&mut self.store);
                 from = end;
             }
         }
@@ -183,7 +186,7 @@ impl World {
                 work();
             }
             if self.store.checkpoint_wanted() && self.store.checkpoint(Lsn(self.lsn), b"state").is_ok() {
-                fence_any(&mut self.store);
+                fence_and_wait(&mut self.store);
             }
         }
     }
@@ -254,7 +257,7 @@ proptest! {
 }
 
 #[test]
-fn the_walks_hit_the_area_and_files() {
+fn the_walks_damage_the_area_and_files() {
     let (mut corrupted, mut repaired, mut files_hit) = (0, 0, 0);
     for seed in 0..10 {
         let mut world = World::new(seed);
@@ -272,7 +275,7 @@ fn the_walks_hit_the_area_and_files() {
     );
 }
 
-/// A store with records of 700 bytes, durable.
+/// A store with durable records of 700 bytes.
 fn filled() -> World {
     let mut world = World::new(1);
     fill(&mut world, 30);
@@ -285,14 +288,14 @@ fn fill(world: &mut World, count: u64) {
         let append = append(i + 1, 1, &[vec![i as u8 + 1; 700]]);
         world.store.stage(&append).unwrap();
         world.store.append(&assign(i + 1, i + 1, 1, i as u32, 1)).unwrap();
-        fence_any(&mut world.store);
+        fence_and_wait(&mut world.store);
         world.records.insert((Color(1), n(i as u32)), append.records()[0].clone());
         world.lsn = i + 1;
         world.seq = i + 1;
     }
 }
 
-fn hit(world: &World, counter: u32) -> u64 {
+fn damage_record(world: &World, counter: u32) -> u64 {
     let payload = vec![counter as u8 + 1; 700];
     let at = world.media.bytes().windows(700).position(|window| window == payload).unwrap() as u64;
     world.media.damage(at, &[0]);
@@ -304,7 +307,7 @@ fn only_damaged_untrimmed_records_are_repaired() {
     let mut world = filled();
     let record = world.records[&(Color(1), n(3))].clone();
     assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "the record is intact");
-    let at = hit(&world, 3);
+    let at = damage_record(&world, 3);
     let error = world.store.read_through(Query::new(Color(1), n(3)..n(4)).limit(1, 1), &mut vec![]).unwrap_err();
     assert!(
         matches!(error, ReadError::Damaged { number, end, at: entry, .. }
@@ -316,9 +319,9 @@ fn only_damaged_untrimmed_records_are_repaired() {
     assert_eq!(faults, ["the record 1/1.3 is damaged"]);
     assert!(world.store.repair(Color(1), n(3), &record).unwrap());
     assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "the record is already repaired");
-    fence_any(&mut world.store);
+    fence_and_wait(&mut world.store);
     world.check();
-    hit(&world, 0);
+    damage_record(&world, 0);
     world.put(Body::Trim { color: Color(1), upto: n(0) });
     world.store.trim(Color(1), n(0));
     assert!(!world.store.repair(Color(1), n(0), &record).unwrap(), "it is trimmed");
@@ -331,7 +334,7 @@ fn a_segment_blocked_by_damage_moves_after_the_repair() {
         let report = examine(&world.media.device(), "sim", Some(&world.folder), Depth::Everything);
         report.segments.iter().any(|segment| segment.state == SegmentState::Live && segment.generation == Some(1))
     };
-    hit(&world, 0);
+    damage_record(&world, 0);
     world.work();
     fill(&mut world, 10);
     world.work();
@@ -352,11 +355,11 @@ fn a_segment_blocked_by_damage_moves_after_the_repair() {
 fn a_repair_survives_a_crash_only_after_its_fence() {
     for fenced in [false, true] {
         let mut world = filled();
-        hit(&world, 2);
+        damage_record(&world, 2);
         let record = world.records[&(Color(1), n(2))].clone();
         assert!(world.store.repair(Color(1), n(2), &record).unwrap());
         if fenced {
-            fence_any(&mut world.store);
+            fence_and_wait(&mut world.store);
         }
         let image = world.media.crash_with(0);
         let (store, _) = open_tiered(&image, &world.folder.copy(), small()).unwrap();
@@ -375,7 +378,7 @@ fn a_scrub_continues_after_damage_and_bypasses_the_cache() {
     let (mut store, _) = open_tiered(&media, &folder, Options { cache_bytes: 1 << 20, ..small() }).unwrap();
     store.stage(&append(1, 1, &[vec![1; 50], vec![2; 50], vec![3; 50]])).unwrap();
     store.append(&assign(1, 1, 1, 0, 3)).unwrap();
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     assert_eq!(read_all(&store, 1).len(), 3);
     let at = media.bytes().windows(50).position(|window| window == [2; 50]).unwrap() as u64;
     media.damage(at, &[9]);
@@ -395,11 +398,12 @@ fn a_scrub_finds_damage_in_a_file_whose_record_is_cached() {
     for nth in 0..2 {
         store.copy(Color(1), n(nth), &[Record::new(vec![7; 3000]).unwrap()]).unwrap();
     }
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     while let Some(work) = store.background(Time(0), Lsn(0)).unwrap() {
         work();
     }
-    let (first, mut found) = (Query::new(Color(1), n(0)..n(1)), Vec::new());
+    let first = Query::new(Color(1), n(0)..n(1));
+    let mut found = Vec::new();
     store.read_through(first, &mut found).unwrap();
     for name in folder.list().unwrap() {
         let at = folder.contents(&name).unwrap().windows(3000).position(|window| window == [7; 3000]);
@@ -415,19 +419,19 @@ fn a_scrub_finds_damage_in_a_file_whose_record_is_cached() {
 fn a_repair_survives_the_truncation_and_rewrite_of_its_entry() {
     let mut world = filled();
     let record = world.records[&(Color(1), n(3))].clone();
-    hit(&world, 3);
+    damage_record(&world, 3);
     assert!(world.store.repair(Color(1), n(3), &record).unwrap());
-    fence_any(&mut world.store);
+    fence_and_wait(&mut world.store);
     let entries: Vec<_> = (1..=30).map(|i| std::sync::Arc::new(assign(i, i, 1, i as u32 - 1, 1))).collect();
     world.store.truncate(Lsn(2), &entries[2..]).unwrap();
-    fence_any(&mut world.store);
+    fence_and_wait(&mut world.store);
     let mut found = vec![];
     world.store.read_through(Query::new(Color(1), n(4)..n(5)).limit(1, 1), &mut found).unwrap();
     assert_eq!(found, [], "the others are staged again");
     for entry in &entries[2..] {
         world.store.append(entry).unwrap();
     }
-    fence_any(&mut world.store);
+    fence_and_wait(&mut world.store);
     world.check();
     // After a restart it may be damaged again, and is then repaired again.
     world.restart();
@@ -438,7 +442,7 @@ fn a_repair_survives_the_truncation_and_rewrite_of_its_entry() {
 #[test]
 fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
     let mut world = filled();
-    hit(&world, 3);
+    damage_record(&world, 3);
     let short = world.media.copy();
     world.repair_all();
     world.work();

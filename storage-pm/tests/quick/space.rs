@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, token};
-use crate::each_device::{assign, entry, fence_any, n};
+use crate::each_device::{assign, entry, fence_and_wait, n};
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, ReadError, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Record, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
@@ -37,7 +37,7 @@ impl<D: Device> Member<D> {
         for turn in 0.. {
             assert!(turn < 1000, "the store does not become idle: {:?}", self.store.usage());
             if std::mem::take(&mut self.written) {
-                fence_any(&mut self.store);
+                fence_and_wait(&mut self.store);
             }
             if let Some(work) = self.store.background(self.now, Lsn(self.lsn)).unwrap() {
                 work();
@@ -148,7 +148,7 @@ fn extra_segments_after(seconds: u32, member: &mut Member<SimDevice>) -> u64 {
 }
 
 #[test]
-fn an_append_that_is_never_numbered_does_not_block_the_smallest_area_for_good() {
+fn an_unnumbered_append_does_not_block_the_smallest_area_permanently() {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
     member.store.stage(&append(UNNUMBERED, 2, &[vec![7; SEGMENT as usize / 2]])).unwrap();
@@ -173,7 +173,7 @@ fn an_area_exceeds_its_limit_promptly_only_for_a_refused_write_and_by_four_segme
 }
 
 #[test]
-fn the_smallest_area_takes_appends_beside_a_large_checkpoint() {
+fn the_smallest_area_accepts_appends_with_a_large_checkpoint() {
     for tenths in 1..=9 {
         let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
         let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 3)).unwrap().0);
@@ -241,7 +241,7 @@ fn fewer_segments_are_refused_with_the_size_that_works() {
 }
 
 #[test]
-fn without_ssd_files_there_is_no_room_until_something_is_trimmed() {
+fn without_ssd_files_a_full_area_needs_a_trim() {
     for segments in 3..=9 {
         let media = SimMedia::new(4 << 20);
         let mut member = Member::new(open(&media, options(SEGMENT, segments)).unwrap().0);
@@ -283,7 +283,7 @@ fn each_documented_remedy_works_where_a_small_color_pins_the_segments_of_a_trimm
 }
 
 #[test]
-fn there_is_no_room_while_the_ssd_is_full() {
+fn appends_are_refused_while_the_ssd_is_full() {
     let (media, folder) = (SimMedia::new(4 << 20), SimFolder::new());
     let mut member = Member::new(open_tiered(&media, &folder, options(SEGMENT, 7)).unwrap().0);
     folder.set_limit(folder.used() + 100_000);

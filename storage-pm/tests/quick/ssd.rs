@@ -66,7 +66,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn reads_are_those_of_the_model(seed: u64, files in 1usize..6, reopen: bool, big in prop::bool::weighted(0.1)) {
+    fn reads_match_the_model(seed: u64, files in 1usize..6, reopen: bool, big in prop::bool::weighted(0.1)) {
         let (folder, tier, model, parts) = build(seed, files, big);
         let tier = if reopen { open(&folder).unwrap() } else { tier };
         let mut draw = SplitMix(seed ^ 1);
@@ -92,7 +92,8 @@ proptest! {
             prop_assert!(found.last().is_none_or(|(last, _)| *last < bound));
         }
         for _ in 0..100 {
-            let (from, upto) = (number(draw.draw() % 6), keys.get(draw.draw() as usize % keys.len().max(1)));
+            let from = number(draw.draw() % 6);
+            let upto = keys.get(draw.draw() as usize % keys.len().max(1));
             let Some((color, upto)) = upto else { break };
             let upto = number(upto.to_raw() + draw.draw() % 3);
             let last = tier.last(*color, None, from, upto).unwrap();
@@ -110,7 +111,7 @@ proptest! {
                 prop_assert_eq!(tagged(&tier, color, &tag).unwrap(), expected);
             }
         }
-        prop_assert_eq!(tier.verify(&never), vec![]);
+        prop_assert_eq!(tier.verify(&no_trims), vec![]);
         prop_assert_eq!(tier.usage().records, parts.iter().map(|part| part.len() as u64).sum::<u64>());
     }
 
@@ -118,7 +119,9 @@ proptest! {
     fn trim_reclaims_only_trimmed_records(seed: u64, files in 1usize..5, rounds in 1usize..5) {
         let (folder, tier, model, parts) = build(seed, files, false);
         let before = tier.usage().bytes;
-        let (mut points, mut freed, mut draw) = (BTreeMap::new(), 0, SplitMix(seed ^ 2));
+        let mut points = BTreeMap::new();
+        let mut freed = 0;
+        let mut draw = SplitMix(seed ^ 2);
         for round in 0..rounds {
             for color in [1, 2, 3, 500, u64::MAX].map(Color) {
                 let numbers = of_color(&model, color, SeqNum::MIN, SeqNum::MAX);
@@ -134,8 +137,9 @@ proptest! {
             freed += reclaimed.bytes;
             prop_assert_eq!(tier.usage().bytes + freed, before, "round {}", round);
             prop_assert_eq!(tier.trim(&trim).unwrap().bytes, 0, "space is reclaimed only once");
-            let gone = |part: &&Model| part.keys().all(|(color, number)| trim(*color).is_some_and(|at| at >= *number));
-            prop_assert_eq!(tier.files().len(), files - parts.iter().filter(gone).count());
+            let is_fully_trimmed =
+                |part: &&Model| part.keys().all(|(color, number)| trim(*color).is_some_and(|at| at >= *number));
+            prop_assert_eq!(tier.files().len(), files - parts.iter().filter(is_fully_trimmed).count());
             for tier in [&tier, &open(&folder).unwrap()] {
                 prop_assert_eq!(tier.verify(&trim), vec![]);
                 for color in [1, 2, 3, 500, u64::MAX].map(Color) {
@@ -169,7 +173,7 @@ fn trim_punches_blocks_of_a_file_that_stays() {
     let more = tier.trim(&|_| Some(n(2099))).unwrap();
     assert!(more.bytes > 80_000 && more.bytes < 120_000, "{more:?}");
     // Verification reports punched blocks that are not trimmed.
-    assert!(!tier.verify(&never).is_empty());
+    assert!(!tier.verify(&no_trims).is_empty());
     assert!(!open(&folder).unwrap().verify(&|_| Some(n(500))).is_empty());
     assert_eq!(open(&folder).unwrap().verify(&|_| Some(n(2099))), vec![]);
 }
@@ -189,14 +193,14 @@ fn without_holes_whole_files_are_still_removed() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_until_trim_made_room() {
+fn a_full_disk_refuses_files_until_a_trim_frees_space() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let payload = vec![7; 10_000];
     let part = |color| -> Model { (0..30).map(|at| ((Color(color), n(at)), record(payload.clone(), &[]))).collect() };
     add(&tier, &part(1), 1).unwrap();
     add(&tier, &part(2), 2).unwrap();
-    // Not a page is free.
+    // No page is free.
     folder.set_limit(folder.used());
     for _ in 0..3 {
         let full = add(&tier, &part(3), 3).unwrap_err();
@@ -238,7 +242,7 @@ fn trim_works_on_a_full_disk_without_holes() {
 }
 
 #[test]
-fn a_disk_too_full_for_the_manifest_takes_no_file() {
+fn a_disk_too_full_for_the_manifest_refuses_the_file() {
     for spare in 0..20 {
         let folder = SimFolder::new();
         let tier = open(&folder).unwrap();
@@ -385,7 +389,7 @@ fn a_folder_that_contradicts_its_manifest_is_refused_unchanged() {
 }
 
 #[test]
-fn a_cache_that_holds_nothing_costs_a_read_and_no_record() {
+fn an_empty_index_cache_costs_a_read_but_loses_no_record() {
     let folder = SimFolder::new();
     let tier = Tier::open(Arc::new(folder.clone()), STORE, 0).unwrap();
     add(&tier, &run(1, 0, 1000), 1).unwrap();
@@ -401,9 +405,9 @@ fn a_cache_that_holds_nothing_costs_a_read_and_no_record() {
 
 #[test]
 fn the_tier_works_on_a_real_folder() {
-    let mut places = vec![tempfile::tempdir().unwrap()];
-    places.extend(tempfile::tempdir_in("/dev/shm"));
-    for dir in places {
+    let mut dirs = vec![tempfile::tempdir().unwrap()];
+    dirs.extend(tempfile::tempdir_in("/dev/shm"));
+    for dir in dirs {
         let folder: Arc<dyn Folder> = Arc::new(DirFolder::new(dir.path()));
         let tier = Tier::open(folder.clone(), STORE, CACHE).unwrap();
         add(&tier, &run(1, 0, 9000), 1).unwrap();

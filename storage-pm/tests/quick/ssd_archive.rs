@@ -21,7 +21,7 @@ const FIRST: &str = "0000000001.ssd";
 /// A bug of the archiver, planted in its folder or its archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
-    /// A file counts as archived without having been read back.
+    /// A file is marked as archived without having been read back.
     ArchivedUnread,
     /// The manifest needs a stub that was never made durable.
     ManifestBeforeStub,
@@ -37,7 +37,7 @@ struct State {
     is_unreachable: bool,
     /// The number of upcoming puts that succeed but corrupt a byte.
     corrupt_puts: u32,
-    /// [`Bug::ArchivedUnread`]: objects as they were sent. Reads see these, so they do not show a wrong byte.
+    /// For [`Bug::ArchivedUnread`]: the objects as they were uploaded. Reads return these, which hides a corrupt byte.
     sent: Option<BTreeMap<String, Vec<u8>>>,
     calls: u32,
 }
@@ -178,7 +178,8 @@ fn remove_files_with_stubs(folder: &SimFolder) {
 /// of `check` for each image.
 fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     let (folder, archive) = (SimFolder::new(), SimArchive::default());
-    let (needed, results) = (Arc::new(Mutex::new(Model::new())), Arc::new(Mutex::new(Vec::new())));
+    let needed = Arc::new(Mutex::new(Model::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     let watched = (folder.clone(), archive.clone(), needed.clone(), results.clone());
     let crash = move || {
         let (folder, archive, needed, results) = &watched;
@@ -226,14 +227,14 @@ fn run_workload(bug: Option<Bug>) -> Vec<Result<(), String>> {
     tier.trim(&|color| (color != Color(2)).then_some(n(10))).unwrap();
     assert!(archiver.round() && archiver.round());
     assert_eq!(tier.usage().records, 4, "only live records are left");
-    // The observers hold the folder and the archive.
+    // Remove the observers, which hold references to the folder and the archive.
     folder.on_step(Box::new(|| {}));
     archive.on_change(None);
     std::mem::take(&mut *results.lock().unwrap())
 }
 
 #[test]
-fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
+fn a_power_cut_at_any_step_loses_no_record_and_leaks_no_file() {
     let results = run_workload(None);
     assert_eq!(results.iter().find(|result| result.is_err()), None);
     assert!(results.len() > 300, "{} images", results.len());
@@ -272,7 +273,7 @@ fn an_object_is_rewritten_once_most_of_it_is_trimmed() {
     assert_eq!((after.upto, after.sources, after.archived), (before.upto, before.sources, true));
     assert!(read_all(&tier, 1).unwrap() == of_color(&model, Color(1), n(91), SeqNum::MAX));
     assert_eq!(tagged(&tier, 1, &Tag::new(vec![0]).unwrap()).unwrap(), [n(93), n(96), n(99)]);
-    assert_eq!(tier.verify(&never), []);
+    assert_eq!(tier.verify(&no_trims), []);
 }
 
 #[test]
@@ -301,7 +302,7 @@ fn a_final_trim_is_needed_until_the_last_object_of_its_color_is_rewritten() {
 #[test]
 fn compaction_does_not_hide_damage() {
     let file = |color| large(color, 0..1, 100).into_iter().chain(large(color + 2, 0..9, 5000)).collect();
-    // In the header of the live record, and in its payload.
+    // Damage the header of the live record, and then its payload.
     for at in [90, 150] {
         let (_, archive, tier) = archived(&[file(1), file(2)]);
         archive.state().objects.get_mut(FIRST).unwrap()[at] ^= 1;
@@ -317,8 +318,9 @@ fn compaction_does_not_hide_damage() {
 fn the_oldest_files_above_the_limit_move_and_read_as_before() {
     let (folder, archive) = (SimFolder::new(), SimArchive::default());
     let tier = open_archived(&folder, &archive, 100_000).unwrap();
-    // Three chunks, with blocks across their ends.
-    let (mut model, newer) = (large(1, 0..500, 5000), large(1, 500..510, 5000));
+    // The first file spans three chunks, with blocks across their boundaries.
+    let mut model = large(1, 0..500, 5000);
+    let newer = large(1, 500..510, 5000);
     add(&tier, &model, 1).unwrap();
     add(&tier, &newer, 2).unwrap();
     model.extend(newer);
@@ -330,19 +332,19 @@ fn the_oldest_files_above_the_limit_move_and_read_as_before() {
     archive.state().calls = 0;
     assert!(archiver.round());
     let tier = open_archived(&folder, &archive, 100_000).unwrap();
-    assert_eq!(archive.state().calls, 0, "neither an idle round nor an opening asks the archive");
+    assert_eq!(archive.state().calls, 0, "neither an idle round nor an opening contacts the archive");
     assert!(read_all(&tier, 1).unwrap() == of_color(&model, Color(1), SeqNum::MIN, SeqNum::MAX));
     assert_eq!(tagged(&tier, 1, &Tag::new(vec![0]).unwrap()).unwrap().len(), 171);
     assert_eq!(tier.last(Color(1), None, SeqNum::MIN, n(7)).unwrap().unwrap().0, n(6));
-    assert_eq!(tier.verify(&never), []);
+    assert_eq!(tier.verify(&no_trims), []);
     assert_eq!(archive.state().calls, 3, "each chunk is fetched once");
 }
 
 #[test]
 fn an_unreachable_archive_or_missing_object_is_reported_but_is_not_damage() {
     let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
-    let (mut archiver, is_unavailable) =
-        (tier.archiver().unwrap(), |error| matches!(error, SsdError::Unavailable { .. }));
+    let mut archiver = tier.archiver().unwrap();
+    let is_unavailable = |error| matches!(error, SsdError::Unavailable { .. });
     archive.state().is_unreachable = true;
     add(&tier, &run(2, 0, 5), 2).unwrap();
     assert!(!archiver.round() && archiver.warning().unwrap().contains("no answer"));
@@ -366,7 +368,7 @@ fn an_unreachable_archive_or_missing_object_is_reported_but_is_not_damage() {
 }
 
 #[test]
-fn a_damaged_copy_is_no_loss_while_another_is_out_of_reach() {
+fn a_damaged_copy_is_no_loss_while_another_is_unreachable() {
     let (folder, archive, tier) = archived(&[run(1, 0, 1)]);
     add(&tier, &run(1, 0, 1), 2).unwrap();
     assert!(folder.damage("0000000002.ssd", 110, b"?"));
@@ -397,7 +399,7 @@ fn a_trim_or_stop_during_an_upload_does_not_block_and_takes_effect() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_holds_up_no_other_and_a_full_disk_fails_nothing() {
+fn an_unreadable_file_blocks_no_other_and_a_full_disk_is_not_final() {
     let (folder, archive, tier) = archived(&[]);
     (1..=2).for_each(|color| drop(add(&tier, &run(color, 0, 5), 1).unwrap()));
     let mut archiver = tier.archiver().unwrap();
@@ -416,8 +418,8 @@ fn a_file_that_cannot_be_read_holds_up_no_other_and_a_full_disk_fails_nothing() 
 fn the_manifest_has_version_2_only_while_a_file_is_archived_and_a_bad_stub_is_refused() {
     let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
     for (name, golden) in [("manifest", "v2.manifest"), ("0000000001.stub", "v2.stub")] {
-        let (bytes, golden) =
-            (folder.contents(name).unwrap(), format!("{}/tests/golden/{golden}", env!("CARGO_MANIFEST_DIR")));
+        let bytes = folder.contents(name).unwrap();
+        let golden = format!("{}/tests/golden/{golden}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("WRITE_GOLDEN").is_some() {
             std::fs::write(&golden, &bytes).unwrap();
         }
@@ -453,7 +455,7 @@ fn open_store(
 }
 
 #[test]
-fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_without_one() {
+fn a_store_opens_scrubs_and_repairs_without_contacting_its_archive_and_is_refused_without_one() {
     let (media, folder, archive) = (SimMedia::new(1 << 20), SimFolder::new(), SimArchive::default());
     let mut store = open_store(&media, &folder, Some(&archive)).unwrap();
     let payload = record(vec![7; 3000], &[]);
@@ -487,7 +489,8 @@ fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_wi
     let objects = archive.state().objects.clone();
     *archive.state() = State { objects, is_unreachable: true, ..State::default() };
     let mut store = open_store(&media, &folder, Some(&archive)).unwrap();
-    let (all, mut found) = (Query::new(Color(1), SeqNum::MIN..SeqNum::MAX), Vec::new());
+    let all = Query::new(Color(1), SeqNum::MIN..SeqNum::MAX);
+    let mut found = Vec::new();
     assert!(store.scrub(all, &mut found).unwrap().wait(&mut found).unwrap() > n(4));
     assert!(store.damaged().is_empty() && store.repair(Color(2), n(0), &payload).unwrap());
     assert_eq!(archive.state().calls, 0);

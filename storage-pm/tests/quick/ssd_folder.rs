@@ -66,7 +66,7 @@ fn conforms(folder: &dyn Folder) -> bool {
     file.read_at(4, &mut part).unwrap();
     assert_eq!(&part, b"two");
 
-    // A removed file is gone by name, but not for open handles.
+    // A removed file cannot be opened by name, but open handles can still read it.
     let file = folder.open("a").unwrap();
     folder.remove("a").unwrap();
     folder.sync().unwrap();
@@ -134,7 +134,7 @@ fn a_listing_skips_entries_that_are_not_files() {
 }
 
 #[test]
-fn a_file_that_may_not_be_written_can_be_read_and_not_punched() {
+fn a_read_only_file_can_be_read_but_not_punched() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a");
     std::fs::write(&path, [1; 2 * PAGE]).unwrap();
@@ -159,7 +159,8 @@ fn an_unsynced_file_may_be_kept_in_part_and_a_synced_one_is_kept_whole() {
     folder.sync().unwrap();
     assert_eq!(folder.atoms(), 0);
     file.append(&[2; 3 * PAGE]).unwrap();
-    let (mut lengths, mut torn) = (BTreeSet::new(), 0);
+    let mut lengths = BTreeSet::new();
+    let mut torn = 0;
     for seed in 0..300 {
         let image = folder.crash(seed);
         let bytes = image.contents("a").unwrap();
@@ -253,7 +254,7 @@ fn injected_faults_occur_on_schedule() {
 }
 
 #[test]
-fn a_full_file_system_says_so_and_removing_makes_room() {
+fn a_full_file_system_refuses_writes_until_a_file_is_removed() {
     let folder = SimFolder::new();
     folder.set_limit(3 * PAGE as u64);
     write(&folder, "a", &[1; 2 * PAGE]);
@@ -267,7 +268,8 @@ fn a_full_file_system_says_so_and_removing_makes_room() {
 fn the_observer_sees_every_change() {
     let folder = SimFolder::new();
     let count = Arc::new(AtomicUsize::new(0));
-    let (seen, view) = (count.clone(), folder.clone());
+    let seen = count.clone();
+    let view = folder.clone();
     folder.on_step(Box::new(move || {
         // The observer may use the folder.
         let _ = (view.atoms(), view.crash(1));

@@ -53,7 +53,7 @@ fn golden_files_of_version_1_are_read_and_written() {
         tier.files(),
         [FileMeta { id: 1, bytes: 936, records: 6, upto: Lsn(5), sources: vec![5, 6], archived: false }]
     );
-    assert_eq!(tier.verify(&never), vec![]);
+    assert_eq!(tier.verify(&no_trims), vec![]);
     for color in 0..10 {
         assert_eq!(read_all(&tier, color).unwrap(), of_color(&small(), Color(color), SeqNum::MIN, SeqNum::MAX));
     }
@@ -111,7 +111,7 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
 }
 
 #[test]
-fn every_flipped_bit_of_a_file_is_noticed_and_no_wrong_record_is_read() {
+fn every_flipped_bit_of_a_file_is_detected_and_no_wrong_record_is_read() {
     let folder = SimFolder::new();
     let model = small();
     write_small(&folder);
@@ -123,8 +123,8 @@ fn every_flipped_bit_of_a_file_is_noticed_and_no_wrong_record_is_read() {
         let what = format!("bit {} of byte {}", bit % 8, bit / 8);
         if refused_or_right(&image, &model, &what) {
             opened += 1;
-            let faults = open(&image).unwrap().verify(&never);
-            assert!(!faults.is_empty(), "{what} is not noticed");
+            let faults = open(&image).unwrap().verify(&no_trims);
+            assert!(!faults.is_empty(), "{what} is not detected");
         }
     }
     assert!(opened > 3000 && opened < bytes.len() * 8, "{opened} of {}", bytes.len() * 8);
@@ -139,25 +139,25 @@ fn one_damaged_record_costs_that_record_only() {
     let at = bytes.windows(5).position(|window| window == b"third").unwrap();
     let tier = open(&folder).unwrap();
     // Damage its payload, its header, and its length field.
-    for place in [at, at - 28 - 5, at - 28 - 5 + 16] {
+    for offset in [at, at - 28 - 5, at - 28 - 5 + 16] {
         let image = folder.copy();
-        assert!(image.damage(FILE, place, &[bytes[place] ^ 0x40]));
+        assert!(image.damage(FILE, offset, &[bytes[offset] ^ 0x40]));
         let tier = open(&image).unwrap();
         for ((color, number), record) in &model {
             let found = read_one(&tier, color.0, *number);
             if (*color, *number) == (Color(1), n(5)) {
                 assert!(matches!(found, Err(SsdError::Damaged { color: Color(1), number, .. }) if number == n(5)));
             } else {
-                assert_eq!(found.unwrap().as_ref(), Some(record), "{color}/{number}, byte {place}");
+                assert_eq!(found.unwrap().as_ref(), Some(record), "{color}/{number}, byte {offset}");
             }
         }
     }
     // A copy in another file replaces it, if its number is known.
     assert!(folder.damage(FILE, at, b"T"));
     assert!(read_one(&tier, 1, n(5)).is_err() && read_all(&tier, 1).is_err());
-    let healed: Model = model.clone().into_iter().filter(|(key, _)| *key == (Color(1), n(5))).collect();
-    add(&tier, &healed, 6).unwrap();
-    assert_eq!(read_one(&tier, 1, n(5)).unwrap(), healed.values().next().cloned());
+    let intact_copy: Model = model.clone().into_iter().filter(|(key, _)| *key == (Color(1), n(5))).collect();
+    add(&tier, &intact_copy, 6).unwrap();
+    assert_eq!(read_one(&tier, 1, n(5)).unwrap(), intact_copy.values().next().cloned());
     assert_eq!(read_all(&tier, 1).unwrap(), of_color(&model, Color(1), SeqNum::MIN, SeqNum::MAX));
 }
 
@@ -171,14 +171,14 @@ fn every_truncation_of_a_file_is_refused() {
         let image = folder.copy();
         assert!(image.truncate(FILE, len));
         assert!(matches!(open(&image), Err(SsdError::Refused(Refusal::Length { .. }))), "{len} bytes");
-        // Even where the manifest agrees with the length.
+        // The file is refused even if the manifest agrees with its length.
         let meta = FileMeta { bytes: len as u64, ..manifest.files[0].clone() };
         assert!(SsdFile::open(&image, STORE, meta).is_err(), "{len} bytes");
     }
 }
 
 #[test]
-fn zeroed_and_misplaced_pages_are_noticed() {
+fn zeroed_and_misplaced_pages_are_detected() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     let model: Model = (0..300).map(|at| ((Color(1), n(at)), record(vec![at as u8; 300], &[]))).collect();
@@ -190,7 +190,7 @@ fn zeroed_and_misplaced_pages_are_noticed() {
             let image = folder.copy();
             assert!(image.damage(FILE, page * 4096, replacement.unwrap_or(&[0; 4096])));
             let Ok(tier) = open(&image) else { continue };
-            assert_eq!(tier.verify(&never).is_empty(), replacement == Some(&bytes[page * 4096..(page + 1) * 4096]));
+            assert_eq!(tier.verify(&no_trims).is_empty(), replacement == Some(&bytes[page * 4096..(page + 1) * 4096]));
             let mut bad = 0;
             for ((_, number), record) in &model {
                 match read_one(&tier, 1, *number) {
@@ -221,7 +221,10 @@ fn a_payload_that_looks_like_a_record_is_not_read_as_one() {
     add(&tier, &model, 1).unwrap();
     // Its own header is lost, so its payload is searched for the next record.
     assert!(folder.damage(FILE, 64 + 16 + 32, &[0xee; 8]));
-    assert!(matches!(read_one(&tier, 1, n(1)), Err(SsdError::Damaged { .. })), "it may have been this one");
+    assert!(
+        matches!(read_one(&tier, 1, n(1)), Err(SsdError::Damaged { .. })),
+        "the damaged record may have had this number"
+    );
     assert_eq!(read_one(&tier, 1, n(0)).unwrap().as_ref(), Some(&model[&(Color(1), n(0))]));
 }
 
@@ -277,6 +280,6 @@ fn an_empty_file_is_valid_and_removed_by_the_first_trim() {
     let tier = open(&folder).unwrap();
     add(&tier, &Model::new(), 1).unwrap();
     let tier = open(&folder).unwrap();
-    assert_eq!((tier.files().len(), tier.verify(&never)), (1, vec![]));
-    assert_eq!(tier.trim(&never).unwrap().files, 1);
+    assert_eq!((tier.files().len(), tier.verify(&no_trims)), (1, vec![]));
+    assert_eq!(tier.trim(&no_trims).unwrap().files, 1);
 }

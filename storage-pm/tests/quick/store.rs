@@ -1,7 +1,7 @@
 //! Tests of the store's individual guarantees.
 
 use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
-use crate::each_device::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_and_wait, n, with_each_device};
 use flexlog_protocol::media::{Device, LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Body, Color, Condition, Epoch, Incarnation, Lsn, Position, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, Fences, SimDevice, SimMedia};
@@ -22,7 +22,7 @@ fn leave_unfenced(media: &SimMedia, mut store: ReplicaStore<SimDevice>) {
     media.set_fences(Fences::AtOnce);
 }
 
-/// A medium with one store of small segments, and some records in it, all fenced.
+/// A medium with a store of small segments that holds a few records, all fenced.
 fn small_log() -> (SimMedia, ReplicaStore<SimDevice>) {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
@@ -39,8 +39,8 @@ fn small_log() -> (SimMedia, ReplicaStore<SimDevice>) {
 }
 
 #[test]
-fn records_of_every_size_come_back_on_every_device() {
-    with_each(options(16 << 20, 8), |name, reopen| {
+fn records_of_every_size_round_trip_on_every_device() {
+    with_each_device(options(16 << 20, 8), |name, reopen| {
         let (mut store, recovered) = reopen();
         assert!(
             recovered.entries.is_empty() && recovered.staged.is_empty() && recovered.checkpoint.is_none(),
@@ -66,9 +66,9 @@ fn records_of_every_size_come_back_on_every_device() {
                 expected.push((n(expected.len() as u32), record.clone()));
             }
         }
-        // Before any fence, and after.
+        // Read before any fence, and after one.
         assert!(read_all(&*store, 1) == expected, "{name}");
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         assert!(read_all(&*store, 1) == expected, "{name}");
         drop(store);
         let (store, recovered) = reopen();
@@ -79,7 +79,7 @@ fn records_of_every_size_come_back_on_every_device() {
 
 #[test]
 fn small_and_large_records_in_any_order_are_read_before_their_fence() {
-    with_each(options(65536, 16), |name, reopen| {
+    with_each_device(options(65536, 16), |name, reopen| {
         let (mut store, _) = reopen();
         let mut expected = Vec::new();
         for seq in 1..=64 {
@@ -91,14 +91,14 @@ fn small_and_large_records_in_any_order_are_read_before_their_fence() {
             expected.extend((expected.len() as u32..).map(n).zip(append.records().iter().cloned()));
             assert!(read_all(&*store, 1) == expected, "{name}: {seq}");
         }
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         assert!(read_all(&*reopen().0, 1) == expected, "{name}");
     });
 }
 
 #[test]
-fn tags_and_conditions_come_back() {
+fn tags_and_conditions_round_trip() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
     let tag = |text: &'static str| Tag::new(text).unwrap();
@@ -116,7 +116,7 @@ fn tags_and_conditions_come_back() {
 }
 
 #[test]
-fn reads_keep_to_their_bounds() {
+fn reads_respect_their_bounds() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(65536, 8)).unwrap();
     store.stage(&append(1, 1, &vec![vec![1; 100]; 10])).unwrap();
@@ -138,10 +138,11 @@ fn reads_keep_to_their_bounds() {
 
 /// The reserve must suffice for the checkpoint that frees space, even a large one with several parts.
 #[test]
-fn a_full_area_has_room_for_a_large_checkpoint() {
+fn a_full_area_has_space_for_a_large_checkpoint() {
     let media = SimMedia::new(96 << 20);
     let (mut store, _) = open(&media, options(16 << 20, 5)).unwrap();
-    let (payload, state) = (vec![vec![5; 1_000_000]], vec![7; 7_000_000]);
+    let payload = vec![vec![5; 1_000_000]];
+    let state = vec![7; 7_000_000];
     let (mut seq, mut lsn) = (0, 0);
     for _ in 0..3 {
         let first = seq;
@@ -156,13 +157,13 @@ fn a_full_area_has_room_for_a_large_checkpoint() {
         store.append(&entry(lsn, Body::Trim { color: Color(1), upto })).unwrap();
         store.trim(Color(1), upto);
         store.checkpoint(Lsn(lsn), &state).unwrap();
-        fence_any(&mut store);
+        fence_and_wait(&mut store);
     }
 }
 
 #[test]
-fn a_full_area_takes_appends_again_after_trim_and_checkpoint() {
-    with_each(options(65536, 6), |name, reopen| {
+fn a_full_area_accepts_appends_again_after_trim_and_checkpoint() {
+    with_each_device(options(65536, 6), |name, reopen| {
         let (mut store, _) = reopen();
         let (mut lsn, mut seq, mut next, mut rounds) = (0, 0, 0, 0);
         let payload = vec![vec![5; 1000]];
@@ -196,7 +197,7 @@ fn a_full_area_takes_appends_again_after_trim_and_checkpoint() {
             assert!(store.checkpoint_wanted(), "{name}");
             store.checkpoint(Lsn(lsn), b"state").unwrap();
             assert!(!store.checkpoint_wanted(), "{name}");
-            fence_any(&mut *store);
+            fence_and_wait(&mut *store);
             rounds += 1;
         }
         assert_eq!(rounds, 8);
@@ -210,7 +211,7 @@ fn a_full_area_takes_appends_again_after_trim_and_checkpoint() {
 }
 
 #[test]
-fn a_record_that_stays_keeps_only_its_own_segment() {
+fn a_live_record_pins_only_its_own_segment() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 12)).unwrap();
     store.stage(&append(1, 2, &[b"stays".to_vec()])).unwrap();
@@ -238,7 +239,7 @@ fn a_record_that_stays_keeps_only_its_own_segment() {
 }
 
 #[test]
-fn a_segment_is_not_used_again_before_its_checkpoint_is_durable() {
+fn a_segment_is_not_reused_before_its_checkpoint_is_durable() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
     media.set_fences(Fences::WhenTold);
@@ -274,7 +275,7 @@ fn a_full_medium_is_not_a_final_error() {
 }
 
 #[test]
-fn an_append_that_fits_no_segment_is_full() {
+fn an_append_that_fits_no_segment_is_refused_as_full() {
     let media = SimMedia::new(1 << 20);
     let (mut store, _) = open(&media, options(4096, 8)).unwrap();
     assert!(matches!(store.stage(&append(1, 1, &[vec![1; 4096]])), Err(StoreError::Full { .. })));
@@ -369,11 +370,11 @@ fn damage_in_the_middle_is_reported_with_its_offset() {
     let fence = store.fence().unwrap();
     store.wait(fence).unwrap();
     drop(store);
-    let place =
+    let offset_of =
         |payload: &[u8]| media.bytes().windows(payload.len()).position(|window| window == payload).unwrap() as u64;
     // Damage in the third record's payload is attributed to that record.
     let copy = media.copy();
-    copy.damage(place(&[3; 30]), &[99]);
+    copy.damage(offset_of(&[3; 30]), &[99]);
     let (store, _) = open(&copy, options(4096, 8)).unwrap();
     let mut found = Vec::new();
     let error =
@@ -382,13 +383,13 @@ fn damage_in_the_middle_is_reported_with_its_offset() {
     // Damage in a staged record is fatal, since it has no number by which to ask another member.
     let copy = media.copy();
     let staged = store.read_staged(token(6)).unwrap().unwrap();
-    let at = place(staged.records()[0].payload());
+    let at = offset_of(staged.records()[0].payload());
     copy.damage(at, &[99]);
     let error = open(&copy, options(4096, 8)).unwrap_err();
     assert!(matches!(&error, OpenError::Corrupt { offset, .. } if *offset < at && at - offset < 200), "{error}");
     // Damage in an entry's head is fatal, since the entry cannot be identified.
     let copy = media.copy();
-    let at = place(&[3; 30]) - 20;
+    let at = offset_of(&[3; 30]) - 20;
     copy.damage(at, &[99]);
     let error = open(&copy, options(4096, 8)).unwrap_err();
     match &error {
@@ -430,7 +431,8 @@ fn a_torn_first_entry_that_later_becomes_valid_does_not_cut_the_log() {
     store.stage(&append(2, 1, &[vec![2; 2000]])).unwrap();
     drop(store);
     // The second segment starts here. Lose the first word of its first entry, and everything after that entry.
-    let (at, bytes) = (8192 + 4096, media.bytes());
+    let at = 8192 + 4096;
+    let bytes = media.bytes();
     let begun = bytes[at..at + 40].to_vec();
     assert_eq!(begun[0], 5, "a segment begins with this kind of entry");
     media.damage(at as u64, &[0; 8]);
@@ -502,7 +504,7 @@ fn no_generation_is_used_before_its_limit_is_durable() {
 }
 
 #[test]
-fn a_long_checkpoint_counts_only_when_whole() {
+fn a_long_checkpoint_is_recovered_only_when_complete() {
     let state: Vec<u8> = (0..8000_u32).map(|i| (i % 251) as u8).collect();
     let (media, mut store) = small_log();
     media.set_fences(Fences::WhenTold);
@@ -550,7 +552,7 @@ fn entries_above_the_checkpoint_keep_their_segments() {
 }
 
 #[test]
-fn dropped_tokens_are_gone_after_the_next_checkpoint() {
+fn dropped_tokens_are_not_recovered_after_the_next_checkpoint() {
     let (media, mut store) = small_log();
     store.drop_staged(&[token(6), token(99)]);
     assert_eq!((store.usage().staged_tokens, store.read_staged(token(6)).unwrap()), (0, None));
@@ -583,7 +585,7 @@ fn a_folder_that_cannot_be_written_is_named() {
     std::fs::write(&path, "x").unwrap();
     let error = Closed::<AnyDevice>::open_folder(&path, None, OWNER, STORE, options(65536, 8)).unwrap_err();
     assert!(error.to_string().contains(&path.display().to_string()), "{error}");
-    // No user can make folders there, not even root.
+    // No user can create folders there, not even root.
     let path = std::path::Path::new("/proc/flexlog");
     let error = Closed::<AnyDevice>::open_folder(path, None, OWNER, STORE, options(65536, 8)).unwrap_err();
     assert!(error.to_string().contains("/proc/flexlog"), "{error}");
@@ -601,7 +603,8 @@ fn a_full_ssd_is_retried_only_while_records_need_to_move() {
         store.append(&assign(i.into(), i.into(), 1, i - 1, 1)).unwrap();
         fence(&mut store);
     }
-    let (mut now, committed) = (Time(0), Lsn(20));
+    let mut now = Time(0);
+    let committed = Lsn(20);
     let work = |store: &mut ReplicaStore<SimDevice>, now| match store.background(now, committed).unwrap() {
         Some(work) => {
             work();
@@ -610,10 +613,10 @@ fn a_full_ssd_is_retried_only_while_records_need_to_move() {
         None => false,
     };
     while work(&mut store, now) {
-        assert_eq!(store.usage().ssd_records, 0, "there is no room");
+        assert_eq!(store.usage().ssd_records, 0, "the SSD is full");
     }
     let again = store.background_at().unwrap();
-    assert!(again > now, "not at once");
+    assert!(again > now, "the retry is delayed");
     // Meanwhile the records are trimmed and their segments freed.
     store.append(&entry(21, Body::Trim { color: Color(1), upto: n(19) })).unwrap();
     store.trim(Color(1), n(19));
@@ -627,7 +630,7 @@ fn a_full_ssd_is_retried_only_while_records_need_to_move() {
 /// A file that cannot be read back is discarded. Its records stay in the area, and the move is retried after a delay.
 #[test]
 fn a_move_that_cannot_read_back_its_file_is_abandoned_and_retried() {
-    // It reads the header, the footer, and the indexes.
+    // The move makes three reads: the header, the footer, and the indexes.
     for nth in 1..=3 {
         let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
         let options = Options { high_mark: 30, ..options(4096, 12) };
@@ -637,19 +640,21 @@ fn a_move_that_cannot_read_back_its_file_is_abandoned_and_retried() {
             store.append(&assign(i.into(), i.into(), 1, i - 1, 1)).unwrap();
             fence(&mut store);
         }
-        let (before, used) = (read_all(&store, 1), store.usage().segments);
-        let (mut now, committed) = (Time(0), Lsn(20));
+        let before = read_all(&store, 1);
+        let used = store.usage().segments;
+        let mut now = Time(0);
+        let committed = Lsn(20);
         folder.fail_read(nth);
         store.background(now, committed).unwrap().unwrap()();
-        assert!(store.background(now, committed).unwrap().is_none(), "not at once");
+        assert!(store.background(now, committed).unwrap().is_none(), "the retry is delayed");
         assert_eq!((store.usage().ssd_files, store.usage().segments), (0, used));
-        assert!(folder.contents("0000000001.ssd").is_none(), "nothing is left of it");
+        assert!(folder.contents("0000000001.ssd").is_none(), "the abandoned file is removed");
         assert_eq!(read_all(&store, 1), before);
         // The store still accepts writes.
         store.stage(&append(21, 1, &[vec![21; 10]])).unwrap();
         fence(&mut store);
         let again = store.background_at().unwrap();
-        assert!(again > now, "after a while");
+        assert!(again > now, "the retry is scheduled");
         now = again;
         while let Some(work) = store.background(now, committed).unwrap() {
             work();

@@ -1,7 +1,7 @@
 //! Reads by tag, the conditions that recovery reports, and the space that tag trims and voids free.
 
 use crate::common::{World, options, read_all, read_all_tagged, token};
-use crate::each_device::{assign, entry, fence_any, n, with_each};
+use crate::each_device::{assign, entry, fence_and_wait, n, with_each_device};
 use crate::ssd_common::{Model, add, open, record};
 use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag};
@@ -31,7 +31,7 @@ fn last(store: &dyn LogStore, name: &str, upto: u32) -> Option<u32> {
 
 #[test]
 fn records_are_found_by_their_tags_on_every_device() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         for i in 0..60_u32 {
             let tags: &[&[u8]] = if i % 3 == 0 { &[b"a", b"b"] } else { &[b"b"] };
@@ -39,7 +39,7 @@ fn records_are_found_by_their_tags_on_every_device() {
             store.stage(&append(u64::from(i) + 1, None, records)).unwrap();
             store.append(&assign(u64::from(i) + 1, u64::from(i) + 1, 1, 2 * i, 2)).unwrap();
         }
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         for round in 0..2 {
             let of = |name| numbers(&read_all_tagged(&*store, 1, &tag(name)).unwrap());
             assert_eq!(of("a"), (0..60).step_by(3).map(|i| 2 * i).collect::<Vec<_>>(), "{name} {round}");
@@ -68,14 +68,14 @@ fn records_are_found_by_their_tags_on_every_device() {
 
 #[test]
 fn a_trim_may_end_right_before_an_epoch() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let next = SeqNum::first_of(Epoch(2));
         for (lsn, first) in [(1, n(0)), (2, next)] {
             store.stage(&append(lsn, None, vec![record("x", &[])])).unwrap();
             store.append(&entry(lsn, Body::Assign(vec![Assign::one(token(lsn), COLOR, first, 1)]))).unwrap();
         }
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         store.trim(COLOR, next.below().unwrap());
         assert_eq!(read_all(&*store, 1), [(next, record("x", &[]))], "{name}");
     });
@@ -83,7 +83,7 @@ fn a_trim_may_end_right_before_an_epoch() {
 
 #[test]
 fn recovery_reports_the_marks_of_staged_and_recently_numbered_appends() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let conditions = [
             Some(Condition::Tag { tag: tag("a"), last: None }),
@@ -105,7 +105,7 @@ fn recovery_reports_the_marks_of_staged_and_recently_numbered_appends() {
             store.append(&assign(lsn, lsn, 1, first, 2)).unwrap();
         }
         store.checkpoint(Lsn(1), b"state").unwrap();
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (_, recovered) = reopen();
         assert_eq!(recovered.marks, marks[1..5], "{name}: the append without marks is not listed");
@@ -115,14 +115,14 @@ fn recovery_reports_the_marks_of_staged_and_recently_numbered_appends() {
 /// A client that breaks the rules may send different appends under one token.
 #[test]
 fn marks_of_an_append_that_was_dropped_are_not_those_of_the_next_one() {
-    with_each(options(65536, 8), |name, reopen| {
+    with_each_device(options(65536, 8), |name, reopen| {
         let (mut store, _) = reopen();
         let first = append(1, Some(Condition::Tail(n(7))), vec![record("x", &[b"a"])]);
         store.stage(&first).unwrap();
         store.drop_staged(&[first.token()]);
         store.stage(&append(1, None, vec![record("y", &[])])).unwrap();
         store.append(&assign(1, 1, 1, 0, 1)).unwrap();
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (store, recovered) = reopen();
         assert_eq!(recovered.marks, [], "{name}");
@@ -133,7 +133,7 @@ fn marks_of_an_append_that_was_dropped_are_not_those_of_the_next_one() {
 /// A segment whose records moved or were trimmed stays as long as entries above the checkpoint numbered them.
 #[test]
 fn marks_are_reported_however_far_the_checkpoint_lags() {
-    with_each(options(4096, 12), |name, reopen| {
+    with_each_device(options(4096, 12), |name, reopen| {
         let (mut store, _) = reopen();
         let mut marks = Vec::new();
         for i in 0..20_u32 {
@@ -148,7 +148,7 @@ fn marks_are_reported_however_far_the_checkpoint_lags() {
         store.append(&entry(21, Body::Trim { color: COLOR, upto: n(18) })).unwrap();
         store.trim(COLOR, n(18));
         store.checkpoint(Lsn(5), b"").unwrap();
-        fence_any(&mut *store);
+        fence_and_wait(&mut *store);
         drop(store);
         let (store, recovered) = reopen();
         assert_eq!(recovered.marks, marks[5..], "{name}");
@@ -158,7 +158,7 @@ fn marks_are_reported_however_far_the_checkpoint_lags() {
 
 #[test]
 fn removed_records_free_their_segments() {
-    with_each(options(65536, 6), |name, reopen| {
+    with_each_device(options(65536, 6), |name, reopen| {
         let (mut store, _) = reopen();
         let (mut lsn, mut seq) = (0, 0);
         for round in 0..8 {
@@ -169,7 +169,8 @@ fn removed_records_free_their_segments() {
                 store.append(&assign(lsn, seq, 1, seq as u32 - 1, 1)).unwrap();
             }
             assert!(seq > before + 50, "{name}, round {round}: {:?}", store.usage());
-            let (first, upto) = (n(before as u32), n(seq as u32 - 1));
+            let first = n(before as u32);
+            let upto = n(seq as u32 - 1);
             lsn += 1;
             store
                 .append(&entry(lsn, Body::Note(Note::TrimTag { color: COLOR, tag: tag("a"), upto, forget: false })))
@@ -180,9 +181,9 @@ fn removed_records_free_their_segments() {
                 store.void(COLOR, first, (seq - before) as u32);
             }
             assert_eq!(read_all(&*store, 1).len() as u64, store.usage().records, "{name}: they can be read meanwhile");
-            fence_any(&mut *store);
+            fence_and_wait(&mut *store);
             store.checkpoint(Lsn(lsn), b"state").unwrap();
-            fence_any(&mut *store);
+            fence_and_wait(&mut *store);
             assert!(store.usage().segments <= 2, "{name}: {:?}", store.usage());
         }
     });
@@ -191,7 +192,7 @@ fn removed_records_free_their_segments() {
 /// Random walks with tag trims, voids, moves, truncations and crashes. Every resulting store must pass verification.
 #[test]
 fn removed_records_are_omitted_from_files_without_faults() {
-    let (mut given_up, mut moved) = (0, 0);
+    let (mut dropped_records, mut moved) = (0, 0);
     for seed in 0..30 {
         let mut draw = SplitMix(seed);
         let mut world = World::tiered(seed, Options { high_mark: 20, ..options(4096, 12) });
@@ -201,13 +202,13 @@ fn removed_records_are_omitted_from_files_without_faults() {
             let step = if step < 100 { step } else { [73, 74, 96, 67][step as usize % 4] };
             world.step(step).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         }
-        given_up += world.given_up();
+        dropped_records += world.dropped_records();
         moved += world.moved;
         let folder = world.folder.as_ref().unwrap();
         let report = examine(&world.media.device(), "sim", Some(folder), Depth::Everything);
         assert_eq!(report.faults().collect::<Vec<_>>(), Vec::<&_>::new(), "seed {seed}");
     }
-    assert!(given_up > 50 && moved > 50, "{given_up} records were given up, {moved} moves");
+    assert!(dropped_records > 50 && moved > 50, "{dropped_records} records were dropped, {moved} moves");
 }
 
 proptest! {
@@ -216,12 +217,15 @@ proptest! {
         seed: u64, files in 1usize..5, reopen: bool, from in 0u32..320, upto in 0u32..320, max_records in 1usize..30,
         max_bytes in 1usize..4000,
     ) {
-        let (mut draw, folder) = (SplitMix(seed), flexlog_storage_pm::ssd::SimFolder::new());
-        let (mut tier, mut all) = (open(&folder).unwrap(), Model::new());
+        let mut draw = SplitMix(seed);
+        let folder = flexlog_storage_pm::ssd::SimFolder::new();
+        let mut tier = open(&folder).unwrap();
+        let mut all = Model::new();
         for file in 0..files as u64 {
             let mut batch = Model::new();
             for at in 0..300 {
-                let (color, tags) = (1 + draw.draw() % 2, draw.draw());
+                let color = 1 + draw.draw() % 2;
+                let tags = draw.draw();
                 // Some numbers are in several files.
                 if draw.draw() % 3 == 0 {
                     let names: Vec<&[u8]> = [&b"a"[..], b"bb", b""].into_iter().enumerate()
@@ -241,7 +245,8 @@ proptest! {
             let of: Vec<(SeqNum, Record)> = all.iter()
                 .filter(|((color, number), record)| *color == COLOR && (n(from)..n(upto.max(from))).contains(number) && record.has_tag(&tag))
                 .map(|((_, number), record)| (*number, record.clone())).collect();
-            let (mut found, mut at) = (Vec::new(), n(from));
+            let mut found = Vec::new();
+            let mut at = n(from);
             while at < n(upto) {
                 let mut batch = Vec::new();
                 let covered = tier.read(Query::new(COLOR, at..n(upto)).with_tag(Some(&tag)).limit(max_records, max_bytes), &mut batch).unwrap();
@@ -296,7 +301,7 @@ fn a_damaged_record_in_the_area_is_reported_only_under_its_tags() {
         store.stage(&append(u64::from(i) + 1, None, vec![record(format!("record {i}"), &[name])])).unwrap();
         store.append(&assign(u64::from(i) + 1, u64::from(i) + 1, 1, i, 1)).unwrap();
     }
-    fence_any(&mut store);
+    fence_and_wait(&mut store);
     let at = media.bytes().windows(8).position(|window| window == b"record 2").unwrap();
     media.damage(at as u64, b"R");
     let mut found = Vec::new();

@@ -81,7 +81,7 @@ pub fn of_color(model: &Model, color: Color, from: SeqNum, upto: SeqNum) -> Vec<
     model.range((color, from)..(color, upto)).map(|((_, number), record)| (*number, record.clone())).collect()
 }
 
-pub fn never(_: Color) -> Option<SeqNum> {
+pub fn no_trims(_: Color) -> Option<SeqNum> {
     None
 }
 
