@@ -42,6 +42,7 @@ pub(crate) enum ClientFetch {
     },
     Subscription {
         caller: Caller,
+        serial: u64,
         upto: SeqNum,
     },
 }
@@ -155,6 +156,7 @@ impl ReadHandler<'_> {
     /// Handles the records that a read found, locally or on another member.
     pub(crate) fn on_found(&mut self, read: ClientFetch, records: Records) {
         match read {
+            _ if self.readers.subscriptions.is_stale(&read) => {}
             // The remaining records of a dropped color are meaningless.
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } if self.is_dropped(query.color) => {
                 self.serve(query);
@@ -164,7 +166,7 @@ impl ReadHandler<'_> {
                 self.on_counted(query, upto, records);
             }
             ClientFetch::Search { query, upto } => self.on_searched(query, upto, records),
-            ClientFetch::Subscription { caller, upto } => self.deliver(caller, upto, records),
+            ClientFetch::Subscription { caller, upto, .. } => self.deliver(caller, upto, records),
         }
     }
 
@@ -179,7 +181,9 @@ impl ReadHandler<'_> {
             }
             // The trim will wake it.
             ClientFetch::Subscription { caller, .. } if state.log.will_trim(damage.color, damage.number) => {
-                self.readers.subscriptions.get_mut(caller)?.is_fetching = false;
+                if !self.readers.subscriptions.is_stale(&read) {
+                    self.readers.subscriptions.get_mut(caller)?.is_fetching = false;
+                }
             }
             read => return Some(read),
         }
@@ -189,6 +193,7 @@ impl ReadHandler<'_> {
     /// Restarts a read: its numbers were trimmed meanwhile, or repaired.
     pub(crate) fn retry(&mut self, read: ClientFetch) {
         match read {
+            _ if self.readers.subscriptions.is_stale(&read) => {}
             ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } => self.serve(query),
             ClientFetch::Subscription { caller, .. } => self.feed_after(caller, |it| it.is_fetching = false),
         }
@@ -198,12 +203,13 @@ impl ReadHandler<'_> {
     pub(crate) fn skip(&mut self, read: ClientFetch, gap: Range<SeqNum>) {
         let tag = self.readers.tag_of(&read);
         let (color, upto, limit) = match read {
+            _ if self.readers.subscriptions.is_stale(&read) => return,
             ClientFetch::Search { query: Query { kind: QueryKind::Prev(_), color, .. }, .. } => {
                 return self.readers.start_fetch(self.io.fetch_prev(color, tag, gap.start), read);
             }
             ClientFetch::Search { ref query, upto } => (query.color, upto, (1, 1)),
             ClientFetch::Record { ref query, number, .. } => (query.color, number.above(), (1, 1)),
-            ClientFetch::Subscription { caller, upto } => {
+            ClientFetch::Subscription { caller, upto, .. } => {
                 let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
                 (subscription.color, upto, DELIVERY_LIMIT)
             }
@@ -212,10 +218,10 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn fail(&mut self, read: &ClientFetch, why: Failure) {
+        if self.readers.subscriptions.is_stale(read) {
+            return;
+        }
         if let ClientFetch::Subscription { caller, .. } = *read {
-            if self.readers.subscriptions.get_mut(caller).is_none() {
-                return;
-            }
             self.readers.unsubscribe(caller);
         }
         self.io.fail(read.caller(), why);

@@ -27,6 +27,7 @@ mod learning;
 mod order;
 mod removed_records;
 mod repair;
+mod subscriptions;
 mod transfers;
 mod wide;
 

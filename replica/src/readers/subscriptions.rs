@@ -20,6 +20,8 @@ const PROGRESS_INTERVAL: u64 = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
+    /// Distinguishes this subscription from earlier ones with the same id, whose reads may still be in flight.
+    serial: u64,
     pub(super) color: Color,
     /// Only records with this tag.
     pub(super) tag: Option<Tag>,
@@ -61,6 +63,7 @@ impl Subscription {
 pub(crate) struct Subscriptions {
     all: BTreeMap<Caller, Subscription>,
     pub(crate) by_color: ByColor<Caller>,
+    last_serial: u64,
 }
 
 fn callers_of(conn: ConnId) -> RangeInclusive<Caller> {
@@ -70,6 +73,12 @@ fn callers_of(conn: ConnId) -> RangeInclusive<Caller> {
 impl Subscriptions {
     pub(crate) fn get_mut(&mut self, caller: Caller) -> Option<&mut Subscription> {
         self.all.get_mut(&caller)
+    }
+
+    /// Whether `read` serves a subscription that has ended or was replaced.
+    pub(super) fn is_stale(&self, read: &ClientFetch) -> bool {
+        let ClientFetch::Subscription { caller, serial, .. } = read else { return false };
+        self.all.get(caller).is_none_or(|subscription| subscription.serial != *serial)
     }
 
     pub(super) fn remove(&mut self, caller: Caller) -> Option<Subscription> {
@@ -83,13 +92,15 @@ impl Subscriptions {
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Caller> {
-        std::mem::take(self).all.into_keys()
+        self.by_color = ByColor::default();
+        std::mem::take(&mut self.all).into_keys()
     }
 }
 
 impl ReadHandler<'_> {
     /// Starts a subscription, which replaces any with the same id.
     pub(crate) fn subscribe(&mut self, caller: Caller, color: Color, tag: Option<Tag>, from: SeqNum, credit: u64) {
+        self.readers.unsubscribe(caller);
         if self.readers.subscriptions.all.range(callers_of(caller.0)).count()
             >= limits::MAX_SUBSCRIPTIONS_PER_CONNECTION
         {
@@ -98,8 +109,9 @@ impl ReadHandler<'_> {
         if self.is_dropped(color) {
             return self.io.fail(caller, Failure::deleted(color));
         }
-        self.readers.unsubscribe(caller);
-        let subscription = Subscription { color, tag, next: from, announced: from, ..Subscription::default() };
+        self.readers.subscriptions.last_serial += 1;
+        let serial = self.readers.subscriptions.last_serial;
+        let subscription = Subscription { serial, color, tag, next: from, announced: from, ..Subscription::default() };
         self.readers.subscriptions.all.insert(caller, subscription);
         self.readers.subscriptions.by_color.add(color, caller);
         self.io.watch(&self.state.colors, color);
@@ -159,7 +171,8 @@ impl ReadHandler<'_> {
                 // far exceed the credit.
                 let limit = (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit));
                 let fetch = self.io.fetch(subscription.color, subscription.tag.clone(), first..upto, limit);
-                return self.readers.start_fetch(fetch, ClientFetch::Subscription { caller, upto });
+                let read = ClientFetch::Subscription { caller, serial: subscription.serial, upto };
+                return self.readers.start_fetch(fetch, read);
             }
             subscription.send(caller, Vec::new(), upto, self.io);
         }
@@ -208,7 +221,8 @@ impl ReadHandler<'_> {
                 None => subscription.send(caller, Vec::new(), upto, self.io),
                 Some(missing) if Some(missing) <= state.log.uncommitted_tag_trim(color) => return,
                 Some(missing) => {
-                    return self.fail(&ClientFetch::Subscription { caller, upto }, self.not_found(color, missing));
+                    self.readers.unsubscribe(caller);
+                    return self.io.fail(caller, self.not_found(color, missing));
                 }
             }
         }

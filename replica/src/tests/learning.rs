@@ -39,6 +39,10 @@ pub fn copy(learner: &mut Harness, member: &mut Harness, mut sent: Vec<Output>) 
     rest
 }
 
+fn is_truncating(harness: &Harness) -> bool {
+    harness.written.iter().any(|write| matches!(write, Persist::Truncate { .. }))
+}
+
 fn settle_records(member: &mut Harness, session: SessionId, upto: u32) {
     for counter in 0..upto {
         member.settle(session, u64::from(counter) + 1, &format!("p{counter}"), n(1, counter));
@@ -473,11 +477,11 @@ fn an_entry_truncated_before_it_is_durable_is_not_acknowledged() {
     let (mut member, session) = Harness::serving();
     let (mut learner, _) = Harness::serving();
     member.commit(Body::NewView(view(2)));
+    // An entry that is not durable, and that the member lacks.
+    learner.write(Body::CloseSession(session));
     let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    // `Learn` raced with an entry that is not durable, and that the member lacks.
-    learner.write(Body::CloseSession(session));
-    learner.write(Body::CloseSession(session));
     copy(&mut learner, &mut member, sent);
+    assert!(is_truncating(&learner));
     let emitted = [learner.sync(), learner.sync()].concat();
     let acked =
         |output: &Output| matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::Acked(_), .. }));
@@ -590,9 +594,11 @@ fn a_truncated_append_is_reported_once_it_is_durable() {
     member.commit(Body::NewView(view(2)));
     member.know_color();
     learner.append(session, 1, "mine");
+    learner.sync();
     learner.write(assign(session, 1, n(1, 0)));
     let sent = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, sent);
+    assert!(is_truncating(&learner));
     let emitted = learner.leader(ToMember::Seal);
     let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
         panic!("{emitted:?}")
