@@ -72,6 +72,7 @@ fn entries() -> Vec<(Body, &'static str)> {
             Body::Note(Note::TrimTag { color: Color(14), tag: Tag::new("tag").unwrap(), upto: number, forget: true }),
             "0700000000000000080000000c0000000e000000000000000a0000000900000003000000746167",
         ),
+        (Body::Command(Command::Hold(15)), "0700000000000000080000000d00000002000000200f"),
     ]
 }
 

@@ -70,6 +70,7 @@ fn arbitrary_bytes_are_not_an_entry() {
 #[test]
 fn a_decoded_shard_log_entry_round_trips() {
     bolero::check!().with_type::<(u8, Vec<u8>)>().for_each(|(variant, rest)| {
+        // Not the variant 13: a command is a protobuf message, which has several encodings.
         let mut body = vec![1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, variant % 13, 0, 0, 0];
         body.extend_from_slice(rest);
         let bytes = entry(Kind::Entry, &body, body.len());

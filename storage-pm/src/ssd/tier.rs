@@ -183,7 +183,8 @@ impl Tier {
             indexes.insert(file.meta().id, index);
             files.push(Arc::new(file));
         }
-        let spare = if names.iter().any(|name| name == SPARE) { SPARE_BYTES } else { 0 };
+        // A crash can leave it short. Like a missing one, it is then written again before the next file.
+        let spare = folder.open(SPARE).and_then(|file| file.len()).map_or(0, |len| len as usize);
         // Clean up last, so that a refusal changes nothing.
         for name in names {
             let is_own_name = |name: &str| file_id(name).is_some() || name == MANIFEST;

@@ -447,3 +447,13 @@ fn readers_continue_while_files_are_added_and_removed() {
         }
     });
 }
+
+#[test]
+fn a_spare_file_that_a_crash_left_short_is_written_again() {
+    let folder = SimFolder::new();
+    add(&open(&folder).unwrap(), &run(1, 0, 10), 1).unwrap();
+    let whole = folder.contents("spare").unwrap().len();
+    assert!(folder.truncate("spare", 100));
+    add(&open(&folder).unwrap(), &run(1, 10, 20), 2).unwrap();
+    assert_eq!(folder.contents("spare").unwrap().len(), whole);
+}
