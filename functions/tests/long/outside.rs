@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flexlog_testkit::process::Process;
-use flexlog_testkit::{Server, http, is_exhaustive, memory_folder, outcome, text, until};
+use flexlog_testkit::{Server, http, memory_folder, outcome, text, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-/// Builds `outside/program.rs` with these features. The build stays in the target folder for the next run.
-fn build(features: &str) -> PathBuf {
+/// Builds `outside/program.rs` with serde_json's feature `preserve_order`; the workspace's own tests replay maps
+/// without it. The build stays in the target folder for the next run.
+fn build() -> PathBuf {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("outside");
     fs::create_dir_all(&folder).unwrap();
@@ -20,7 +21,7 @@ fn build(features: &str) -> PathBuf {
     fs::write(folder.join("Cargo.toml"), manifest).unwrap();
     fs::copy(project.join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(&folder).args(["build", "--quiet", "--target-dir", "target", "--features", features]);
+    cargo.current_dir(&folder).env("CARGO_INCREMENTAL", "0").args(["build", "--quiet", "--target-dir", "target"]);
     outcome(cargo, "").unwrap();
     folder.join("target/debug/outside")
 }
@@ -77,9 +78,5 @@ fn check(program: &Path) {
 
 #[test]
 fn floats_and_maps_survive_a_kill_in_a_users_crate() {
-    check(&build("preserve_order"));
-    // A second build takes long, and the workspace's own tests replay maps without that feature.
-    if is_exhaustive() {
-        check(&build(""));
-    }
+    check(&build());
 }
