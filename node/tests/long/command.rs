@@ -8,8 +8,9 @@ mod tail;
 mod terminal;
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::{On, Server, binary, folder};
 use tempfile::TempDir;
 
@@ -25,9 +26,9 @@ fn flexlog(words: &[&str]) -> Command {
     command
 }
 
-/// A command that goes on while the test talks to it. It is killed when this is dropped.
+/// A command that goes on while the test talks to it. Not `Process`: tests write its input and read its raw output.
 struct Running {
-    child: Child,
+    child: Guard,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
     errors: BufReader<ChildStderr>,
@@ -35,7 +36,7 @@ struct Running {
 
 impl Running {
     fn start(mut command: Command) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()));
         let (output, errors) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
         Self { input: child.stdin.take(), output: BufReader::new(output), errors: BufReader::new(errors), child }
     }
@@ -49,12 +50,5 @@ impl Running {
     fn says(&mut self, words: &str) {
         let mut lines = (&mut self.errors).lines().map(Result::unwrap).inspect(|line| eprintln!("{line}"));
         assert!(lines.any(|line| line.contains(words)), "it has ended without '{words}'");
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -1,13 +1,12 @@
 //! Metadata that does not match the records: lost, damaged, an earlier copy, another cluster's. No record may show
 //! under another name then, whichever processes were restarted; and the advice in the refusal must work.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use flexlog_testkit::{On, Server, binary, folder, free_addresses, run, text, turn};
-use rustix::process::{Pid, Signal, kill_process};
+use flexlog_testkit::process::{Process, Signal};
+use flexlog_testkit::{On, Server, binary, folder, free_addresses, run, text, turn, until};
 
 fn up(folder: &Path, more: &[&str]) -> Command {
     let mut command = Command::new(binary());
@@ -258,7 +257,7 @@ fn an_append_that_is_refused_leaves_no_color_behind() {
 struct Cluster {
     folder: PathBuf,
     addresses: Vec<String>,
-    processes: Vec<(Vec<String>, Option<Child>)>,
+    processes: Vec<Process>,
 }
 
 const ROOT: usize = 0;
@@ -277,43 +276,33 @@ impl Cluster {
              [[shard.replica]]\nid = 1\naddress = \"{one}\"\n[[shard.replica]]\nid = 2\naddress = \"{two}\"\n"
         );
         fs::write(folder.join("cluster.toml"), text).unwrap();
-        let words = [["sequencer", "root"], ["sequencer", "leaf"], ["replica", "1"], ["replica", "2"]];
-        let processes = words.map(|words| (words.map(str::to_owned).to_vec(), None));
-        let mut cluster = Self { folder: folder.to_owned(), addresses, processes: processes.into() };
-        (0..4).for_each(|at| cluster.run(at));
-        cluster
+        let processes = (0..4).map(|at| Self::launch(folder, at)).collect();
+        Self { folder: folder.to_owned(), addresses, processes }
     }
 
-    fn said(&self, at: usize) -> PathBuf {
-        self.folder.join(format!("said-{at}"))
+    fn launch(folder: &Path, at: usize) -> Process {
+        let words = [["sequencer", "root"], ["sequencer", "leaf"], ["replica", "1"], ["replica", "2"]];
+        let mut command = Command::new(binary());
+        command.args(words[at]).arg("--config").arg(folder.join("cluster.toml"));
+        Process::launch(command)
     }
 
     fn run(&mut self, at: usize) {
-        let said = File::create(self.said(at)).unwrap();
-        let (words, child) = &mut self.processes[at];
-        let mut command = Command::new(binary());
-        command.args(words).arg("--config").arg(self.folder.join("cluster.toml")).stdin(Stdio::null());
-        *child = Some(command.stdout(said.try_clone().unwrap()).stderr(said).spawn().unwrap());
+        self.processes[at] = Self::launch(&self.folder, at);
     }
 
     /// SIGTERM, or nothing where it has ended by itself.
     fn stop(&mut self, at: usize) {
-        let Some(mut child) = self.processes[at].1.take() else { return };
-        let _ = kill_process(Pid::from_child(&child), Signal::TERM);
-        child.wait().unwrap();
+        self.processes[at].stop(Signal::TERM);
     }
 
     /// Waits until a process has said something like this.
     fn hears(&self, at: usize, what: &str) -> String {
-        let begun = Instant::now();
-        loop {
-            let said = fs::read_to_string(self.said(at)).unwrap();
-            if said.contains(what) {
-                return said;
-            }
-            assert!(begun.elapsed() < Duration::from_secs(60), "process {at} does not say '{what}': {said}");
-            std::thread::yield_now();
-        }
+        let process = &self.processes[at];
+        until(&format!("process {at} to print {what}"), || {
+            let said = process.output() + &process.log();
+            said.contains(what).then_some(said)
+        })
     }
 
     /// As a client of the first replica, or of the root.
@@ -326,29 +315,7 @@ impl Cluster {
 
     /// Until it goes well.
     fn must(&self, words: &[&str], input: &[u8]) -> String {
-        let begun = Instant::now();
-        loop {
-            match self.client(words, input) {
-                Ok(said) => return said,
-                Err(error) => assert!(begun.elapsed() < Duration::from_secs(90), "{words:?}: {error}"),
-            }
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for (_, child) in &mut self.processes {
-            if let Some(child) = child {
-                let _ = child.kill();
-                let _ = child.wait();
-            }
-        }
-        if std::thread::panicking() {
-            for at in 0..self.processes.len() {
-                eprintln!("--- process {at} said:\n{}", fs::read_to_string(self.said(at)).unwrap_or_default());
-            }
-        }
+        until(&words.join(" "), || self.client(words, input))
     }
 }
 

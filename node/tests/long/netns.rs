@@ -5,13 +5,14 @@
 //! Needs iproute2 and the right to make namespaces: `apt-get install iproute2`, and root.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use flexlog_testkit::namespaces::Net;
-use flexlog_testkit::{On, binary, folder, json_lines, turn};
+use flexlog_testkit::process::{Guard, Process};
+use flexlog_testkit::{On, binary, folder, json_lines, run, turn};
 
 const PROCESSES: [&str; 7] = ["root", "leaf-1", "leaf-2", "replica-1", "replica-2", "replica-3", "replica-4"];
 const PORT: u16 = 7400;
@@ -47,35 +48,23 @@ fn said(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// A process of the cluster, killed with this.
-struct Process(Child);
-
-impl Process {
-    fn start(net: &Net, folder: &Path, name: &str) -> Self {
+/// Starts these processes of the cluster, and waits until all of them serve.
+fn start(net: &Net, folder: &Path, names: &[&str]) -> Vec<Process> {
+    let mut processes = Vec::new();
+    for &name in names {
         let words = match name.strip_prefix("replica-") {
             Some(id) => ["replica", id],
             None => ["sequencer", name],
         };
         let mut command = net.flexlog(name, &words);
         command.args(["--config", "cluster.toml"]).current_dir(folder);
-        Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap())
+        processes.push(Process::launch(command));
     }
-
-    /// Waits until it serves.
-    fn serves(&mut self) {
-        let mut lines = BufReader::new(self.0.stdout.take().unwrap());
-        let mut line = String::new();
-        lines.read_line(&mut line).unwrap();
-        assert!(line.starts_with("ready "), "{line:?}");
-        std::thread::spawn(move || lines.read_to_end(&mut Vec::new()));
+    for process in &mut processes {
+        process.wait_until_ready();
+        assert!(process.announcement.starts_with("ready "), "{:?}", process.announcement);
     }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    processes
 }
 
 #[test]
@@ -94,8 +83,7 @@ fn processes_with_addresses_of_their_own_are_one_cluster() {
     for name in PROCESSES.into_iter().chain(["client"]) {
         certificate(&["cert", "issue", name, "--host", &net.host(name)]);
     }
-    let mut processes: Vec<Process> = PROCESSES.iter().map(|name| Process::start(&net, folder, name)).collect();
-    processes.iter_mut().for_each(Process::serves);
+    let _processes = start(&net, folder, &PROCESSES);
 
     let client = |words: &[&str], at: &str| {
         let mut command = net.flexlog("client", words);
@@ -148,25 +136,21 @@ fn machines_that_vanish_are_missed_at_both_ends() {
         text += &format!("[[shard.replica]]\nid = {id}\naddress = \"{}\"\n", at(name));
     }
     fs::write(folder.join("cluster.toml"), text).unwrap();
-    let names = ["root"].into_iter().chain(replicas);
-    let mut processes: Vec<Process> = names.map(|name| Process::start(&net, folder, name)).collect();
-    processes.iter_mut().for_each(Process::serves);
+    let _processes = start(&net, folder, &["root", replicas[0], replicas[1], replicas[2]]);
 
     let all = replicas.map(at).join(",");
     let client = |from: &str, words: &[&str]| {
         let mut command = net.flexlog(from, words);
-        command.args(["--cluster", &all]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        command.spawn().unwrap()
+        command.args(["--cluster", &all]);
+        command
     };
     let append = |line: &str| {
-        let mut child = client("client", &["append", "red"]);
-        writeln!(child.stdin.take().unwrap(), "{line}").unwrap();
-        said(&child.wait_with_output().unwrap());
+        said(&run(client("client", &["append", "red"]), format!("{line}\n").as_bytes()));
     };
     append("one");
     // So many that each replica has some.
-    let mut near: Vec<_> = (0..8).map(|_| Follower::new(client("client", &["tail", "red", "--follow"]))).collect();
-    let mut far: Vec<_> = (0..4).map(|_| Follower::new(client("far", &["tail", "red", "--follow"]))).collect();
+    let mut near: Vec<_> = (0..8).map(|_| Follower::start(client("client", &["tail", "red", "--follow"]))).collect();
+    let mut far: Vec<_> = (0..4).map(|_| Follower::start(client("far", &["tail", "red", "--follow"]))).collect();
     near.iter_mut().chain(&mut far).for_each(|follower| follower.reads("one"));
     net.link("replica-1", "down");
     append("two");
@@ -174,8 +158,8 @@ fn machines_that_vanish_are_missed_at_both_ends() {
     net.link("replica-1", "up");
 
     let connections = || {
-        let child = client("client", &["status", "--json", "--interval", "0"]);
-        json_lines(&said(&child.wait_with_output().unwrap()))[0]["connections"].as_u64().unwrap()
+        let output = run(client("client", &["status", "--json", "--interval", "0"]), b"");
+        json_lines(&said(&output))[0]["connections"].as_u64().unwrap()
     };
     drop(near);
     net.link("far", "down");
@@ -189,25 +173,22 @@ fn machines_that_vanish_are_missed_at_both_ends() {
     far.iter_mut().for_each(|follower| follower.reads("three"));
 }
 
-/// A `flexlog tail`, ended with this.
-struct Follower(Child, BufReader<std::process::ChildStdout>);
+/// A `flexlog tail`. Not `Process`, which cannot wait for the next line whatever it holds.
+struct Follower {
+    _process: Guard,
+    lines: BufReader<ChildStdout>,
+}
 
 impl Follower {
-    fn new(mut child: Child) -> Self {
-        let lines = BufReader::new(child.stdout.take().unwrap());
-        Self(child, lines)
+    fn start(mut command: Command) -> Self {
+        let mut process = Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        let lines = BufReader::new(process.stdout.take().unwrap());
+        Self { _process: process, lines }
     }
 
     fn reads(&mut self, wanted: &str) {
         let mut line = String::new();
-        self.1.read_line(&mut line).unwrap();
+        self.lines.read_line(&mut line).unwrap();
         assert_eq!(line.trim_end(), wanted);
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

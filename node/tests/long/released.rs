@@ -5,11 +5,11 @@
 mod update;
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use flexlog_client::{Client, Condition, Event, FeedOptions, PrevOutcome, Record, SeqNum, Tag};
+use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::release::{has, program, released};
 use flexlog_testkit::{On, Server, binary, example, folder, free_addresses, run, text, turn};
 
@@ -135,26 +135,23 @@ fn up(flexlog: &Path, data: &Path) -> Server {
     Server::spawn(command).unwrap_or_else(|(status, errors)| panic!("{status}: {errors}"))
 }
 
-/// A running process of a cluster, or `flexlog cluster up`; it ends with this.
-struct Process(Child);
+/// Gets SIGTERM when dropped, not SIGKILL: an update stops cleanly, and a killed `cluster up` leaves its children.
+struct Graceful(Process);
 
-impl Process {
-    fn start(mut command: Command) -> Self {
-        Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap())
+impl Graceful {
+    fn start(command: Command) -> Self {
+        Self(Process::launch(command))
     }
 
     fn wait_until_ready(&mut self) {
-        let mut ready = String::new();
-        BufReader::new(self.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-        assert!(ready.starts_with("ready"), "{ready}");
+        self.0.wait_until_ready();
+        assert!(self.0.announcement.starts_with("ready"), "{}", self.0.announcement);
     }
 }
 
-impl Drop for Process {
+impl Drop for Graceful {
     fn drop(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.0);
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        let _ = self.0.wait();
+        self.0.stop(Signal::TERM);
     }
 }
 
@@ -181,7 +178,7 @@ fn a_cluster_of_processes_opens_whole() {
     let (file, root) = topology(folder.path());
     let mut command = Command::new(binary());
     command.args(["cluster", "up"]).arg(&file);
-    let mut cluster = Process::start(command);
+    let mut cluster = Graceful::start(command);
     cluster.wait_until_ready();
     assert_whole(&root, "cluster.expected.tsv");
 }
@@ -199,10 +196,10 @@ fn a_cluster_is_updated_process_by_process_and_goes_back() {
     let start = |program: &Path, place: [&str; 2]| {
         let mut command = Command::new(program);
         command.args(place).arg("--config").arg(&file);
-        Process::start(command)
+        Graceful::start(command)
     };
     let mut processes: Vec<_> = places.iter().map(|place| Some(start(&released, *place))).collect();
-    processes.iter_mut().flatten().for_each(Process::wait_until_ready);
+    processes.iter_mut().flatten().for_each(Graceful::wait_until_ready);
     ask(&released, &root, &["color", "create", "wide", "--width", "2"], "");
     ask(&released, &root, &["color", "create", "narrow", "--owner", "left"], "");
     let mut lines = String::new();
@@ -419,12 +416,12 @@ fn released_replicas_beside_new_ones_lose_times_and_no_records() {
     let start = |program: &Path, kind: &str, name: &str| {
         let mut command = Command::new(program);
         command.args([kind, name, "--config"]).arg(&file);
-        Process::start(command)
+        Graceful::start(command)
     };
     let mut sequencers = ["root", "left", "right"].map(|name| start(&released, "sequencer", name));
     let mut updated = ["1", "3"].map(|name| start(new, "replica", name));
     let mut old = ["2", "4"].map(|name| start(&released, "replica", name));
-    sequencers.iter_mut().chain(&mut updated).chain(&mut old).for_each(Process::wait_until_ready);
+    sequencers.iter_mut().chain(&mut updated).chain(&mut old).for_each(Graceful::wait_until_ready);
     ask(new, &root, &["color", "create", "wide", "--width", "2"], "");
     let mut lines = String::new();
     let mut append_and_read = |line: &str| {
@@ -438,7 +435,7 @@ fn released_replicas_beside_new_ones_lose_times_and_no_records() {
     append_and_read("two\n");
     drop(old);
     let mut others = ["2", "4"].map(|name| start(new, "replica", name));
-    others.iter_mut().for_each(Process::wait_until_ready);
+    others.iter_mut().for_each(Graceful::wait_until_ready);
     append_and_read("three\n");
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         assert!(last_record(&root, "wide").await.time().is_some());

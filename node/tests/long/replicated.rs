@@ -1,13 +1,13 @@
 //! The embedded metadata replicated over a cluster's own processes, as an operator meets it: with real processes and `kill -9`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use flexlog_testkit::cluster::{ClusterFile, Plan};
-use flexlog_testkit::{On, binary, folder, json_lines, run, text, turn};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{On, binary, folder, json_lines, outcome, turn, until};
 
 /// Five processes: the root leads the one shard, and is called "leaf" for that.
 const PLAN: Plan<'static> = Plan {
@@ -24,25 +24,7 @@ const ALL: [&str; 5] = ["leaf", "leaf-standby-1", "replica-1", "replica-2", "rep
 struct Cluster {
     file: ClusterFile,
     folder: PathBuf,
-    running: BTreeMap<&'static str, Child>,
-}
-
-/// Repeats `attempt` until it goes well.
-fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let begun = Instant::now();
-    loop {
-        match attempt() {
-            Ok(done) => return done,
-            Err(error) => assert!(begun.elapsed() < Duration::from_secs(90), "{error}"),
-        }
-        std::thread::yield_now();
-    }
-}
-
-fn outcome(command: Command, input: &str) -> Result<String, String> {
-    let output = run(command, input.as_bytes());
-    let said = text(&output.stdout);
-    if output.status.success() { Ok(said) } else { Err(said + &text(&output.stderr)) }
+    running: BTreeMap<&'static str, Process>,
 }
 
 impl Cluster {
@@ -57,18 +39,17 @@ impl Cluster {
     }
 
     fn said(&self, name: &str) -> String {
-        fs::read_to_string(self.folder.join(format!("{name}.said"))).unwrap()
+        let process = &self.running[name];
+        process.output() + &process.log()
     }
 
     fn spawn(&mut self, name: &'static str) {
-        let said = File::create(self.folder.join(format!("{name}.said"))).unwrap();
-        let mut command = self.command(&["run", name, "--http", "none"]);
-        command.stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
-        self.running.insert(name, command.spawn().unwrap());
+        let command = self.command(&["run", name, "--http", "none"]);
+        self.running.insert(name, Process::launch(command));
     }
 
     fn hears(&self, name: &str, what: &str) {
-        until(|| self.said(name).contains(what).then_some(()).ok_or_else(|| format!("{name} does not say '{what}'")));
+        until(&format!("{name} to print {what}"), || self.said(name).contains(what));
     }
 
     fn start(&mut self, names: &[&'static str]) {
@@ -78,9 +59,7 @@ impl Cluster {
 
     fn kill(&mut self, names: &[&'static str]) {
         for name in names {
-            let mut child = self.running.remove(name).unwrap();
-            child.kill().unwrap();
-            child.wait().unwrap();
+            self.running.remove(name).unwrap().kill();
         }
     }
 
@@ -96,7 +75,7 @@ impl Cluster {
 
     /// The voters' names, once all of them vote.
     fn voters(&self) -> Vec<String> {
-        let lines = json_lines(&until(|| outcome(self.command(&["metadata", "status", "--json"]), "")));
+        let lines = json_lines(&until("all voters", || outcome(self.command(&["metadata", "status", "--json"]), "")));
         lines.iter().map(|line| line["name"].as_str().unwrap().to_owned()).collect()
     }
 
@@ -108,16 +87,6 @@ impl Cluster {
     fn assert_has(&self, colors: &[&str]) {
         for color in colors {
             assert_eq!(self.file.run("replica-3", &["read", color], ""), format!("{color}\n"));
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let names = Vec::from_iter(self.running.keys().copied());
-        self.kill(&names);
-        for name in names.iter().filter(|_| std::thread::panicking()) {
-            eprintln!("--- {name} said:\n{}", self.said(name));
         }
     }
 }
@@ -174,10 +143,10 @@ fn voters_of_a_cluster_with_rights_start_together_and_refuse_a_process_without_t
     };
     // While it starts, and once it serves.
     cluster.spawn("replica-1");
-    until(is_refused);
+    until("a refusal", is_refused);
     cluster.kill(&["replica-1"]);
     cluster.start(&ALL);
-    until(is_refused);
+    until("a refusal", is_refused);
     assert_eq!(cluster.voters(), ALL);
 
     // Neither a file nor a key says that there are rights: only its copy does.
@@ -185,7 +154,7 @@ fn voters_of_a_cluster_with_rights_start_together_and_refuse_a_process_without_t
     cluster.edit(|file| file.replace("access = \"rights\"\n", ""));
     fs::remove_file(data.path().join("data/node.key")).unwrap();
     cluster.spawn("leaf");
-    until(is_refused);
+    until("a refusal", is_refused);
     assert!(data.path().join("data/node.key").exists());
 }
 
@@ -233,7 +202,7 @@ fn a_replaced_replica_takes_its_vote_along_and_one_copy_is_enough_to_recover() {
     let all = ["leaf", "leaf-standby-1", "replica-4", "replica-2", "replica-3"];
     assert_eq!(cluster.voters(), all);
     // Nothing changes in the metadata any more once the view is whole.
-    until(|| outcome(cluster.file.at("replica-3", &["status", "--check", "--interval", "0"]), ""));
+    until("a healthy cluster", || outcome(cluster.file.at("replica-3", &["status", "--check", "--interval", "0"]), ""));
 
     cluster.kill(&all);
     let (mut export, exported) = (Command::new(binary()), data.path().join("exported"));
@@ -294,7 +263,7 @@ fn an_empty_root_without_voters_founds_no_cluster_beside_a_replica() {
     cluster.hears("replica-1", "waiting");
     cluster.edit(|file| file.replace("\"data\"\n", "'empty'\n"));
     // A replica that answers too late stops the root afterwards, with another message.
-    until(|| {
+    until("a refusal", || {
         let said = outcome(cluster.command(&["run", "leaf", "--http", "none"]), "").unwrap_err();
         if said.contains("belongs to cluster") { Ok(()) } else { Err(said) }
     });
@@ -315,7 +284,7 @@ fn a_voter_with_an_earlier_copy_exits_and_its_advice_works() {
     fs::write(&journal, earlier).unwrap();
     cluster.spawn(name);
     cluster.hears(name, "is an earlier copy");
-    assert_eq!(cluster.running.remove(name).unwrap().wait().unwrap().code(), Some(1));
+    assert_eq!(cluster.running.remove(name).unwrap().wait().0.code(), Some(1));
     fs::remove_file(journal).unwrap();
     cluster.start(&[name]);
     assert_eq!(cluster.voters(), ALL);

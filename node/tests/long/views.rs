@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::{
     Lost, On, Server, assert_contiguous, binary, folder, free_addresses, json_lines, lose_end, numbers, run, text, turn,
 };
@@ -336,30 +337,26 @@ fn replicas_whose_logs_lost_their_ends_do_not_stop_the_shard() {
     cluster.stop_and_verify();
 }
 
-/// A follower's process, and its lines as they come.
-struct Follower(std::process::Child, std::io::Lines<BufReader<std::process::ChildStdout>>);
+/// A `flexlog tail`. Not `Process`, which cannot wait for the next line whatever it holds.
+struct Follower {
+    _process: Guard,
+    lines: Lines<BufReader<ChildStdout>>,
+}
 
 impl Follower {
     fn start(cluster: &Cluster) -> Self {
         let mut command = Command::new(binary());
         command.args(["tail", "red", "--from", "0.0", "--follow", "--cluster", &cluster.all()]);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self(child, lines)
+        let mut process = Guard::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()));
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        Self { _process: process, lines }
     }
 
     /// The next lines are these, each once.
     fn reads(&mut self, lines: std::ops::Range<u32>) {
         for line in lines {
-            assert_eq!(self.1.next().unwrap().unwrap(), format!("line {line}"));
+            assert_eq!(self.lines.next().unwrap().unwrap(), format!("line {line}"));
         }
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Links between processes over real sockets: cut, resumed, restarted.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, 
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::wire::Message as _;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, SeqNum, ShardId};
-use tokio::io::copy_bidirectional;
+use flexlog_testkit::proxy::Proxy;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
-use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -100,38 +100,11 @@ async fn listen(target: Rc<RefCell<Option<Rc<Links>>>>) -> String {
     address
 }
 
-/// A network between a dialer and a listener that can be cut.
-#[derive(Clone, Default)]
-struct Proxy {
-    running: Rc<RefCell<Vec<JoinHandle<()>>>>,
-    cuts: Rc<Cell<usize>>,
-}
-
-impl Proxy {
-    async fn before(target: String) -> (Self, String) {
-        let proxy = Self::default();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let running = Rc::clone(&proxy.running);
-        spawn_local(async move {
-            while let Ok((mut near, _)) = listener.accept().await {
-                let target = target.clone();
-                running.borrow_mut().push(spawn_local(async move {
-                    let Ok(mut far) = TcpStream::connect(&target).await else { return };
-                    let _ = copy_bidirectional(&mut near, &mut far).await;
-                }));
-            }
-        });
-        (proxy, address)
-    }
-
-    /// Ends all connections, with whatever is on the way.
-    fn cut(&self) {
-        for task in self.running.borrow_mut().drain(..) {
-            self.cuts.set(self.cuts.get() + usize::from(!task.is_finished()));
-            task.abort();
-        }
-    }
+/// A proxy in front of `target`, and the address to dial.
+async fn proxy_to(target: &str) -> (Proxy, String) {
+    let proxy = Proxy::to(target.parse().unwrap()).await;
+    let address = proxy.address.to_string();
+    (proxy, address)
 }
 
 fn leaf() -> Incarnation {
@@ -198,8 +171,8 @@ fn messages_cross_connections_that_are_cut_once_and_in_order() {
     run(async {
         let (leaf_slot, leaf_address) = place(None).await;
         let (replica_slot, replica_address) = place(None).await;
-        let (proxy, by_proxy) = Proxy::before(replica_address).await;
-        let (back, back_by_proxy) = Proxy::before(leaf_address).await;
+        let (proxy, by_proxy) = proxy_to(&replica_address).await;
+        let (back, back_by_proxy) = proxy_to(&leaf_address).await;
         let leaf = links(LEAF, &[(REPLICA, &by_proxy)]);
         let replica = links(REPLICA, &[(LEAF, &back_by_proxy)]);
         *leaf_slot.borrow_mut() = Some(Rc::clone(&leaf));
@@ -207,17 +180,20 @@ fn messages_cross_connections_that_are_cut_once_and_in_order() {
 
         const ROUNDS: u64 = 6000;
         let answering = spawn_local(async move {
+            let mut cuts = 0;
             for want in 0..ROUNDS {
                 let got = wait(&replica, message).await;
                 assert_eq!(round(&got), want);
                 replica.send(LEAF, &[confirmed(want)]).unwrap();
                 if want % 500 == 250 {
-                    back.cut();
+                    cuts += back.cut();
                 }
             }
-            back.cuts.get()
+            // The proxy outlives this task, since it has yet to forward the last answers.
+            (cuts, back)
         });
         let mut sent = 0;
+        let mut cuts = 0;
         for want in 0..ROUNDS {
             while sent < ROUNDS && sent < want + 100 {
                 leaf.send(REPLICA, &[confirm(sent)]).unwrap();
@@ -225,11 +201,12 @@ fn messages_cross_connections_that_are_cut_once_and_in_order() {
             }
             assert_eq!(round(&wait(&leaf, message).await), want);
             if want % 700 == 300 {
-                proxy.cut();
+                cuts += proxy.cut();
             }
         }
-        assert!(answering.await.unwrap() > 5);
-        assert!(proxy.cuts.get() > 5);
+        let (cuts_back, _back) = answering.await.unwrap();
+        assert!(cuts_back > 5);
+        assert!(cuts > 5);
     });
 }
 
@@ -284,7 +261,7 @@ fn what_is_sent_later_goes_before_the_next_message_or_at_a_flush() {
 fn a_large_message_crosses_a_connection_that_is_cut() {
     run(async {
         let (slot, address) = place(None).await;
-        let (proxy, address) = Proxy::before(address).await;
+        let (proxy, address) = proxy_to(&address).await;
         let replica = links(REPLICA, &[]);
         *slot.borrow_mut() = Some(Rc::clone(&replica));
         let leaf = links(LEAF, &[(REPLICA, &address)]);
@@ -309,7 +286,7 @@ fn a_large_message_crosses_a_connection_that_is_cut() {
 fn who_sends_is_told_that_the_receiver_is_another_process() {
     run(async {
         let (slot, address) = place(None).await;
-        let (proxy, address) = Proxy::before(address).await;
+        let (proxy, address) = proxy_to(&address).await;
         let first = links(REPLICA, &[]);
         *slot.borrow_mut() = Some(Rc::clone(&first));
         let leaf = links(LEAF, &[(REPLICA, &address)]);

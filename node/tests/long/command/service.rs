@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use flexlog_testkit::cluster::Plan;
+use flexlog_testkit::process::Signal;
 use flexlog_testkit::{On, Server, folder, json_lines, text};
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Running, flexlog};
 
@@ -39,7 +39,7 @@ impl Service {
     }
 
     fn stop(mut self) {
-        kill_process(Pid::from_child(&self.running.child), Signal::TERM).unwrap();
+        self.running.child.signal(Signal::TERM);
         assert_eq!(self.told(), "STOPPING=1\n");
         assert!(self.running.child.wait().unwrap().success());
         self.assert_silent();

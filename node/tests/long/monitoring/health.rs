@@ -1,7 +1,7 @@
 //! Processes that start, fail, fill and get stuck say so, and answer meanwhile.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use flexlog_client::Client;
@@ -9,13 +9,14 @@ use flexlog_protocol::api::{Hello, Request};
 use flexlog_protocol::net::{Connect, tcp};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use flexlog_testkit::cluster::{ClusterFile, Plan};
+use flexlog_testkit::process::{Guard, Process};
 use flexlog_testkit::{On, binary, folder, text};
 
 use super::scrape::{PATIENCE, Port, start, up};
 
 /// A process that need not be ready. It is killed when this is dropped.
 struct Running {
-    child: Child,
+    _process: Process,
     port: Port,
 }
 
@@ -23,14 +24,7 @@ impl Running {
     fn start(file: &ClusterFile, words: &str) -> Self {
         let (mut command, port) = (Command::new(binary()), Port::free());
         command.args(words.split(' ')).args(["--http", &port.0, "--config"]).arg(&file.path);
-        Self { child: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), port }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Self { _process: Process::launch(command), port }
     }
 }
 
@@ -164,8 +158,9 @@ async fn a_stuck_thread_fails_the_health_and_not_the_scrape() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let port = Port::free();
     let mut command = up(folder.path(), &port, &["--shards", "1", "--log-level", "flexlog_node::metrics=debug"]);
-    let mut node = Running { child: command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap(), port };
-    let mut said = BufReader::new(node.child.stdout.take().unwrap()).lines();
+    // Not `Process`, which would read the log.
+    let mut node = Guard::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut said = BufReader::new(node.stdout.take().unwrap()).lines();
     let address = said.next().unwrap().unwrap().replace("ready ", "");
     let mut client =
         tcp::Connector::new(address, PATIENCE).connect(&Hello::client(ClusterId::default())).await.unwrap();
@@ -173,12 +168,12 @@ async fn a_stuck_thread_fails_the_health_and_not_the_scrape() {
     let subscribe = |id| Request::Subscribe { id, color: Color(1), tag: None, from: SeqNum::MIN, credit: 0 };
     client.sender.send(&mut (1..1000).map(subscribe).collect()).await.unwrap();
 
-    node.port.until_probe("/health", 503, &["stuck"]);
-    let scrape = node.port.scrape();
+    port.until_probe("/health", 503, &["stuck"]);
+    let scrape = port.scrape();
     assert_eq!((scrape.sum("flexlog_problem{reason=stuck}"), scrape.values("flexlog_ready")), (1.0, vec![0.0]));
     assert_eq!(scrape.values("flexlog_storage_used_bytes").len(), 6, "what it said last");
 
-    let mut log = node.child.stderr.take().unwrap();
+    let mut log = node.stderr.take().unwrap();
     std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
-    node.port.until_probe("/ready", 200, &[]);
+    port.until_probe("/ready", 200, &[]);
 }

@@ -2,16 +2,16 @@
 
 use std::fs;
 
-use flexlog_testkit::turn;
+use flexlog_testkit::{outcome, turn, until};
 
 use super::load::Load;
-use super::rig::{Rig, block_on, outcome, until};
+use super::rig::{Rig, block_on};
 
 /// Runs `apply` to its end, and starts each process when it asks for it. An old process of that name is stopped first.
 fn apply(rig: &mut Rig) -> String {
     rig.spawn_as("apply", rig.apply(&[]));
     let mut started = Vec::new();
-    until(|| {
+    until("the end of `apply`", || {
         let said = rig.said("apply");
         let asked = said.split("`flexlog run ").skip(1).filter_map(|rest| Some(rest.split_once(' ')?.0.to_owned()));
         for name in Vec::from_iter(asked) {
@@ -24,7 +24,7 @@ fn apply(rig: &mut Rig) -> String {
         rig.running.get_mut("apply").unwrap().try_wait().unwrap().ok_or(said)
     });
     let said = rig.ended("apply").unwrap();
-    assert!(outcome(rig.apply(&[])).unwrap().starts_with("the cluster is as"), "{said}");
+    assert!(outcome(rig.apply(&[]), "").unwrap().starts_with("the cluster is as"), "{said}");
     said
 }
 
@@ -41,7 +41,7 @@ fn a_cluster_grows_moves_and_shrinks_under_load() {
     rig.shards.insert(1, ("leaf-1", vec![1, 2, 7]));
     rig.sequencers.insert("root", (None, 1));
     rig.write();
-    let plan = outcome(rig.apply(&["--dry-run"])).unwrap();
+    let plan = outcome(rig.apply(&["--dry-run"]), "").unwrap();
     let steps = Vec::from_iter(plan.lines().map(|line| line.split(':').next().unwrap()));
     let added = ["+ shard 2", "+ sequencer leaf-2", "+ replica 7 of shard 1"];
     assert_eq!(steps, [&added[..], &["~ sequencer root", "~ voters", "- replica 3 of shard 1"]].concat());
@@ -75,18 +75,18 @@ fn a_cluster_grows_moves_and_shrinks_under_load() {
     rig.sequencers.remove("leaf-1");
     rig.shards.remove(&1);
     rig.write();
-    let refused = outcome(rig.apply(&[])).unwrap_err();
+    let refused = outcome(rig.apply(&[]), "").unwrap_err();
     assert!(refused.contains("nothing was changed") && refused.contains("color move wide --width 1"), "{refused}");
     rig.run(&["color", "move", "wide", "--width", "1"]).unwrap();
     apply(&mut rig);
     assert_eq!([rig.place("low"), rig.place("high")], [("leaf-2".into(), vec![2]), ("root".into(), vec![2])]);
     ["leaf-1", "replica-1", "replica-2", "replica-7"].iter().for_each(|name| rig.stop(name));
     load.check();
-    until(|| rig.run(&["status", "--check"]));
+    until("a healthy cluster", || rig.run(&["status", "--check"]));
 
     rig.shards.insert(1, ("leaf-2", vec![8]));
     rig.write();
-    assert!(outcome(rig.apply(&[])).unwrap_err().contains("shard 1 was removed"));
+    assert!(outcome(rig.apply(&[]), "").unwrap_err().contains("shard 1 was removed"));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn the_last_members_of_a_shard_stay_until_new_ones_have_their_records() {
     .unwrap();
     rig.shards.insert(1, ("leaf-1", vec![2]));
     rig.write();
-    let late = outcome(rig.apply(&["--timeout", "200ms"])).unwrap_err();
+    let late = outcome(rig.apply(&["--timeout", "200ms"]), "").unwrap_err();
     assert!(late.contains("replica-2 does not run") && late.contains("goes on from here"), "{late}");
     assert_eq!(rig.members(1), [1]);
     apply(&mut rig);
@@ -136,22 +136,22 @@ fn a_drained_process_has_no_duties_until_it_restarts() {
     rig.sequencers.insert("leaf-1", (Some("root"), 1));
     rig.start_all();
     let load = Load::start(rig.builder(), rig.seeds(), &["a"]);
-    let is_whole = |rig: &Rig| until(|| (rig.members(1) == [1, 2, 3]).then_some(()).ok_or("not in the view".into()));
+    let is_whole = |rig: &Rig| until("a view of all replicas", || rig.members(1) == [1, 2, 3]);
 
-    until(|| rig.run(&["drain", "replica-1"]));
+    until("the drain", || rig.run(&["drain", "replica-1"]));
     load.goes_on();
     assert_eq!(rig.members(1), [2, 3]);
     assert!(rig.run(&["drain", "replica-2"]).unwrap_err().contains("needs 2 members"));
     rig.stop("replica-1");
     rig.spawn("replica-1", "cluster.toml");
     is_whole(&rig);
-    until(|| rig.run(&["drain", "replica-2"]));
+    until("the drain", || rig.run(&["drain", "replica-2"]));
     rig.run(&["drain", "replica-2", "--undo"]).unwrap();
     is_whole(&rig);
 
     for _ in 0..2 {
         let holder = rig.holder("leaf-1");
-        until(|| rig.run(&["drain", &holder]));
+        until("the drain", || rig.run(&["drain", &holder]));
         assert_ne!(rig.holder("leaf-1"), holder);
         load.goes_on();
     }
@@ -166,7 +166,7 @@ fn neither_a_dead_replica_that_goes_nor_a_drained_one_that_stays_holds_a_removal
     let Some(mut rig) = Rig::new(false) else { return };
     rig.shards.insert(1, ("leaf-1", vec![1, 2, 3, 4, 5]));
     rig.start_all();
-    until(|| rig.run(&["drain", "replica-3"]));
+    until("the drain", || rig.run(&["drain", "replica-3"]));
     rig.kill("replica-5");
     let load = Load::start(rig.builder(), rig.seeds(), &["a"]);
     load.goes_on();

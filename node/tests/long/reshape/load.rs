@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use flexlog_client::{Client, ClientBuilder, Event, SeqNum};
 use flexlog_testkit::history::{Done, check, join_all, missing, read_all};
+use flexlog_testkit::until;
 use tokio::time::MissedTickBehavior;
 
-use super::rig::{block_on, until};
+use super::rig::block_on;
 
 #[derive(Default)]
 struct Shared {
@@ -44,7 +45,7 @@ impl Load {
     pub fn goes_on(&self) {
         let counts = || self.shared.counts.iter().map(|count| count.load(SeqCst));
         let before = Vec::from_iter(counts());
-        until(|| {
+        until("more records", || {
             assert!(!self.thread.is_finished(), "the load has failed");
             let has_more = counts().zip(&before).all(|(now, before)| now > before + 3);
             has_more.then_some(()).ok_or_else(|| format!("appends stand still: {:?}", Vec::from_iter(counts())))

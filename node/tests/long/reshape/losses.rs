@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use flexlog_testkit::{binary, free_port, http, text, turn};
+use flexlog_testkit::{binary, free_port, http, outcome, text, turn, until};
 
 use super::load::Load;
-use super::rig::{Rig, block_on, outcome, until};
+use super::rig::{Rig, block_on};
 
 fn append(rig: &Rig, color: &str, payload: &str, count: usize) {
     block_on(async {
@@ -81,16 +81,16 @@ fn a_lost_shard_is_given_up_and_its_color_is_restored() {
     std::fs::copy(rig.path("cluster.toml"), rig.path("first.toml")).unwrap();
     rig.shards.remove(&2);
     rig.write();
-    assert!(outcome(rig.apply(&["--timeout", "200ms"])).unwrap_err().contains("cluster give-up 2"));
+    assert!(outcome(rig.apply(&["--timeout", "200ms"]), "").unwrap_err().contains("cluster give-up 2"));
 
     assert!(rig.run(&["cluster", "give-up", "2", "--yes"]).unwrap().contains("deleted 1 color"));
-    outcome(rig.apply(&[])).unwrap();
+    outcome(rig.apply(&[]), "").unwrap();
     rig.run(&["restore", &backups]).unwrap();
     rig.spawn("replica-2", "first.toml");
     rig.ended("replica-2").unwrap_err();
     append(&rig, "doomed", "later", 1);
     assert_eq!(rig.run(&["read", "doomed"]).unwrap(), "saved\nlater\n");
-    until(|| rig.run(&["status", "--check"]));
+    until("a healthy cluster", || rig.run(&["status", "--check"]));
 
     rig.kill("replica-1");
     assert!(rig.run(&["cluster", "give-up", "1", "--yes"]).unwrap_err().contains("first add another"));
@@ -102,7 +102,7 @@ fn a_drained_replica_is_shown_and_recalled_when_another_dies() {
     let Some(mut rig) = Rig::new(false) else { return };
     rig.start_all();
     let load = Load::start(rig.builder(), rig.seeds(), &["a"]);
-    until(|| rig.run(&["drain", "replica-1"]));
+    until("the drain", || rig.run(&["drain", "replica-1"]));
     assert!(rig.run(&["status"]).unwrap().contains("replica 1 is drained"));
     rig.kill("replica-2");
     load.check();
@@ -117,8 +117,8 @@ fn a_drain_keeps_a_majority_of_voters() {
     rig.head = "[metadata]\nvoters = [\"root\", \"root-standby-1\", \"replica-1\"]\n";
     rig.start_all();
     // A leader forgets a drain when the replica first connects.
-    until(|| if rig.members(1).contains(&1) { Ok(()) } else { Err("replica 1 is not in the view".to_owned()) });
-    until(|| rig.run(&["drain", "replica-1"]));
+    until("replica 1 in the view", || rig.members(1).contains(&1));
+    until("the drain", || rig.run(&["drain", "replica-1"]));
     assert!(rig.run(&["drain", "root-standby-1"]).unwrap_err().contains("replica-1 is drained"));
     rig.kill("replica-1");
     let refused = rig.run(&["drain", "root"]).unwrap_err();
@@ -175,7 +175,7 @@ fn new_and_restored_colors_avoid_a_lost_shard_and_http_lists_all() {
     command.args(["run", "replica-1", "--http", &address, "--config"]).arg(rig.path("cluster.toml"));
     rig.stop("replica-1");
     rig.spawn_as("replica-1", command);
-    until(|| {
+    until("the statistics of all colors but one", || {
         let body = http::request(&address, "GET /v1/colors?stats=true", "", b"").map_err(|it| it.to_string())?.body;
         let listed = text(&body);
         let counts = ["\"name\"", "\"stats\""].map(|key| listed.matches(key).count());

@@ -1,10 +1,10 @@
 //! `flexlog color move` in a cluster of processes: other owners, a mover that dies, a move that is given up, and rights.
 
-use flexlog_testkit::turn;
+use flexlog_testkit::{outcome, turn, until};
 use rustix::process::Signal;
 
 use super::load::Load;
-use super::rig::{Rig, block_on, outcome, until};
+use super::rig::{Rig, block_on};
 
 #[test]
 fn a_color_changes_its_owner_and_width_and_a_move_outlives_the_root() {
@@ -38,11 +38,11 @@ fn a_color_changes_its_owner_and_width_and_a_move_outlives_the_root() {
     let is_moving = |rig: &Rig| {
         let root = &rig.addresses[&rig.holder("root")];
         let status = block_on(async { rig.builder().connect(root).await.unwrap().status().await.unwrap() });
-        status.warnings.contains(&"color 'a' is being moved".to_owned()).then_some(()).ok_or("no move".to_owned())
+        status.warnings.contains(&"color 'a' is being moved".to_owned())
     };
     rig.signal("leaf-1", Signal::STOP);
     rig.spawn_as("move", rig.command(&["color", "move", "a", "--shard", "1"]));
-    until(|| is_moving(&rig));
+    until("the start of the move", || is_moving(&rig));
     load.goes_on();
     assert!(rig.run(&["color", "move", "a", "--width", "2"]).unwrap_err().contains("--cancel"));
     rig.run(&["color", "move", "a", "--cancel"]).unwrap();
@@ -51,11 +51,13 @@ fn a_color_changes_its_owner_and_width_and_a_move_outlives_the_root() {
     load.goes_on();
 
     rig.spawn_as("move", rig.command(&["color", "move", "a", "--shard", "1"]));
-    until(|| is_moving(&rig));
+    until("the start of the move", || is_moving(&rig));
     rig.kill("move");
     rig.signal("leaf-1", Signal::CONT);
     rig.kill(&rig.holder("root"));
-    until(|| rig.run(&["colors"])?.contains("leaf-1").then_some(()).ok_or("not moved".to_owned()));
+    until("the end of the move", || {
+        rig.run(&["colors"])?.contains("leaf-1").then_some(()).ok_or("not moved".to_owned())
+    });
     load.check();
     assert_eq!(rig.run(&["colors"]).unwrap().lines().filter(|line| line.contains("leaf")).count(), 1);
 }
@@ -70,7 +72,7 @@ fn only_an_admin_of_everything_moves_colors_and_a_writer_follows_them() {
     let with = |token: &str, words: &[&str]| {
         let mut command = rig.command(words);
         command.env("FLEXLOG_TOKEN", token.trim());
-        outcome(command)
+        outcome(command, "")
     };
     let token = with(&key, &["token", "create", "ann"]).unwrap();
     with(&key, &["role", "grant", "ann", "admin", "ann/"]).unwrap();

@@ -4,35 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use flexlog_client::status::TreeInfo;
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_testkit::cluster::make_certificates;
 use flexlog_testkit::history::{Dial, PATIENCE};
-use flexlog_testkit::{On, binary, folder, free_port, run, text};
-use rustix::process::{Pid, Signal, kill_process};
+use flexlog_testkit::process::{Guard, Signal};
+use flexlog_testkit::{On, binary, folder, free_port, outcome, until};
 use tempfile::TempDir;
-
-/// Repeats `attempt` until it goes well.
-pub fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let begun = Instant::now();
-    loop {
-        match attempt() {
-            Ok(done) => return done,
-            Err(error) => assert!(begun.elapsed() < Duration::from_secs(120), "{error}"),
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Its output, or all that it said if it has failed.
-pub fn outcome(command: Command) -> Result<String, String> {
-    let output = run(command, b"");
-    let said = text(&output.stdout);
-    if output.status.success() { Ok(said) } else { Err(said + &text(&output.stderr)) }
-}
 
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
@@ -47,7 +28,8 @@ pub struct Rig {
     pub addresses: BTreeMap<String, String>,
     /// What the file begins with.
     pub head: &'static str,
-    pub running: BTreeMap<String, Child>,
+    /// Not `Process`: tests rely on the order of standard output and standard error, so both go to one file.
+    pub running: BTreeMap<String, Guard>,
     is_quic: bool,
     folder: TempDir,
 }
@@ -120,7 +102,7 @@ impl Rig {
     pub fn spawn_as(&mut self, name: &str, mut command: Command) {
         let said = File::create(self.path(&format!("{name}.said"))).unwrap();
         command.env("FLEXLOG_LOG", "info").stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
-        assert!(self.running.insert(name.to_owned(), command.spawn().unwrap()).is_none(), "{name} runs");
+        assert!(self.running.insert(name.to_owned(), Guard::spawn(&mut command)).is_none(), "{name} runs");
     }
 
     pub fn spawn(&mut self, name: &str, file: &str) {
@@ -134,16 +116,17 @@ impl Rig {
     }
 
     pub fn hears(&self, name: &str, what: &str) {
-        until(|| self.said(name).contains(what).then_some(()).ok_or_else(|| format!("{name} does not say '{what}'")));
+        until(&format!("{name} to print {what}"), || self.said(name).contains(what));
     }
 
     pub fn signal(&self, name: &str, signal: Signal) {
-        kill_process(Pid::from_child(&self.running[name]), signal).unwrap();
+        self.running[name].signal(signal);
     }
 
     /// Waits for its end. Its output, or that as an error if it has failed.
     pub fn ended(&mut self, name: &str) -> Result<String, String> {
-        let status = until(|| self.running.get_mut(name).unwrap().try_wait().unwrap().ok_or(format!("{name} goes on")));
+        let process = self.running.get_mut(name).unwrap();
+        let status = until(&format!("{name} to exit"), || process.try_wait().unwrap());
         self.running.remove(name);
         if status.success() { Ok(self.said(name)) } else { Err(self.said(name)) }
     }
@@ -179,7 +162,7 @@ impl Rig {
     }
 
     pub fn run(&self, words: &[&str]) -> Result<String, String> {
-        outcome(self.command(words))
+        outcome(self.command(words), "")
     }
 
     pub fn builder(&self) -> ClientBuilder {
@@ -213,13 +196,10 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        for (name, mut child) in std::mem::take(&mut self.running) {
-            let _ = child.kill().and_then(|()| child.wait());
-            if std::thread::panicking() {
-                let said = self.said(&name);
-                let lines = Vec::from_iter(said.lines());
-                eprintln!("--- {name} said:\n{}", lines[lines.len().saturating_sub(20)..].join("\n"));
-            }
+        for name in self.running.keys().filter(|_| std::thread::panicking()) {
+            let said = self.said(name);
+            let lines = Vec::from_iter(said.lines());
+            eprintln!("--- {name} said:\n{}", lines[lines.len().saturating_sub(20)..].join("\n"));
         }
     }
 }
