@@ -588,7 +588,7 @@ fn a_learner_with_entries_of_a_newer_leader_ignores_the_old_one() {
 }
 
 #[test]
-fn a_truncated_append_is_reported_once_it_is_durable() {
+fn a_truncated_append_is_reported_as_staged_again() {
     let (mut member, _) = Harness::serving();
     let (mut learner, session) = Harness::serving();
     member.commit(Body::NewView(view(2)));
@@ -603,9 +603,7 @@ fn a_truncated_append_is_reported_once_it_is_durable() {
     let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &emitted[..] else {
         panic!("{emitted:?}")
     };
-    assert_eq!(report.staged, []);
-    let mine = staged_of(&new_append(session, 1, &["mine"]));
-    assert!(learner.sync().contains(&to_leader(1, ToLeader::Persisted(vec![mine]))));
+    assert_eq!(report.staged, [staged_of(&new_append(session, 1, &["mine"]))]);
 }
 
 #[test]
