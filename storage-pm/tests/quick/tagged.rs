@@ -227,7 +227,7 @@ proptest! {
                 let color = 1 + draw.draw() % 2;
                 let tags = draw.draw();
                 // Some numbers are in several files.
-                if draw.draw() % 3 == 0 {
+                if draw.draw().is_multiple_of(3) {
                     let names: Vec<&[u8]> = [&b"a"[..], b"bb", b""].into_iter().enumerate()
                         .filter(|(nth, _)| tags >> (8 * nth) & 3 == 0).map(|(_, name)| name).collect();
                     let new = record(vec![at as u8; (draw.draw() % 400) as usize], &names);
