@@ -1,6 +1,6 @@
 //! The files and programs of the releases.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -47,8 +47,10 @@ fn unpack(archive: &Path, path: PathBuf) -> Option<PathBuf> {
     if !has(&["xz"]) {
         return None;
     }
-    let mut unpack = Command::new("xz");
-    unpack.arg("-dc").arg(archive).stdout(File::create(&path).unwrap());
+    // Only the child opens the file. If this process did, another thread's fork could inherit the descriptor, and the
+    // program could not start while that is open ("Text file busy").
+    let mut unpack = Command::new("sh");
+    unpack.args(["-c", r#"xz -dc "$0" >"$1""#]).arg(archive).arg(&path);
     assert!(unpack.status().unwrap().success());
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     Some(path)
