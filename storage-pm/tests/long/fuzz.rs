@@ -91,7 +91,7 @@ fn a_mutated_ssd_file_returns_no_wrong_record() {
             // Every other change goes to the indexes and the footer, which are a small part of the file.
             let at = *at as usize;
             let tail = 1400.min(bad.len());
-            let at = if at % 2 == 0 { at / 2 % bad.len() } else { bad.len() - 1 - at / 2 % tail };
+            let at = if at.is_multiple_of(2) { at / 2 % bad.len() } else { bad.len() - 1 - at / 2 % tail };
             bad[at] = *to;
         }
         if *fixes_checksums {
