@@ -55,8 +55,9 @@ fn shard(of: [usize; 3], limits: [u8; 5]) -> Case {
     let [leaves, tokens, changes, restarts, asks] = limits;
     let (leaves, tokens) = (usize::from(leaves), usize::from(tokens));
     let min_view = min_view as u32;
+    let (cuts, durable, fast) = (0, false, false);
     let bounds =
-        shard::Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts: 0, durable: false };
+        shard::Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable, fast };
     Case { bounds: Bounds::Shard(bounds), fault: None }
 }
 
@@ -72,6 +73,14 @@ fn cut(cuts: u8, mut case: Case) -> Case {
 fn durable(mut case: Case) -> Case {
     if let Bounds::Shard(bounds) = &mut case.bounds {
         bounds.durable = true;
+    }
+    case
+}
+
+/// The same on the fast path.
+fn fast(mut case: Case) -> Case {
+    if let Bounds::Shard(bounds) = &mut case.bounds {
+        bounds.fast = true;
     }
     case
 }
@@ -113,6 +122,9 @@ pub fn full() -> Vec<Case> {
         shard([3, 3, 2], [2, 2, 1, 0, 1]),
         durable(shard([2, 2, 1], [2, 1, 2, 0, 0])),
         durable(cut(1, shard([3, 3, 2], [2, 1, 0, 0, 0]))),
+        fast(shard([2, 2, 1], [2, 2, 1, 1, 0])),
+        fast(shard([3, 3, 2], [2, 1, 1, 1, 0])),
+        fast(durable(shard([2, 2, 1], [2, 1, 2, 1, 0]))),
         tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [3, 1, 2, 1], 0),
@@ -136,6 +148,7 @@ pub fn quick() -> Vec<Case> {
         cut(1, shard([2, 2, 2], [2, 1, 0, 0, 0])),
         durable(shard([2, 2, 1], [2, 1, 1, 0, 0])),
         skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0)),
+        fast(shard([2, 2, 1], [2, 1, 1, 1, 0])),
     ]
 }
 
@@ -159,6 +172,8 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::LearnerNotFenced => shard([1, 2, 1], [2, 1, 2, 0, 0]),
         Fault::NeededLogLeftOut => cut(1, shard([2, 2, 2], [2, 1, 1, 0, 0])),
         Fault::DurableByOne | Fault::DurableGivenUp => durable(shard([2, 2, 1], [2, 1, 0, 0, 0])),
+        Fault::EntryBeforeRecord => fast(shard([2, 2, 1], [1, 1, 0, 1, 0])),
+        Fault::DurableWhenBuffered => fast(durable(shard([2, 2, 1], [1, 1, 0, 1, 0]))),
         Fault::ShortestLog => shard([2, 2, 1], [2, 1, 0, 0, 0]),
         Fault::LearnerNotTruncated => shard([2, 2, 1], [2, 1, 2, 0, 0]),
         Fault::TailByOneMember => shard([2, 2, 1], [2, 1, 1, 0, 1]),

@@ -40,6 +40,10 @@ pub enum Fault {
     DurableByOne,
     /// A client lets its low mark pass a token that is durable and has no number.
     DurableGivenUp,
+    /// An entry reaches the disk while its record is still in the buffer, and counts.
+    EntryBeforeRecord,
+    /// A member tells a client that a buffered record is durable.
+    DurableWhenBuffered,
 
     // ---- tree ----
     /// A grant of a parent that was replaced counts after a new seal.

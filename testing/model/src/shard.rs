@@ -46,6 +46,8 @@ pub struct Bounds {
     pub cuts: u8,
     /// Clients are told that tokens are durable, or give them up; members drop staged records.
     pub durable: bool,
+    /// The fast path: members report records before they sync them, and one member's report is enough for a number.
+    pub fast: bool,
 }
 
 /// The model of one shard.
@@ -60,8 +62,10 @@ pub struct Shard {
 /// A step. Leaves are named by their epoch, members by letters in what is printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// A member takes a token's record and persists it.
+    /// A member takes a token's record and persists it. On the fast path it only writes the record to its buffer.
     Stage { member: u8, token: u8 },
+    /// A member syncs its buffered records before their entries arrive.
+    Sync { member: u8 },
     /// A client is told that its token is durable.
     Durable { token: u8 },
     /// A client's low mark passes its token: members drop it when they report to a new leaf.
@@ -156,10 +160,13 @@ impl Shard {
                 let sent = state.history.sent;
                 let new = (0..tokens).find(|token| !sent.has(*token));
                 for token in sent.iter().chain(new).filter(|token| state.can_get(*token)) {
-                    if !member.records.has(token) && state::number_of(&member.log, token).is_none() {
+                    if !member.holds(token) && state::number_of(&member.log, token).is_none() {
                         actions.push(Action::Stage { member: name, token: token as u8 });
                     }
                 }
+            }
+            if !member.buffered.is_empty() {
+                actions.push(Action::Sync { member: name });
             }
             if member.follows > 0 && self.can_take(state, place) {
                 actions.push(Action::Take { member: name });
@@ -249,13 +256,14 @@ impl Shard {
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable } = *self;
+        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable, fast } = *self;
         let cuts = if cuts > 0 { format!(", {cuts} logs that lose their end") } else { String::new() };
         let durable = if durable { ", durable before numbered" } else { "" };
+        let fast = if fast { ", fast path" } else { "" };
         write!(
             f,
             "{members} members of {replicas} replicas, views of {min_view} or more, {leaves} leaves, {tokens} tokens, \
-             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{durable}"
+             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{durable}{fast}"
         )
     }
 }

@@ -27,7 +27,8 @@ impl Shard {
         let says = |member: usize| {
             let of = &state.members[member];
             let view = view_at(&of.log, of.log.len().checked_sub(1)?)?;
-            (of.follows > 0 && of.records.has(token) && view.members.has(member)).then_some(view)
+            let has_record = if self.has(Fault::DurableWhenBuffered) { of.holds(token) } else { of.records.has(token) };
+            (of.follows > 0 && has_record && view.members.has(member)).then_some(view)
         };
         let mut views = (0..self.bounds.replicas).filter_map(says);
         let agreed = views.find(|view| {
@@ -46,6 +47,7 @@ impl Shard {
         let of = &mut state.members[member];
         for token in tokens.iter().filter(|token| self.bounds.durable && number_of(&of.log, *token).is_none()) {
             of.records = of.records.without(token);
+            of.buffered = of.buffered.without(token);
         }
     }
 }
@@ -54,7 +56,7 @@ impl State {
     /// Whether a member can get a token's record: from its client, or by a pull from a member of the view.
     pub(super) fn can_get(&self, token: usize) -> bool {
         let is_sending = !self.history.durable.or(self.history.given_up).has(token);
-        is_sending || self.meta.view.members.iter().any(|member| self.members[member].records.has(token))
+        is_sending || self.meta.view.members.iter().any(|member| self.members[member].holds(token))
     }
 
     /// Holders that have left the view or lost the end of their log are none any more. Nor does a settled token need any.

@@ -8,10 +8,16 @@ use super::state::{Body, Cas, Entry, Number, Phase, State, assigned, common_pref
 pub(super) fn all() -> Vec<Property<Shard>> {
     vec![
         Property::always("I1: no settled number names two tokens, no token settles twice", |_, s: &State| i1(s)),
-        Property::always("I2: a number is asked for when all members have the record", |_, s: &State| {
+        Property::always("I2: a number is asked for when enough members have the record", |_, s: &State| {
             !s.history.broken.asked_early
         }),
         Property::always("I2: what is committed is on every member of the view", |_, s: &State| i2(s)),
+        Property::always("I2: a durable entry has its record", |_, s: &State| {
+            s.members.iter().all(|member| assigned(member.durable_log()).all(|(token, _)| member.records.has(token)))
+        }),
+        Property::sometimes("every copy of a numbered record is lost, and the next leaf goes on", |model, s: &State| {
+            is_left_behind(s) || !model.bounds.fast || model.bounds.restarts == 0 || model.bounds.changes == 0
+        }),
         Property::always("I3: what is acknowledged is on every member of the view", |_, s: &State| i3(s)),
         Property::always("I4: acknowledged before sent is numbered before", |_, s: &State| i4(s)),
         Property::always("I5: what is acknowledged is in the log that a later leaf recovers", |_, s: &State| i5(s)),
@@ -158,6 +164,13 @@ fn lost(s: &State) -> bool {
     s.leaves.len() > 1
         && matches!(leaf.phase, Phase::Serving)
         && s.members.iter().any(|member| assigned(&member.log).any(gone))
+}
+
+/// Whether an old leaf has numbered a token whose record no member has, and a later leaf serves without that entry.
+fn is_left_behind(s: &State) -> bool {
+    let is_lost = |(token, _)| s.members.iter().all(|member| !member.holds(token));
+    let deposed = &s.leaves[..s.leaves.len() - 1];
+    matches!(s.last_leaf().phase, Phase::Serving) && deposed.iter().any(|leaf| assigned(&leaf.log).any(is_lost))
 }
 
 /// Whether a view follows one of another size in the committed log.

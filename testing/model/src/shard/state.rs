@@ -102,6 +102,8 @@ pub(crate) struct Member {
     pub(crate) durable: u8,
     /// Tokens whose record is durable here.
     pub(crate) records: Set,
+    /// Tokens whose record is written here and not synced.
+    pub(crate) buffered: Set,
     /// The durable fence, and the newest leaf whose seal was accepted: between the two the fence waits in the queue.
     pub(crate) fence: u8,
     pub(crate) sealing: u8,
@@ -110,6 +112,15 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// Whether the member can report a token's record, and send it to another member.
+    pub(crate) fn holds(&self, token: usize) -> bool {
+        self.records.or(self.buffered).has(token)
+    }
+
+    pub(crate) fn sync(&mut self) {
+        self.records = self.records.or(std::mem::take(&mut self.buffered));
+    }
+
     pub(crate) fn durable_log(&self) -> &[Entry] {
         &self.log[..usize::from(self.durable)]
     }
@@ -201,7 +212,7 @@ pub(crate) struct Broken {
     pub(crate) diverged: bool,
     /// A client was told two numbers for one token.
     pub(crate) told_twice: bool,
-    /// A number was given to a token that some member of the view lacked.
+    /// A number was given to a token that some member of the view lacked; on the fast path, that all lacked.
     pub(crate) asked_early: bool,
     /// What an old incarnation said changed something.
     pub(crate) old_counted: bool,

@@ -12,7 +12,8 @@ impl Shard {
         let index = |name: u8| usize::from(name);
         let at = |leaf: u8| usize::from(leaf) - 1;
         match action {
-            Action::Stage { member, token } => stage(state, index(member), index(token)),
+            Action::Stage { member, token } => self.stage(state, index(member), index(token)),
+            Action::Sync { member } => state.members[index(member)].sync(),
             Action::Durable { token } => self.tell_durable(state, index(token)),
             Action::Abandon { token } => state.history.given_up = state.history.given_up.with(index(token)),
             Action::Take { member } => self.take(state, index(member)),
@@ -78,6 +79,18 @@ impl Shard {
 
     // ---- members ----
 
+    fn stage(&self, state: &mut State, member: usize, token: usize) {
+        if !state.history.sent.has(token) {
+            state.history.sent = state.history.sent.with(token);
+            state.history.floors[token] = state.highest_acked();
+        }
+        let of = &mut state.members[member];
+        of.buffered = of.buffered.with(token);
+        if !self.bounds.fast {
+            of.sync();
+        }
+    }
+
     /// Whether the leaf that a member follows has something more for it.
     pub(super) fn can_take(&self, state: &State, member: usize) -> bool {
         let place = usize::from(state.members[member].follows) - 1;
@@ -119,7 +132,7 @@ impl Shard {
         match of.log.get(usize::from(of.durable)).map(|entry| entry.body) {
             Some(Body::Assign { token, .. }) => {
                 let token = usize::from(token);
-                self.has(Fault::AckWithoutRecord) || state.members.iter().any(|other| other.records.has(token))
+                self.has(Fault::AckWithoutRecord) || state.members.iter().any(|other| other.holds(token))
             }
             Some(_) => true,
             None => of.sealing > of.fence,
@@ -131,13 +144,17 @@ impl Shard {
         let place = usize::from(of.durable);
         let Some(entry) = of.log.get(place).copied() else {
             of.fence = of.sealing;
+            of.sync();
             return self.report(state, member);
         };
         of.durable += 1;
+        // The record precedes its entry in the member's log, so it is durable no later than the entry.
         if let Body::Assign { token, .. } = entry.body
             && !self.has(Fault::AckWithoutRecord)
+            && !(self.has(Fault::EntryBeforeRecord) && of.buffered.has(usize::from(token)))
         {
             of.records = of.records.with(usize::from(token));
+            of.buffered = of.buffered.without(usize::from(token));
         }
         if of.follows > 0 {
             self.acknowledge(state, member);
@@ -191,6 +208,7 @@ impl Shard {
         let of = &mut state.members[member];
         let durable = usize::from(of.durable);
         of.log.truncate(durable);
+        of.buffered = Set::default();
         if self.has(Fault::FenceForgotten) {
             of.fence = 0;
         }
@@ -243,12 +261,17 @@ impl Shard {
         if self.has(Fault::EpochReused) { 1 } else { leaf as u8 + 1 }
     }
 
-    /// Whether a token can be numbered: every member has it, and the log does not.
+    /// Whether a token can be numbered: enough members have it, and the log does not.
     pub(super) fn is_complete(&self, state: &State, leaf: &Leaf, token: usize) -> bool {
-        let all = leaf.in_force();
-        let lacking = all.iter().filter(|member| !state.members[*member].records.has(token)).count();
-        let enough = if self.has(Fault::NumberWithoutAll) { lacking <= 1 } else { lacking == 0 };
+        let enough = self.missing_reports(state, leaf, token) <= usize::from(self.has(Fault::NumberWithoutAll));
         enough && state.history.sent.has(token) && number_of(&leaf.log, token).is_none()
+    }
+
+    /// How many more members must have a token's record: all need it, and on the fast path any one.
+    fn missing_reports(&self, state: &State, leaf: &Leaf, token: usize) -> usize {
+        let all = leaf.in_force();
+        let needed = if self.bounds.fast { 1 } else { all.len() as usize };
+        needed.saturating_sub(all.iter().filter(|member| state.members[*member].holds(token)).count())
     }
 
     /// With the last report: the longest log is completed on all, and a view behind it.
@@ -294,10 +317,7 @@ impl Shard {
     fn assign(&self, state: &mut State, leaf: usize, token: u8) {
         let epoch = self.epoch(leaf);
         let of = state.leaves[leaf];
-        let all = of.in_force();
-        if all.iter().any(|member| !state.members[member].records.has(usize::from(token))) {
-            state.history.broken.asked_early = true;
-        }
+        state.history.broken.asked_early |= self.missing_reports(state, &of, usize::from(token)) > 0;
         let last = of.log.iter().rev().find_map(|entry| match entry.body {
             Body::Assign { number, .. } => Some((number.next(), number.epoch)),
             Body::EpochEnd { end, next } => Some((end, next)),
@@ -385,18 +405,11 @@ fn lose(state: &mut State, member: usize) {
         of.records = of.records.without(usize::from(token));
     }
     of.log.truncate(left);
+    of.buffered = Set::default();
     of.durable = left as u8;
     of.fence = of.fence.min(of.log[left - 1].leaf);
     of.sealing = of.fence;
     of.follows = 0;
-}
-
-fn stage(state: &mut State, member: usize, token: usize) {
-    if !state.history.sent.has(token) {
-        state.history.sent = state.history.sent.with(token);
-        state.history.floors[token] = state.highest_acked();
-    }
-    state.members[member].records = state.members[member].records.with(token);
 }
 
 /// A member tells the client the number of its token, and the view in force at that entry. The client is done when all
