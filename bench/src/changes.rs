@@ -15,10 +15,10 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::Outcome;
-use crate::cluster::{self, Cluster, PositionSpec, Setup, free_addresses};
+use crate::cluster::{self, Cluster, Endpoint, PositionSpec, Setup, free_addresses};
 use crate::failover::quantile;
-use crate::measure::{self, Output, folder_in, runtime, utf8};
-use crate::servers::{Process, again};
+use crate::measure::{self, Output, runtime, utf8};
+use crate::nodes::Nodes;
 
 /// Arguments of `bench changes`.
 #[derive(Args)]
@@ -116,41 +116,20 @@ fn under_load<T>(
 
 /// The longest wait while each of three nodes is stopped by SIGTERM and started again, in ms.
 fn rolling_restart(args: &ChangesArgs) -> Outcome<f64> {
-    let folder = folder_in(&args.tmpfs)?;
-    let addresses = free_addresses(3)?;
-    let peers = addresses.join(",");
-    let spawn = |address: &String| -> Outcome<Process> {
-        let mut command = again(&["flexlog", "serve", "--listen", address, "--peers", &peers, "--http", "none"])?;
-        Ok(Process::spawn(command.arg("--dir").arg(folder.path().join(address)))?)
-    };
-    let nodes = addresses.iter().map(spawn).collect::<Outcome<Vec<_>>>()?;
-    retry(&["cluster", "init", "--cluster", &peers])?;
-    let is_whole = || retry(&["status", "--check", "--interval", "0", "--cluster", &peers]);
-    is_whole()?;
+    let mut nodes = Nodes::launch(&args.tmpfs, Endpoint::direct(3)?, false)?;
+    let operator = nodes.operator()?;
+    operator.init()?;
+    let peers = nodes.addresses();
     let runtime = runtime()?;
     let log = runtime.block_on(async { Outcome::Ok(Client::connect(&peers).await?.color("bench").await?) })?;
-    let mut restarted = Vec::new();
     let restart_all = || {
-        for (node, address) in nodes.into_iter().zip(&addresses) {
-            node.ask_to_end()?;
-            node.ended()?;
-            restarted.push(spawn(address)?);
-            is_whole()?;
+        for node in 0..nodes.processes.len() {
+            nodes.restart(node)?;
+            operator.wait_until_whole()?;
         }
         Ok(())
     };
     under_load(&runtime, &log, args.records, |waits| waits.during(restart_all))
-}
-
-/// Runs a command until it succeeds, for at most a minute.
-fn retry(words: &[&str]) -> Outcome<()> {
-    let begun = Instant::now();
-    loop {
-        match cluster::run(words) {
-            Err(_) if begun.elapsed() < Duration::from_secs(60) => thread::sleep(Duration::from_millis(200)),
-            outcome => return outcome,
-        }
-    }
 }
 
 async fn use_log(log: &Log, waits: &Waits) -> Outcome<()> {

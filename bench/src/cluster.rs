@@ -1,12 +1,14 @@
 //! Clusters of processes: a topology in a temporary folder, and its sequencers and replicas, each this program again as
 //! the `flexlog` command.
 
+use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use clap::ValueEnum;
-use flexlog_client::{Client, Credentials, Log};
+use flexlog_client::{Client, ClientBuilder, Credentials, Log};
 use tempfile::TempDir;
 
 use crate::Outcome;
@@ -83,11 +85,36 @@ pub(crate) struct Cluster {
     folder: TempDir,
 }
 
+/// How many of the last ports [`free_addresses`] avoids, because their servers may not listen yet.
+const REMEMBERED_PORTS: usize = 256;
+
 /// Unused addresses on this machine.
 pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+    static RECENT: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
+    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut addresses = Vec::new();
+    while addresses.len() < count {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        if !recent.contains(&address.port()) {
+            recent.push_front(address.port());
+            addresses.push(address.to_string());
+        }
+    }
+    recent.truncate(REMEMBERED_PORTS);
+    Ok(addresses)
+}
+
+/// Where a server listens, and where others reach it. The two differ behind a proxy.
+pub(crate) struct Endpoint {
+    pub(crate) listen: String,
+    pub(crate) advertised: String,
+}
+
+impl Endpoint {
+    /// Unused addresses that are reached directly.
+    pub(crate) fn direct(count: usize) -> Outcome<Vec<Self>> {
+        Ok(free_addresses(count)?.into_iter().map(|listen| Self { advertised: listen.clone(), listen }).collect())
+    }
 }
 
 impl Cluster {
@@ -134,10 +161,7 @@ impl Cluster {
         }
         std::fs::write(folder.path().join("cluster.toml"), text)?;
         if let Some(dir) = &certificates {
-            run(&["cert", "init", "--dir", utf8(dir)?])?;
-            let mut issue = vec!["cert", "issue", "client", "--dir", utf8(dir)?];
-            issue.extend(names.iter().map(|(name, _)| name.as_str()));
-            run(&issue)?;
+            issue_certificates(dir, names.iter().map(|(name, _)| name.as_str()))?;
         }
         let mut cluster =
             Self { processes: Vec::new(), stopped: Vec::new(), addresses, replicas, certificates, traces, folder };
@@ -202,11 +226,12 @@ impl Cluster {
 
     /// A color, by a client of its own.
     pub(crate) async fn connect(&self) -> Outcome<Log> {
-        let mut builder = Client::builder();
-        if let Some(certificates) = &self.certificates {
-            builder = builder.certificate(Credentials::load(certificates, "client")?);
-        }
-        Ok(builder.connect_any(&self.replicas).await?.color("bench").await?)
+        Ok(self.client().await?.color("bench").await?)
+    }
+
+    /// A new client.
+    pub(crate) async fn client(&self) -> Outcome<Client> {
+        Ok(client_builder(self.certificates.as_deref())?.connect_any(&self.replicas).await?)
     }
 
     /// Asks all processes to end, and waits until they have. The folder is kept until this is dropped.
@@ -226,10 +251,31 @@ impl Cluster {
     }
 }
 
+/// Makes a CA in `dir`, and certificates for `client` and for these servers.
+pub(crate) fn issue_certificates<'a>(dir: &'a Path, servers: impl IntoIterator<Item = &'a str>) -> Outcome<()> {
+    run(&["cert", "init", "--dir", utf8(dir)?])?;
+    let mut issue = vec!["cert", "issue", "client", "--dir", utf8(dir)?];
+    issue.extend(servers);
+    run(&issue)
+}
+
+/// A builder that presents the certificate `client`, if there is a folder of certificates.
+pub(crate) fn client_builder(certificates: Option<&Path>) -> Outcome<ClientBuilder> {
+    Ok(match certificates {
+        Some(dir) => Client::builder().certificate(Credentials::load(dir, "client")?),
+        None => Client::builder(),
+    })
+}
+
 pub(crate) fn run(args: &[&str]) -> Outcome<()> {
+    output(args).map(drop)
+}
+
+/// The standard output of a `flexlog` command that succeeds.
+pub(crate) fn output(args: &[&str]) -> Outcome<String> {
     let output = again(&["flexlog"])?.args(args).output()?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(format!("`flexlog {}`: {}", args.join(" "), String::from_utf8_lossy(&output.stderr)).into())
 }

@@ -1,31 +1,50 @@
-//! `consensus`: appends into three replicas as processes, beside NATS JetStream with three replicas and etcd with three
+//! `consensus`: appends into three `flexlog serve` nodes, beside NATS JetStream with three replicas and etcd with three
 //! members.
 //!
-//! All servers are on loopback, unpinned, with their files in the same folder, and run throughout; the systems take
-//! turns. One loop ([`load`]) drives them all from one thread, each by its own client library ([`systems`]). An append
-//! counts when it is acknowledged: by FlexLog once all three replicas have persisted it, by the peers once two have it.
-//! etcd syncs its log before that, NATS does not. Between turns a system forgets its records, which is not timed.
+//! All servers are on loopback and unpinned. One thread drives them all, each by its own client library ([`systems`]).
+//! An append counts when it is acknowledged: by FlexLog once all three replicas have persisted it, by the peers once
+//! two have it. etcd syncs its log before that, and NATS only with `sync_interval: always`. A turn during which
+//! FlexLog's view changed is discarded and repeated.
 //!
-//! First come closed loops, with one and with many appends outstanding. Then each system is offered fixed rates, parts of
-//! the most that it took.
+//! | part | module | where |
+//! |---|---|---|
+//! | `closed`, `loads`, `rates` | [`appends`] | in memory, then on a disk |
+//! | `subscriber` | [`latency`] | in memory, then on a disk |
+//! | `round-trip` | [`latency`] | in memory, behind proxies |
+//! | `pauses` | [`pauses`] | in memory, a new cluster for each figure |
+//!
+//! The servers of one medium run throughout its parts, and the systems take turns. Between turns a system forgets its
+//! records, which is not timed.
 
+mod appends;
 pub(crate) mod http;
+mod latency;
+mod lineup;
 mod load;
+mod network;
+mod pauses;
 mod systems;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::json;
+use tokio::runtime::Runtime;
 
+use self::latency::RoundTrip;
+use self::lineup::{Kind, Lineup, Skipped};
 use self::load::{Load, OUTSTANDING, Turn};
-use self::systems::{Etcd, FlexLog, Nats, System};
-use crate::cluster::Transport;
-use crate::measure::{Output, Spread, columns, in_turns, runtime};
+use self::network::Network;
+use self::pauses::Fault;
+use self::systems::System;
+use crate::measure::{Output, Spread, columns, runtime};
 use crate::{Outcome, plot};
+
+const DEFAULT_TMPFS: &str = "/dev/shm";
+const DEFAULT_DISK: &str = "target";
 
 /// Arguments of `bench consensus`.
 #[derive(Args)]
@@ -34,199 +53,222 @@ pub(crate) struct ConsensusArgs {
     #[arg(long, default_value_t = 1024)]
     size: usize,
     /// Counted runs, in which the systems take turns.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     runs: u16,
     /// Milliseconds of one turn. Processor time is counted in steps of 10 ms, so short turns make it coarse.
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..))]
     slice_ms: u64,
     /// The rates that each system is offered, in percent of what it took with 256 outstanding.
-    #[arg(long, value_delimiter = ',', default_value = "5,10,20,40,60,80")]
+    #[arg(long, value_delimiter = ',', default_value = "10,40,80")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
     loads: Vec<u8>,
-    /// Two runs of short turns, and two rates: to see that everything works.
+    /// Rates in appends a second, offered to each system that took at least as many with 256 outstanding.
+    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "8000")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    rates: Vec<u32>,
+    /// The parts to measure, separated by commas [default: all].
+    #[arg(long, value_name = "PART", value_enum, value_delimiter = ',')]
+    only: Vec<Part>,
+    /// The systems to measure, separated by commas [default: all].
+    #[arg(long, value_name = "SYSTEM", value_enum, value_delimiter = ',')]
+    systems: Vec<Kind>,
+    /// What happens to a node in the part `pauses`, separated by commas [default: both].
+    #[arg(long, value_name = "FAULT", value_enum, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Two runs of short turns, two loads, and few failures: to see that everything works.
     #[arg(long)]
     quick: bool,
-    /// Where all servers keep their files.
-    #[arg(long, default_value = "/dev/shm")]
-    tmpfs: String,
-    /// Draw the latency against the offered load into this SVG file.
+    /// Where all servers keep their files. Without --disk, only this folder is measured [default: /dev/shm].
+    #[arg(long, value_name = "DIR")]
+    tmpfs: Option<String>,
+    /// Where the folders on a disk are made [default: target].
+    #[arg(long, value_name = "DIR")]
+    disk: Option<String>,
+    /// Leave out the part on disk.
+    #[arg(long)]
+    no_disk: bool,
+    /// Measure only on the disk, which leaves out `round-trip` and `pauses`.
+    #[arg(long, conflicts_with_all = ["tmpfs", "no_disk", "plot"])]
+    no_tmpfs: bool,
+    /// Draw the latency against the offered load, in the --tmpfs folder, into this SVG file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
     #[command(flatten)]
     output: Output,
 }
 
-/// What was measured of a system.
-#[derive(Serialize)]
-struct Row {
-    name: &'static str,
-    /// With one append outstanding.
-    p50_us: Spread,
-    p99_us: Spread,
-    server_cpu_us_an_append: Spread,
-    /// With many.
-    appends_per_s: Spread,
-    flexlog_tcp_is_times_better: Ratios,
-    sweep: Vec<Point>,
+/// A measurement that can be chosen.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Closed loops with one and with 256 appends outstanding.
+    Closed,
+    /// The closed loops, then the rates of --loads.
+    Loads,
+    /// The closed loops, then the rates of --rates.
+    Rates,
+    /// The time from the start of an append until a subscriber has the record.
+    Subscriber,
+    /// Lone appends with 1 ms of round trip between every two parties.
+    RoundTrip,
+    /// The longest wait when a node is killed or frozen.
+    Pauses,
 }
 
-/// Of the turns of the same run.
-#[derive(Serialize)]
-struct Ratios {
-    p50: Spread,
-    p99: Spread,
-    server_cpu: Spread,
-    appends_per_s: Spread,
+/// The values of a list option, or all values if it was not given.
+fn or_all<T: ValueEnum>(chosen: &[T]) -> &[T] {
+    if chosen.is_empty() { T::value_variants() } else { chosen }
 }
 
-/// What came of one offered rate.
-#[derive(Serialize)]
-struct Point {
-    percent: u8,
-    offered_per_s: f64,
-    appends_per_s: Spread,
-    p50_us: Spread,
-    p99_us: Spread,
-}
-
-/// A peer that is not installed.
-#[derive(Serialize)]
-struct Skipped {
-    name: &'static str,
-    install: String,
-}
-
-impl Row {
-    /// Of its runs and those of FlexLog by TCP, each a turn with one append outstanding and a turn with many.
-    fn new(name: &'static str, runs: &[[Turn; 2]], ours: &[[Turn; 2]]) -> Self {
-        let ratio = |of: fn(&[Turn; 2]) -> f64| Spread::of(runs.iter().zip(ours).map(|(own, ours)| of(own) / of(ours)));
-        Self {
-            name,
-            p50_us: Spread::over(runs, |[alone, _]| alone.p50),
-            p99_us: Spread::over(runs, |[alone, _]| alone.p99),
-            server_cpu_us_an_append: Spread::over(runs, |[alone, _]| alone.cpu),
-            appends_per_s: Spread::over(runs, |[_, many]| many.per_s),
-            flexlog_tcp_is_times_better: Ratios {
-                p50: ratio(|[alone, _]| alone.p50),
-                p99: ratio(|[alone, _]| alone.p99),
-                server_cpu: ratio(|[alone, _]| alone.cpu),
-                appends_per_s: ratio(|[_, many]| 1.0 / many.per_s),
-            },
-            sweep: Vec::new(),
-        }
+impl ConsensusArgs {
+    fn has(&self, part: Part) -> bool {
+        or_all(&self.only).contains(&part)
     }
 
-    fn offered_per_s(&self, percent: u8) -> f64 {
-        self.appends_per_s.median * f64::from(percent) / 100.0
+    fn tmpfs(&self) -> Option<&str> {
+        (!self.no_tmpfs).then(|| self.tmpfs.as_deref().unwrap_or(DEFAULT_TMPFS))
+    }
+
+    fn disk(&self) -> Option<&str> {
+        let default = self.tmpfs.is_none().then_some(DEFAULT_DISK);
+        if self.no_disk { None } else { self.disk.as_deref().or(default) }
+    }
+}
+
+/// The settings that all parts share, and the runtime of the clients. Each set of servers has its own, so that no task
+/// of an earlier client keeps reconnecting.
+struct Plan {
+    runtime: Runtime,
+    payload: Bytes,
+    runs: usize,
+    /// The length of one turn.
+    slice: Duration,
+    /// Each is empty if its part is left out.
+    loads: Vec<u8>,
+    rates: Vec<u32>,
+    is_quick: bool,
+}
+
+impl Plan {
+    fn new(args: &ConsensusArgs) -> Outcome<Self> {
+        let (runs, millis, loads) = match args.quick {
+            true => (args.runs.min(2), args.slice_ms.min(100), &[20, 60][..]),
+            false => (args.runs, args.slice_ms, &args.loads[..]),
+        };
+        Ok(Self {
+            runtime: runtime()?,
+            payload: Bytes::from(vec![b'x'; args.size]),
+            runs: runs.into(),
+            slice: Duration::from_millis(millis),
+            loads: if args.has(Part::Loads) { loads.to_vec() } else { Vec::new() },
+            rates: if args.has(Part::Rates) { args.rates.clone() } else { Vec::new() },
+            is_quick: args.quick,
+        })
+    }
+
+    fn turn(&self, system: &dyn System, load: Load) -> Outcome<Turn> {
+        self.runtime.block_on(load::turn(system, &self.payload, load, self.slice))
+    }
+}
+
+/// A figure of the system at index `nth`, divided by that of FlexLog by TCP in the same run. `None` without the latter.
+fn times_flexlog<T>(systems: &[&dyn System], runs: &[Vec<T>], nth: usize, figure: fn(&T) -> f64) -> Option<Spread> {
+    let ours = systems.iter().position(|system| system.name() == Kind::Flexlog.name())?;
+    Some(Spread::of(runs[nth].iter().zip(&runs[ours]).map(|(own, ours)| figure(own) / figure(ours))))
+}
+
+/// What was measured in one folder.
+#[derive(Default, Serialize)]
+struct Medium<'a> {
+    folder: Option<&'a str>,
+    systems: Vec<appends::Row>,
+    subscribers: Vec<latency::Row>,
+    skipped: Vec<&'a Skipped>,
+}
+
+impl<'a> Medium<'a> {
+    /// Starts the systems, measures them, and stops them.
+    fn measure(args: &ConsensusArgs, lineup: &'a Lineup, kinds: &[Kind], folder: &'a str) -> Outcome<Self> {
+        let mut medium = Self { folder: Some(folder), skipped: lineup.skipped(kinds), ..Self::default() };
+        let has_appends = [Part::Closed, Part::Loads, Part::Rates].into_iter().any(|part| args.has(part));
+        if !has_appends && !args.has(Part::Subscriber) {
+            return Ok(medium);
+        }
+        let plan = Plan::new(args)?;
+        let started = plan.runtime.block_on(lineup.start(kinds, folder, &Network::Direct))?;
+        let systems: Vec<&dyn System> = started.iter().map(Box::as_ref).collect();
+        if has_appends {
+            medium.systems = appends::measure(&plan, &systems)?;
+        }
+        // Last, so that no other part has a subscriber to serve.
+        if args.has(Part::Subscriber) {
+            medium.subscribers = latency::to_subscriber(&plan, &systems)?;
+        }
+        Ok(medium)
+    }
+
+    fn tables(&self, size: usize) {
+        let Some(folder) = self.folder else { return };
+        appends::tables(&format!("{size} B, three replicas in {folder}"), &self.systems);
+        latency::table(&format!("from an append to a subscriber, in {folder}"), &self.subscribers);
+        columns(self.skipped.iter().map(|peer| {
+            [
+                ("SKIPPED", peer.name.to_owned()),
+                ("because", peer.reason.clone()),
+                ("to have it", peer.install.to_owned()),
+            ]
+        }));
     }
 }
 
 pub(crate) fn run(args: &ConsensusArgs) -> Outcome<()> {
-    let (runs, millis, loads) = match args.quick {
-        true => (usize::from(args.runs.min(2)), args.slice_ms.min(100), &[20, 60][..]),
-        false => (usize::from(args.runs), args.slice_ms, &args.loads[..]),
-    };
-    let runtime = runtime()?;
-    let (systems, skipped) = runtime.block_on(start(&args.tmpfs))?;
-    let payload = Bytes::from(vec![b'x'; args.size]);
-    let turn = |system: &dyn System, load: Load| {
-        let turn = runtime.block_on(load::turn(system, &payload, load, Duration::from_millis(millis)));
-        Outcome::Ok(turn.map_err(|error| format!("{}: {error}", system.name()))?)
-    };
-    let mut systems: Vec<&dyn System> = systems.iter().map(Box::as_ref).collect();
-    let closed = in_turns(runs, &mut systems, |system| {
-        Ok([turn(*system, Load::Outstanding(1))?, turn(*system, Load::Outstanding(OUTSTANDING))?])
-    })?;
-    let mut rows: Vec<Row> =
-        systems.iter().zip(&closed).map(|(system, runs)| Row::new(system.name(), runs, &closed[0])).collect();
-    for &percent in loads {
-        let mut offers: Vec<_> = systems.iter().zip(rows.iter().map(|row| row.offered_per_s(percent))).collect();
-        let open = in_turns(runs, &mut offers, |(system, rate)| turn(**system, Load::PerSecond(*rate)))?;
-        for (row, turns) in rows.iter_mut().zip(open) {
-            row.sweep.push(Point {
-                percent,
-                offered_per_s: row.offered_per_s(percent),
-                appends_per_s: Spread::over(&turns, |turn| turn.per_s),
-                p50_us: Spread::over(&turns, |turn| turn.p50),
-                p99_us: Spread::over(&turns, |turn| turn.p99),
-            });
-        }
+    if args.plot.is_some() && !args.has(Part::Loads) {
+        return Err("--plot draws the part `loads`: add it to --only".into());
     }
-    let points = |row: &Row| row.sweep.iter().map(|point| (point.offered_per_s / 1e3, point.p50_us)).collect();
-    let lines: Vec<_> = rows.iter().map(|row| (row.name, points(row))).collect();
+    let mut chosen = or_all(&args.systems).to_vec();
+    match args.disk() {
+        Some(folder) => std::fs::create_dir_all(folder).map_err(|error| format!("cannot create {folder}: {error}"))?,
+        None if args.systems.contains(&Kind::NatsSync) => {
+            return Err("nats-sync is measured only on the disk: give --disk DIR, without --no-disk".into());
+        }
+        None => chosen.retain(|kind| *kind != Kind::NatsSync),
+    }
+    let lineup = Lineup::find(&chosen);
+    let memory = match args.tmpfs() {
+        Some(folder) => Medium::measure(args, &lineup, &Kind::IN_MEMORY, folder)?,
+        None => Medium::default(),
+    };
+    let disk = args.disk().map(|folder| Medium::measure(args, &lineup, Kind::value_variants(), folder)).transpose()?;
+    let folder_for = |part: Part| args.tmpfs().filter(|_| args.has(part));
+    let round_trip = match folder_for(Part::RoundTrip) {
+        Some(folder) => Some(RoundTrip::measure(&Plan::new(args)?, &lineup, folder)?),
+        None => None,
+    };
+    let plan = Plan::new(args)?;
+    let pauses = match folder_for(Part::Pauses) {
+        Some(folder) => pauses::measure(&plan, &lineup, or_all(&args.faults), folder)?,
+        None => Vec::new(),
+    };
+
+    let lines: Vec<_> = memory.systems.iter().map(|row| (row.name, row.curve())).collect();
     let title = format!("Appends of {} B into three replicas", args.size);
     plot::write(args.plot.as_deref(), &title, ["offered, thousand/s", "p50 µs"], &lines)?;
     let object = json!({
         "size": args.size,
-        "runs": runs,
-        "slice_ms": millis,
+        "runs": plan.runs,
+        "slice_ms": plan.slice.as_millis(),
         "outstanding": OUTSTANDING,
-        "systems": rows,
-        "skipped": skipped,
+        "folder": memory.folder,
+        "systems": memory.systems,
+        "subscribers": memory.subscribers,
+        "skipped": memory.skipped,
+        "disk": disk,
+        "round_trip": round_trip,
+        "pauses": pauses,
     });
-    args.output.tell(&object, || tables(args.size, &rows, &skipped))
-}
-
-/// All systems that are installed, FlexLog by TCP first, with their files in `parent`.
-#[expect(clippy::print_stderr, reason = "a missing peer is said at once, and with --json too")]
-async fn start(parent: &str) -> Outcome<(Vec<Box<dyn System>>, Vec<Skipped>)> {
-    let mut skipped = Vec::new();
-    let mut installed = |name: &'static str, program: &str, package: &str| {
-        // Debian puts nats-server where only root's PATH looks.
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
-        let found = folders.map(|folder| folder.join(program)).find(|file| file.is_file());
-        if found.is_none() {
-            let install = format!("apt-get install {package}");
-            eprintln!("SKIPPED: {name}, as there is no {program}: {install}");
-            skipped.push(Skipped { name, install });
-        }
-        found
-    };
-    let (nats, etcd) =
-        (installed(Nats::NAME, "nats-server", "nats-server"), installed(Etcd::NAME, "etcd", "etcd-server"));
-    let mut systems: Vec<Box<dyn System>> = Vec::new();
-    for transport in [Transport::Tcp, Transport::Tls, Transport::Quic] {
-        systems.push(Box::new(FlexLog::start(parent, transport).await?));
-    }
-    if let Some(program) = nats {
-        systems.push(Box::new(Nats::start(&program, parent).await?));
-    }
-    if etcd.is_some() {
-        systems.push(Box::new(Etcd::start(parent).await?));
-    }
-    Ok((systems, skipped))
-}
-
-fn tables(size: usize, rows: &[Row], skipped: &[Skipped]) {
-    let (head, many) = (format!("{size} B, three replicas"), format!("{OUTSTANDING} outstanding, appends/s"));
-    columns(rows.iter().map(|row| {
-        [
-            (head.as_str(), row.name.to_owned()),
-            ("one outstanding, p50 µs", row.p50_us.text(0)),
-            ("p99 µs", row.p99_us.text(0)),
-            ("server CPU µs an append", row.server_cpu_us_an_append.text(0)),
-            (many.as_str(), row.appends_per_s.text(0)),
-        ]
-    }));
-    columns(rows.iter().skip(1).map(|Row { name, flexlog_tcp_is_times_better: times, .. }| {
-        [
-            ("FlexLog by TCP is times better than", (*name).to_owned()),
-            ("p50", times.p50.text(2)),
-            ("p99", times.p99.text(2)),
-            ("server CPU", times.server_cpu.text(2)),
-            ("appends/s", times.appends_per_s.text(2)),
-        ]
-    }));
-    columns(rows.iter().flat_map(|row| row.sweep.iter().map(|point| (row.name, point))).map(|(name, point)| {
-        [
-            ("at a fixed rate", name.to_owned()),
-            ("% of its most", point.percent.to_string()),
-            ("offered/s", format!("{:.0}", point.offered_per_s)),
-            ("appends/s", point.appends_per_s.text(0)),
-            ("p50 µs", point.p50_us.text(0)),
-            ("p99 µs", point.p99_us.text(0)),
-        ]
-    }));
-    columns(skipped.iter().map(|peer| [("SKIPPED", peer.name.to_owned()), ("to have it", peer.install.clone())]));
+    args.output.tell(&object, || {
+        memory.tables(args.size);
+        disk.iter().for_each(|disk| disk.tables(args.size));
+        round_trip.iter().for_each(RoundTrip::table);
+        pauses::table(&pauses);
+    })
 }

@@ -66,9 +66,14 @@ enum Streams {
 
 fn connect(kind: &str, size: usize) -> Outcome<(Process, TcpStream)> {
     let server = Process::start(&["echo", kind, &size.to_string()])?;
-    let stream = TcpStream::connect(&server.address)?;
-    stream.set_nodelay(true)?;
+    let stream = dial(&server.address)?;
     Ok((server, stream))
+}
+
+fn dial(address: &str) -> Outcome<TcpStream> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 impl Echo {
@@ -76,6 +81,14 @@ impl Echo {
     pub(crate) fn blocking(servers: usize, size: usize) -> Outcome<Self> {
         let (servers, streams) = (0..servers).map(|_| connect("blocking", size)).collect::<Outcome<_>>()?;
         Ok(Self { servers, bytes: vec![7; size], streams: Streams::Blocking(streams) })
+    }
+
+    /// One blocking server, reached at the address that `proxy` returns for the server's own.
+    #[cfg(feature = "peers")]
+    pub(crate) fn behind(size: usize, proxy: impl FnOnce(&str) -> Outcome<String>) -> Outcome<Self> {
+        let server = Process::start(&["echo", "blocking", &size.to_string()])?;
+        let stream = dial(&proxy(&server.address)?)?;
+        Ok(Self { servers: vec![server], bytes: vec![7; size], streams: Streams::Blocking(vec![stream]) })
     }
 
     /// One server, with both ends on tokio.

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::Outcome;
-use crate::cluster::free_addresses;
+use crate::cluster::Endpoint;
 use crate::measure::folder_in;
 use crate::servers::Process;
 
@@ -19,10 +19,15 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts so many members in a folder in `parent`, without waiting for them.
     pub(crate) fn start(parent: &str, count: usize) -> Outcome<Self> {
+        Self::start_at(parent, &Endpoint::direct(count)?, &Endpoint::direct(count)?)
+    }
+
+    /// The same with a member for each pair of endpoints.
+    pub(crate) fn start_at(parent: &str, for_clients: &[Endpoint], for_peers: &[Endpoint]) -> Outcome<Self> {
         let folder = folder_in(parent)?;
-        let urls: Vec<_> = free_addresses(2 * count)?.iter().map(|address| format!("http://{address}")).collect();
-        let (for_clients, for_peers) = urls.split_at(count);
-        let all: Vec<_> = for_peers.iter().enumerate().map(|(nth, url)| format!("member-{nth}={url}")).collect();
+        let url = |address: &str| format!("http://{address}");
+        let listed = |(nth, peer): (usize, &Endpoint)| format!("member-{nth}={}", url(&peer.advertised));
+        let all: Vec<_> = for_peers.iter().enumerate().map(listed).collect();
         let mut members = Vec::new();
         for (nth, (client, peer)) in for_clients.iter().zip(for_peers).enumerate() {
             let name = format!("member-{nth}");
@@ -30,12 +35,22 @@ impl Etcd {
             command
                 .args(["--name", &name, "--log-level", "error", "--data-dir"])
                 .arg(folder.path().join(&name))
-                .args(["--listen-client-urls", client, "--advertise-client-urls", client])
-                .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
+                .args([
+                    "--listen-client-urls",
+                    &url(&client.listen),
+                    "--advertise-client-urls",
+                    &url(&client.advertised),
+                ])
+                .args([
+                    "--listen-peer-urls",
+                    &url(&peer.listen),
+                    "--initial-advertise-peer-urls",
+                    &url(&peer.advertised),
+                ])
                 .args(["--initial-cluster", &all.join(",")]);
             let mut member = Process::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))
                 .map_err(|error| format!("etcd cannot be started ({error}): apt-get install etcd-server"))?;
-            member.address.clone_from(client);
+            member.address = url(&client.advertised);
             members.push(member);
         }
         Ok(Self { members, _folder: folder })

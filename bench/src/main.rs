@@ -22,6 +22,7 @@ mod failover;
 mod functions;
 mod measure;
 mod memory;
+mod nodes;
 mod ordering;
 mod plot;
 mod proxy;
@@ -36,6 +37,7 @@ mod size;
 mod storage;
 mod stores;
 mod tiers;
+mod timer;
 mod voters;
 mod worker;
 mod writer;
@@ -64,10 +66,10 @@ enum What {
     Append(append::AppendArgs),
     /// Processor time a record and records a second of an `up` process with two shards on two cores, beside one on one.
     Shards(shards::ShardsArgs),
-    /// Appends into three replicas as processes, beside NATS JetStream and etcd.
+    /// Appends into three nodes, beside NATS JetStream and etcd: latency, throughput, subscribers and failures.
     #[cfg(feature = "peers")]
     Consensus(consensus::ConsensusArgs),
-    /// Appends into three replicas as processes, beside NATS JetStream and etcd: not in this build, see below.
+    /// Appends into three nodes, beside NATS JetStream and etcd: not in this build, see below.
     ///
     /// Their clients take long to build and need protoc (apt-get install protobuf-compiler libprotobuf-dev):
     /// cargo run --release -p bench --features peers -- consensus

@@ -35,8 +35,19 @@ pub(crate) fn in_turns<S, T>(
     things: &mut [S],
     mut turn: impl FnMut(&mut S) -> Outcome<T>,
 ) -> Outcome<Vec<Vec<T>>> {
+    in_warm_turns(1, things, &mut turn)?;
+    in_warm_turns(runs, things, turn)
+}
+
+/// As [`in_turns`], for things that are warmed up already: every run counts.
+pub(crate) fn in_warm_turns<S, T>(
+    runs: usize,
+    things: &mut [S],
+    mut turn: impl FnMut(&mut S) -> Outcome<T>,
+) -> Outcome<Vec<Vec<T>>> {
     let mut of_each: Vec<Vec<T>> = things.iter().map(|_| Vec::new()).collect();
-    for run in counted(runs, || things.iter_mut().map(&mut turn).collect::<Outcome<Vec<T>>>())? {
+    for _ in 0..runs {
+        let run = things.iter_mut().map(&mut turn).collect::<Outcome<Vec<T>>>()?;
         of_each.iter_mut().zip(run).for_each(|(turns, turn)| turns.push(turn));
     }
     Ok(of_each)

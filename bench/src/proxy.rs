@@ -1,5 +1,5 @@
-//! A TCP proxy on loopback that delays each direction by half a round trip. It limits no bandwidth and loses nothing until it is cut.
-//! Its timers tick in milliseconds, so it may add one each way.
+//! A TCP proxy on loopback that delays each direction by half a round trip. It limits no bandwidth and loses nothing
+//! until it is cut.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,9 +12,19 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;
+use crate::timer::Timer;
 use crate::worker::Worker;
 
 const CHUNK_BYTES: usize = 16 << 10;
+
+/// What a proxy adds to each direction.
+#[derive(Clone, Copy)]
+pub(crate) struct Delay {
+    pub(crate) one_way: Duration,
+    /// Whether to use timers of the kernel, at two more file descriptors a connection. Those of tokio may add a
+    /// millisecond each way.
+    pub(crate) is_precise: bool,
+}
 
 /// To drop it ends its connections.
 pub(crate) struct Proxy {
@@ -25,8 +35,13 @@ pub(crate) struct Proxy {
 impl Proxy {
     pub(crate) async fn start(network: &Worker, to: SocketAddr, round_trip: Duration) -> Outcome<Self> {
         let listener = network.handle.spawn(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).await??;
+        Self::on(network, listener, to, Delay { one_way: round_trip / 2, is_precise: false })
+    }
+
+    /// A proxy on a listener that belongs to the runtime of `network`.
+    pub(crate) fn on(network: &Worker, listener: TcpListener, to: SocketAddr, delay: Delay) -> Outcome<Self> {
         let (address, (is_cut, watched)) = (listener.local_addr()?, watch::channel(false));
-        network.handle.spawn(accept(listener, to, round_trip / 2, watched));
+        network.handle.spawn(accept(listener, to, delay, watched));
         Ok(Self { address, is_cut })
     }
 
@@ -36,7 +51,7 @@ impl Proxy {
     }
 }
 
-async fn accept(listener: TcpListener, to: SocketAddr, delay: Duration, mut is_cut: watch::Receiver<bool>) {
+async fn accept(listener: TcpListener, to: SocketAddr, delay: Delay, mut is_cut: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             Ok((near, _)) = listener.accept() => {
@@ -57,7 +72,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, delay: Duration, mut is_c
     }
 }
 
-async fn relay(mut near: TcpStream, to: SocketAddr, delay: Duration) -> io::Result<()> {
+async fn relay(mut near: TcpStream, to: SocketAddr, delay: Delay) -> io::Result<()> {
     let mut far = TcpStream::connect(to).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
@@ -65,20 +80,24 @@ async fn relay(mut near: TcpStream, to: SocketAddr, delay: Duration) -> io::Resu
     tokio::try_join!(carry(from_near, to_far, delay), carry(from_far, to_near, delay)).map(drop)
 }
 
-async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Duration) -> io::Result<()> {
+async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Delay) -> io::Result<()> {
     // The windows of the protocols bound what is under way.
     let (sender, mut under_way) = mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let length @ 1.. = from.read(&mut buffer).await? {
             // The receiver lives as long as this.
-            let _ = sender.send((Instant::now() + delay, buffer[..length].to_vec()));
+            let _ = sender.send((Instant::now() + delay.one_way, buffer[..length].to_vec()));
         }
         Ok(())
     };
+    let mut timer = delay.is_precise.then(Timer::new).transpose()?;
     let write = async {
         while let Some((due, chunk)) = under_way.recv().await {
-            sleep_until(due).await;
+            match &mut timer {
+                Some(timer) => timer.sleep_until(due.into_std()).await?,
+                None => sleep_until(due).await,
+            }
             to.write_all(&chunk).await?;
         }
         to.shutdown().await

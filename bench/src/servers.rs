@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Signal, kill_process};
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::Outcome;
@@ -163,13 +164,6 @@ impl Process {
         Ok(self)
     }
 
-    /// Where a node that is ready serves HTTP: its next line says so.
-    #[cfg(feature = "peers")]
-    pub(crate) fn http_address(&self) -> Outcome<String> {
-        let line = self.lines.recv_timeout(PATIENCE).unwrap_or_default();
-        Ok(line.strip_prefix("http ").ok_or("a node serves no HTTP: is FLEXLOG_HTTP set?")?.to_owned())
-    }
-
     /// Has a worker begin something.
     pub(crate) fn begin(&mut self, what: &impl serde::Serialize) -> Outcome<()> {
         let stdin = self.child.stdin.as_mut().ok_or("a worker has no standard input")?;
@@ -191,7 +185,11 @@ impl Process {
 
     /// Asks it to end.
     pub(crate) fn ask_to_end(&self) -> Outcome<()> {
-        Ok(rustix::process::kill_process(Pid::from_child(&self.child), rustix::process::Signal::TERM)?)
+        self.signal(Signal::TERM)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Outcome<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
     /// Waits until it has ended, as it was asked to.

@@ -1,10 +1,10 @@
-//! `http`: appends by HTTP into three replicas as processes, beside etcd's JSON gateway and NATS JetStream by WebSocket.
+//! `http`: appends by HTTP into three nodes, beside etcd's JSON gateway and NATS JetStream by WebSocket.
 //!
-//! The servers, what counts as an append and the closed loop are those of `consensus`. Each system has so many connections to one of
-//! its servers, with one append outstanding on each: to a replica of FlexLog, and to the leaders of the peers.
+//! The servers, what counts as an append and the closed loop are those of `consensus`. Each system has so many
+//! connections to its leader, with one append outstanding on each. FlexLog's is the node that leads the color's shard.
 //!
-//! nats-server has no HTTP gateway for publishing. Its WebSocket listener is what a web client has: after one HTTP request it carries
-//! the protocol of NATS, so an append there pays for no HTTP headers and no JSON.
+//! nats-server has no HTTP gateway for publishing. Its WebSocket listener is what a web client has: after one HTTP
+//! request it carries the protocol of NATS, so an append there pays for no HTTP headers and no JSON.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -23,8 +23,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
+use super::lineup::{Kind, Lineup};
 use super::load::{self, Load, Turn};
-use super::systems::{Gateway, STREAM, System};
+use super::network::Network;
+use super::systems::{Configuration, Gateway, STREAM, Subscriber, System};
 use crate::Outcome;
 use crate::measure::{Output, Spread, columns, in_turns, runtime};
 use crate::servers::Process;
@@ -64,17 +66,18 @@ struct Row {
 
 pub(crate) fn run(args: &HttpArgs) -> Outcome<()> {
     let (runtime, connections) = (runtime()?, usize::from(args.connections));
-    let (native, skipped) = runtime.block_on(super::start(&args.tmpfs))?;
+    let lineup = Lineup::find(&Kind::PLAIN);
+    let skipped = lineup.skipped(&Kind::PLAIN);
+    let native = runtime.block_on(lineup.start(&Kind::PLAIN, &args.tmpfs, &Network::Direct))?;
     let mut systems = Vec::new();
     for system in native {
-        if let Some(gateway) = system.gateway()? {
+        if let Some(gateway) = system.gateway() {
             systems.push(runtime.block_on(OnTheWeb::connect(system, &gateway, connections))?);
         }
     }
     let (payload, time) = (Bytes::from(vec![b'x'; args.size]), Duration::from_millis(args.slice_ms));
     let turns = in_turns(args.runs.into(), &mut systems, |system| {
-        let turn = runtime.block_on(load::turn(system, &payload, Load::Outstanding(connections), time));
-        Ok(turn.map_err(|error| format!("{}: {error}", system.name))?)
+        runtime.block_on(load::turn(system, &payload, Load::Outstanding(connections), time))
     })?;
     let row = |(system, runs): (&OnTheWeb, &Vec<Turn>)| Row {
         name: system.name,
@@ -87,7 +90,8 @@ pub(crate) fn run(args: &HttpArgs) -> Outcome<()> {
     let rows: Vec<Row> = systems.iter().zip(&turns).map(row).collect();
     let HttpArgs { size, runs, slice_ms, .. } = args;
     let object = json!({
-        "size": size, "connections": connections, "runs": runs, "slice_ms": slice_ms, "systems": rows, "skipped": skipped,
+        "size": size, "connections": connections, "runs": runs, "slice_ms": slice_ms,
+        "systems": rows, "skipped": skipped,
     });
     let head = format!("{size} B, three replicas, {connections} connections");
     args.output.tell(&object, || {
@@ -169,6 +173,18 @@ impl System for OnTheWeb {
 
     async fn forget(&self, last: u64) -> Outcome<()> {
         self.native.forget(last).await
+    }
+
+    async fn configuration(&self) -> Outcome<Option<Configuration>> {
+        self.native.configuration().await
+    }
+
+    async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
+        self.native.subscribe().await
+    }
+
+    fn gateway(&self) -> Option<Gateway> {
+        None
     }
 }
 

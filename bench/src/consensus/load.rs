@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
-use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe;
 use tokio::time::{sleep, timeout};
 
 use super::systems::System;
 use crate::Outcome;
 use crate::measure::{Latencies, during};
 use crate::servers::cpu_s;
+use crate::timer::Timer;
 
 /// The most appends that are outstanding.
 pub(super) const OUTSTANDING: usize = 256;
@@ -21,9 +19,11 @@ pub(super) const OUTSTANDING: usize = 256;
 /// does not take the processor from the servers.
 const LEAST_TICK: Duration = Duration::from_micros(100);
 /// How long a turn may go on beyond its time.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// After a turn, for the servers to finish what they do in the background.
 const REST: Duration = Duration::from_millis(50);
+/// How often a turn is tried if the replicas change during it.
+const ATTEMPTS: usize = 3;
 
 #[derive(Clone, Copy)]
 pub(super) enum Load {
@@ -47,6 +47,28 @@ type Ack = (u64, Duration);
 
 /// Appends for so long, checks the acknowledgements, and has the system forget the records.
 pub(super) async fn turn(system: &dyn System, payload: &Bytes, load: Load, time: Duration) -> Outcome<Turn> {
+    with_all_replicas(system, async || attempt(system, payload, load, time).await).await
+}
+
+/// The result of a turn throughout which the system had all of its replicas, since two would be faster than three.
+/// Errors name the system.
+#[expect(clippy::print_stderr, reason = "a discarded turn is reported at once, and with --json too")]
+pub(super) async fn with_all_replicas<T>(system: &dyn System, mut turn: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
+    let name = system.name();
+    let named = |error| format!("{name}: {error}");
+    for _ in 0..ATTEMPTS {
+        let before = system.configuration().await.map_err(named)?;
+        let result = turn().await;
+        if system.configuration().await.map_err(named)? == before {
+            return Ok(result.map_err(named)?);
+        }
+        eprintln!("DISCARDED: a turn of {name}, as its shard's view or leader changed");
+    }
+    Err(format!("{name}: the shard's view or leader changed in {ATTEMPTS} turns in a row: use a quieter machine")
+        .into())
+}
+
+async fn attempt(system: &dyn System, payload: &Bytes, load: Load, time: Duration) -> Outcome<Turn> {
     let append = |since: Instant| async move { Outcome::Ok((system.append(payload).await?, since.elapsed())) };
     let (before, begin) = (cpu_s(system.servers())?, Instant::now());
     let acks = timeout(time + PATIENCE, async {
@@ -99,7 +121,9 @@ where
     let each_tick = (rate * LEAST_TICK.as_secs_f64()).ceil() as usize;
     let tick = Duration::from_secs_f64(each_tick as f64 / rate);
     let total = time.div_duration_f64(tick).ceil() as usize * each_tick;
-    let (begin, mut timer) = Timer::every(tick)?;
+    let mut timer = Timer::new()?;
+    let begin = Instant::now();
+    timer.set(tick, tick)?;
     let (mut acks, mut open, mut due) = (Vec::with_capacity(total), FuturesUnordered::new(), 0);
     while acks.len() < total {
         for nth in acks.len() + open.len()..due.min(acks.len() + OUTSTANDING) {
@@ -112,28 +136,6 @@ where
         }
     }
     Ok(acks)
-}
-
-/// A periodic timer of the kernel: those of tokio count whole milliseconds, which is more than an append takes.
-struct Timer(pipe::Receiver);
-
-impl Timer {
-    /// With the moment that its ticks count from.
-    fn every(tick: Duration) -> Outcome<(Instant, Self)> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        let (tick, begin) = (tick.try_into()?, Instant::now());
-        timerfd_settime(&timer, TimerfdTimerFlags::empty(), &Itimerspec { it_interval: tick, it_value: tick })?;
-        // It is read as a pipe is, which needs no `unsafe`, unlike `AsyncFd`.
-        Ok((begin, Self(pipe::Receiver::from_owned_fd_unchecked(timer)?)))
-    }
-
-    /// Waits for a tick; gives how many there were since the last call. Loses nothing when dropped.
-    async fn ticks(&mut self) -> Outcome<usize> {
-        let mut count = [0; 8];
-        // A read gives all of the count, or nothing.
-        self.0.read_exact(&mut count).await?;
-        Ok(u64::from_ne_bytes(count) as usize)
-    }
 }
 
 #[cfg(test)]

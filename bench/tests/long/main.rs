@@ -24,21 +24,58 @@ mod tests {
     fn every_system_is_measured_and_drawn() {
         let folder = tempfile::tempdir().unwrap();
         let plot = folder.path().join("plot.svg");
-        let (found, said) = quick(|command| command.arg("--plot").arg(&plot));
-        let (systems, skipped) = (found["systems"].as_array().unwrap(), found["skipped"].as_array().unwrap());
+        // No system reaches the second rate.
+        let options = ["--rates", "50,1000000000", "--slice-ms", "50", "--disk", env!("CARGO_TARGET_TMPDIR")];
+        let (found, said) = quick(|command| command.args(options).arg("--plot").arg(&plot));
+        let (systems, skipped) = (list(&found["systems"]), list(&found["skipped"]));
         if !skipped.is_empty() {
             assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{said}");
             // The harness hides what a test that passes prints by the macro.
             std::io::stderr().write_all(said.as_bytes()).unwrap();
         }
-        assert_eq!(systems.len() + skipped.len(), 5);
+        check_medium(&found, 5);
+        // NATS that syncs may be skipped anywhere, because Debian 12's version is too old.
+        check_medium(&found["disk"], 6);
+        assert_eq!(std::fs::read_to_string(plot).unwrap().matches("<circle").count(), 2 * systems.len());
+
+        let delayed = list(&found["round_trip"]["systems"]);
+        assert_eq!(delayed.len() + skipped.len(), 3);
+        assert!(median(&found["round_trip"]["echo_p50_us"]) >= 1000.0, "{found}");
+        // No system replicates in fewer than three hops, so a shorter time means that a connection has no proxy.
+        assert!(delayed.iter().all(|system| median(&system["p50_us"]) >= 1500.0), "{found}");
+
+        let pauses = list(&found["pauses"]);
+        assert_eq!(pauses.iter().filter(|pause| pause["fault"] == "kill").count(), delayed.len());
+        assert!(pauses.iter().any(|pause| pause["fault"] == "freeze"), "{found}");
+        for pause in pauses {
+            assert!(pause["longest_wait_ms"].as_f64().unwrap() > 0.0 && pause["led_log"].is_boolean(), "{pause}");
+            assert_eq!(pause["verified_appends"].as_u64() > Some(0), pause["name"] == "FlexLog, TCP", "{pause}");
+        }
+    }
+
+    fn list(value: &Value) -> &[Value] {
+        value.as_array().unwrap()
+    }
+
+    fn median(spread: &Value) -> f64 {
+        spread["median"].as_f64().unwrap()
+    }
+
+    /// Checks that each of `count` systems is skipped, or has all figures of one medium.
+    fn check_medium(medium: &Value, count: usize) {
+        let (systems, subscribers) = (list(&medium["systems"]), list(&medium["subscribers"]));
+        assert_eq!(systems.len() + list(&medium["skipped"]).len(), count);
+        assert_eq!(subscribers.len(), systems.len());
         for system in systems {
             let ratio = &system["flexlog_tcp_is_times_better"]["p50"];
             for figure in [&system["p50_us"], &system["appends_per_s"], ratio, &system["sweep"][1]["p99_us"]] {
-                assert!(figure["median"].as_f64().unwrap() > 0.0, "{system}");
+                assert!(median(figure) > 0.0, "{system}");
             }
+            let rates = list(&system["rates"]);
+            assert_eq!(rates.len(), usize::from(median(&system["appends_per_s"]) >= 50.0), "{system}");
+            assert!(rates.iter().all(|point| point["offered_per_s"] == 50.0 && median(&point["p50_us"]) > 0.0));
         }
-        assert_eq!(std::fs::read_to_string(plot).unwrap().matches("<circle").count(), 2 * systems.len());
+        assert!(subscribers.iter().all(|system| median(&system["p99_us"]) > 0.0), "{medium}");
     }
 
     #[test]
@@ -57,7 +94,10 @@ mod tests {
     #[test]
     fn a_peer_that_is_not_installed_is_skipped_with_its_install_line() {
         let empty = tempfile::tempdir().unwrap();
-        let (found, said) = quick(|command| command.env("PATH", empty.path()));
+        let options = ["--only", "closed", "--systems", "flexlog-quic,etcd", "--tmpfs", "/dev/shm"];
+        let (found, said) = quick(|command| command.args(options).env("PATH", empty.path()));
+        assert!(found["disk"].is_null() && found["round_trip"].is_null(), "{found}");
+        assert_eq!(list(&found["systems"]).len(), 1);
         assert!(said.contains("SKIPPED: etcd") && said.contains("apt-get install etcd-server"), "{said}");
         assert!(found["skipped"].as_array().unwrap().iter().any(|peer| peer["name"] == "etcd, three members"));
     }

@@ -1,0 +1,103 @@
+//! etcd as a log: an append is a put of the next key, its number is the revision, and a subscriber watches all keys.
+
+use std::cell::Cell;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use etcd_client::{Client, CompactionOptions, DeleteOptions, KvClient, WatchOptions, WatchStream};
+
+use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
+use crate::Outcome;
+use crate::consensus::lineup::Kind;
+use crate::consensus::network::Network;
+use crate::servers::Process;
+
+/// Three members, and a connection to each.
+pub(crate) struct Etcd {
+    clients: Vec<KvClient>,
+    leader: usize,
+    next_key: Cell<u64>,
+    etcd: crate::etcd::Etcd,
+}
+
+impl Etcd {
+    pub(in crate::consensus) async fn start(parent: &str, network: &Network) -> Outcome<Self> {
+        let etcd = crate::etcd::Etcd::start_at(parent, &network.endpoints(REPLICAS)?, &network.endpoints(REPLICAS)?)?;
+        let (clients, leader) = once_it_serves(Kind::Etcd.name(), async || connect(&etcd.members).await).await?;
+        Ok(Self { clients, leader, next_key: Cell::new(0), etcd })
+    }
+}
+
+/// Connects to all members, and finds the leader.
+async fn connect(members: &[Process]) -> Outcome<(Vec<KvClient>, usize)> {
+    let mut clients = Vec::new();
+    let mut leader = None;
+    for (nth, member) in members.iter().enumerate() {
+        let mut client = Client::connect([&member.address], None).await?;
+        let status = client.status().await?;
+        if status.header().is_some_and(|header| header.member_id() == status.leader()) {
+            leader = Some(nth);
+        }
+        clients.push(client.kv_client());
+    }
+    Ok((clients, leader.ok_or("there is no leader")?))
+}
+
+#[async_trait(?Send)]
+impl System for Etcd {
+    fn name(&self) -> &'static str {
+        Kind::Etcd.name()
+    }
+
+    fn servers(&self) -> Vec<&Process> {
+        self.etcd.members.iter().collect()
+    }
+
+    async fn append(&self, payload: &Bytes) -> Outcome<u64> {
+        self.append_at(self.leader, payload).await
+    }
+
+    async fn forget(&self, _: u64) -> Outcome<()> {
+        let mut client = self.clients[self.leader].clone();
+        let answer = client.delete("", Some(DeleteOptions::new().with_all_keys())).await?;
+        let revision = answer.header().ok_or("a delete got no revision")?.revision();
+        // Physical: the answer waits for the work, which would otherwise fall into the turn of another system.
+        client.compact(revision, Some(CompactionOptions::new().with_physical())).await?;
+        Ok(())
+    }
+
+    async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
+        let mut client = Client::connect([&self.etcd.members[self.leader].address], None).await?;
+        let mut watch = client.watch("", Some(WatchOptions::new().with_all_keys())).await?;
+        if !watch.message().await?.is_some_and(|response| response.created()) {
+            return Err("the watch was not created".into());
+        }
+        Ok(Box::new(watch))
+    }
+
+    fn gateway(&self) -> Option<Gateway> {
+        Some(Gateway::Etcd)
+    }
+}
+
+#[async_trait(?Send)]
+impl Peer for Etcd {
+    fn leader(&self) -> usize {
+        self.leader
+    }
+
+    async fn append_at(&self, server: usize, payload: &Bytes) -> Outcome<u64> {
+        let key = self.next_key.replace(self.next_key.get() + 1);
+        let answer = self.clients[server].clone().put(key.to_be_bytes(), payload.to_vec(), None).await?;
+        Ok(answer.header().ok_or("a put got no revision")?.revision().try_into()?)
+    }
+}
+
+#[async_trait(?Send)]
+impl Subscriber for WatchStream {
+    async fn receive(&mut self) -> Outcome<u64> {
+        let response = self.message().await?.ok_or("the watch ended")?;
+        let [event] = response.events() else { return Err("the watch did not deliver one event for one put".into()) };
+        Ok(event.kv().ok_or("an event has no key")?.mod_revision().try_into()?)
+    }
+}

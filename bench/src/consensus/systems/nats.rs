@@ -1,0 +1,178 @@
+//! NATS JetStream: a stream in files, with a replica on each of three servers. Servers are named by their index.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, push};
+use async_nats::jetstream::stream::{self, ClusterInfo, StorageType, Stream};
+use async_nats::jetstream::{self, Context};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use tempfile::TempDir;
+
+use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
+use crate::Outcome;
+use crate::cluster::{Endpoint, free_addresses};
+use crate::consensus::lineup::Kind;
+use crate::consensus::network::Network;
+use crate::measure::folder_in;
+use crate::servers::Process;
+
+/// The name of the stream, and its subject.
+pub(crate) const STREAM: &str = "bench";
+
+/// Three servers, and a connection to each.
+pub(crate) struct Nats {
+    kind: Kind,
+    connections: Connections,
+    /// Each with the address for clients.
+    servers: Vec<Process>,
+    /// Of each server.
+    websockets: Vec<String>,
+    _folder: TempDir,
+}
+
+struct Connections {
+    contexts: Vec<Context>,
+    leader: usize,
+    /// Through the leader.
+    stream: Stream,
+}
+
+impl Nats {
+    pub(in crate::consensus) async fn start(
+        program: &Path,
+        kind: Kind,
+        parent: &str,
+        network: &Network,
+    ) -> Outcome<Self> {
+        let folder = folder_in(parent)?;
+        let for_clients = network.endpoints(REPLICAS)?;
+        let for_routes = network.endpoints(REPLICAS)?;
+        let websockets = free_addresses(REPLICAS)?;
+        let routes: Vec<_> = for_routes.iter().map(|route| format!("nats://{}", route.advertised)).collect();
+        let mut servers = Vec::new();
+        for (nth, (Endpoint { listen, advertised }, route)) in for_clients.iter().zip(&for_routes).enumerate() {
+            let (host, port) = listen.split_once(':').ok_or("an address has a port")?;
+            let mut text = format!("websocket {{ listen: \"{}\", no_tls: true }}\n", websockets[nth]);
+            if kind == Kind::NatsSync {
+                writeln!(text, "jetstream {{ sync_interval: always }}")?;
+            }
+            let config = folder.path().join(format!("{nth}.conf"));
+            std::fs::write(&config, text)?;
+            let mut other_routes = routes.clone();
+            other_routes.remove(nth);
+            let mut command = Command::new(program);
+            command.arg("--config").arg(config);
+            command
+                .args(["--name", &nth.to_string(), "--addr", host, "--port", port, "--client_advertise", advertised])
+                .args(["--jetstream", "--store_dir"])
+                .arg(folder.path().join(nth.to_string()))
+                .args(["--cluster_name", "bench", "--cluster", &format!("nats://{}", route.listen)])
+                .args(["--cluster_advertise", &route.advertised, "--routes", &other_routes.join(",")]);
+            let mut server = Process::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))
+                .map_err(|error| format!("{} cannot be started: {error}", program.display()))?;
+            server.address.clone_from(advertised);
+            servers.push(server);
+        }
+        let connections = once_it_serves(kind.name(), async || connect(&servers).await).await?;
+        Ok(Self { kind, connections, servers, websockets, _folder: folder })
+    }
+}
+
+/// Connects to all servers and makes the stream. Fails until all replicas follow its leader.
+async fn connect(servers: &[Process]) -> Outcome<Connections> {
+    let mut contexts = Vec::new();
+    for server in servers {
+        contexts.push(jetstream::new(async_nats::connect(&server.address).await?));
+    }
+    let config = stream::Config {
+        name: STREAM.to_owned(),
+        storage: StorageType::File,
+        num_replicas: REPLICAS,
+        ..stream::Config::default()
+    };
+    let stream = contexts[0].get_or_create_stream(config).await?;
+    let cluster = stream.cached_info().cluster.as_ref().ok_or("the stream is not replicated")?;
+    if cluster.replicas.iter().filter(|follower| follower.current).count() != REPLICAS - 1 {
+        return Err("not all replicas of the stream follow its leader".into());
+    }
+    let leader = leader_of(cluster).ok_or("the stream has no leader")?;
+    let stream = contexts[leader].get_stream(STREAM).await?;
+    Ok(Connections { contexts, leader, stream })
+}
+
+fn leader_of(cluster: &ClusterInfo) -> Option<usize> {
+    cluster.leader.as_ref()?.parse().ok()
+}
+
+#[async_trait(?Send)]
+impl System for Nats {
+    fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+
+    fn servers(&self) -> Vec<&Process> {
+        self.servers.iter().collect()
+    }
+
+    async fn append(&self, payload: &Bytes) -> Outcome<u64> {
+        self.append_at(self.leader(), payload).await
+    }
+
+    async fn forget(&self, _: u64) -> Outcome<()> {
+        self.connections.stream.purge().await?;
+        Ok(())
+    }
+
+    /// The fastest consumer: pushed to, unreplicated, in memory and without acknowledgements, as an ordered consumer
+    /// is, and on the stream's leader.
+    async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
+        let client = async_nats::connect(&self.servers[self.leader()].address).await?;
+        let stream = jetstream::new(client.clone()).get_stream(STREAM).await?;
+        let create = async || -> Outcome<push::Messages> {
+            let config = push::Config {
+                deliver_subject: client.new_inbox(),
+                deliver_policy: DeliverPolicy::New,
+                ack_policy: AckPolicy::None,
+                num_replicas: 1,
+                memory_storage: true,
+                ..push::Config::default()
+            };
+            let consumer = stream.create_consumer(config).await?;
+            let info = consumer.cached_info();
+            // The server places a consumer at random.
+            if info.cluster.as_ref().and_then(leader_of) != Some(self.leader()) {
+                stream.delete_consumer(&info.name).await?;
+                return Err("no consumer was placed on the stream's leader".into());
+            }
+            Ok(consumer.messages().await?)
+        };
+        Ok(Box::new(once_it_serves(self.name(), create).await?))
+    }
+
+    fn gateway(&self) -> Option<Gateway> {
+        Some(Gateway::Nats(format!("ws://{}", self.websockets[self.leader()])))
+    }
+}
+
+#[async_trait(?Send)]
+impl Peer for Nats {
+    fn leader(&self) -> usize {
+        self.connections.leader
+    }
+
+    async fn append_at(&self, server: usize, payload: &Bytes) -> Outcome<u64> {
+        Ok(self.connections.contexts[server].publish(STREAM, payload.clone()).await?.await?.sequence)
+    }
+}
+
+#[async_trait(?Send)]
+impl Subscriber for push::Messages {
+    async fn receive(&mut self) -> Outcome<u64> {
+        let message = self.next().await.ok_or("the consumer ended")??;
+        Ok(message.info().map_err(|error| error.to_string())?.stream_sequence)
+    }
+}
