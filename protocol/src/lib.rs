@@ -31,6 +31,8 @@ pub mod decoded;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;
+#[doc(hidden)]
+pub mod fast_path;
 pub mod ids;
 pub mod limits;
 pub mod link;

@@ -377,6 +377,14 @@ pub trait LogStore {
     /// `Full`: nothing was written, and the store remains usable. `Failed` is final.
     fn stage(&mut self, append: &Append) -> Result<(), StoreError>;
 
+    /// Like [`LogStore::stage`], for an append that an entry already numbers. It may use a bounded part of the reserve.
+    ///
+    /// # Errors
+    /// As for [`LogStore::stage`].
+    fn stage_in_reserve(&mut self, append: &Append) -> Result<(), StoreError> {
+        self.stage(append)
+    }
+
     /// Writes an entry. Its `lsn` must directly follow the last entry or the newest checkpoint, whichever is higher. An
     /// `Assign` moves its tokens, which must all be staged here, into the index.
     ///

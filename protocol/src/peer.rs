@@ -17,7 +17,7 @@ use crate::media::LogEnd;
 use crate::record::{Append, Record};
 use crate::transfer::{Command, PhaseChange, Placement};
 
-/// A token that a member has staged: its records are persisted there.
+/// A token that a member has staged: its store has the records. On the fast path they need not be synced yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Staged {
     /// The append.
@@ -35,7 +35,7 @@ pub struct Staged {
 pub enum ToLeader {
     /// The `Fence` for this incarnation is durable here; older ones are refused from now on.
     Sealed(Box<SealReport>),
-    /// These records are persisted here.
+    /// These appends are staged here.
     Persisted(Vec<Staged>),
     /// The shard log is persisted here up to this lsn, records included.
     Acked(Lsn),
@@ -101,7 +101,7 @@ pub struct SealReport {
     pub view: Option<View>,
     /// The member's entries above its commit, in order.
     pub entries: Vec<Arc<Entry>>,
-    /// The persisted appends that none of its entries assigns.
+    /// The staged appends that none of its entries assigns.
     pub staged: Vec<Staged>,
     /// The colors that have numbers, as of commit.
     pub colors: Vec<ColorEnd>,

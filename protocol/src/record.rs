@@ -468,7 +468,7 @@ fn digest(color: Color, guard: Option<&Guard>, records: &[Record]) -> u64 {
 /// Mixes in one word with the 64-bit FNV-1a multiplier. That is cheap, and the digest only has to detect accidents, not
 /// forgery.
 #[inline]
-fn mix_word(hash: u64, word: u64) -> u64 {
+pub(crate) fn mix_word(hash: u64, word: u64) -> u64 {
     let hash = (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3);
     hash ^ hash >> 32
 }

@@ -12,13 +12,14 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use crate::forgotten::Forgotten;
-use crate::io::{Caller, Io, Write};
+use crate::io::{Caller, Io};
 use crate::message::{ConnId, Persist};
 use crate::phases::Phases;
 use crate::session::{Lookup, Marked, Refusals, Session, Slot, SlotState};
 use crate::session_table::{SessionTable, Usage, is_overtaken};
 use crate::state::{State, runs_of};
 use crate::tags::{Outcome, Tags};
+use crate::writes::Write;
 
 /// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
@@ -211,7 +212,9 @@ impl Appenders {
                     }
                 }
                 // A write that was in flight when the store failed will never become durable.
-                Lookup::Free | Lookup::Known(Slot { state: SlotState::Staging, .. }) if is_stopped => {
+                Lookup::Free | Lookup::Known(Slot { state: SlotState::Staging | SlotState::Buffered, .. })
+                    if is_stopped =>
+                {
                     refuse(AppendRefusal::StorageFailed);
                 }
                 Lookup::Known(_) => {}
@@ -302,10 +305,8 @@ impl Appenders {
     }
 
     pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut SessionTable, io: &mut Io) {
-        // The write is treated as completed, but must not be reported. It is near the end of the queue.
-        if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
-            *write = Write::Other;
-        }
+        // The write is treated as completed, but must not be reported.
+        io.writes.ignore_last(Write::Stage(token));
         // The session's later appends are refused for the same reason.
         let why = self.space_refusal().unwrap_or(AppendRefusal::Full);
         sessions.unstage(token, why);

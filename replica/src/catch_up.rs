@@ -11,6 +11,7 @@
 pub(crate) mod donor;
 pub(crate) mod learner;
 pub(crate) mod pull;
+pub(crate) mod verify;
 
 /// The maximum number of records, and of bytes, in one message of a copy.
 const COPY_LIMIT: crate::io::Limit = (flexlog_protocol::limits::MAX_RECORDS_PER_TOKEN, 1 << 20);

@@ -1,4 +1,4 @@
-//! Reports to clients that their appends are staged, a round trip before they have numbers.
+//! Reports to clients that their appends are durable, which does not wait for their numbers.
 //!
 //! A report only states this member's state; the client draws the conclusion once all members have reported (I14).
 //! Reports are optional, since the number supersedes them, so one that cannot be sent at once is dropped. None is sent
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use flexlog_protocol::api::{StagedQuery, StagedReport};
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{SessionId, View};
+use flexlog_protocol::{SessionId, Token, View};
 use rustc_hash::FxHashMap;
 
 use crate::io::Io;
@@ -26,9 +26,13 @@ impl StagedQueries {
         self.0.is_empty()
     }
 
-    /// Returns the seqs that are staged already, and remembers those that may be staged later: a query can overtake
-    /// appends that wait for space.
-    pub(crate) fn on_query(&mut self, from: ConnId, query: StagedQuery, state: &State) -> Vec<u64> {
+    pub(crate) fn awaits(&self, token: Token) -> bool {
+        !self.is_empty() && self.0.get(&token.session).is_some_and(|(_, awaited)| awaited.contains(&token.seq))
+    }
+
+    /// Returns the seqs that are durable already, and remembers those that may be later: a query can overtake appends
+    /// that wait for space. Buffered appends are synced without waiting for their entries.
+    pub(crate) fn on_query(&mut self, from: ConnId, query: StagedQuery, state: &State, io: &mut Io) -> Vec<u64> {
         let Some(session) = state.sessions.open.get(&query.session) else { return Vec::new() };
         let (conn, mut awaited) = self.0.remove(&query.session).unwrap_or((from, BTreeSet::new()));
         while awaited.first().is_some_and(|seq| *seq < session.base()) {
@@ -39,6 +43,10 @@ impl StagedQueries {
             match session.lookup(seq) {
                 Lookup::Known(slot) if !state.phases.is_open(slot.color) => {}
                 Lookup::Known(Slot { state: SlotState::Staged, .. }) => staged.push(seq),
+                Lookup::Known(Slot { state: SlotState::Buffered, .. }) => {
+                    awaited.insert(seq);
+                    io.writes.sync_now();
+                }
                 Lookup::Known(Slot { state: SlotState::Staging, .. }) | Lookup::Free => _ = awaited.insert(seq),
                 Lookup::Known(_) | Lookup::TooOld | Lookup::WindowFull => {}
             }

@@ -1,16 +1,18 @@
 //! The replica's outputs to clients, peers, the leader and the store, and its outstanding writes.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
+use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader};
-use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::{Color, Incarnation, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 use rustc_hash::FxHashSet;
 
+use crate::budget::Budget;
 use crate::color::Colors;
 use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Output, Persist};
+use crate::writes::{Write, Writes};
 
 /// The id of a tail request that no query waits for: it only makes the leader watch the color.
 pub(crate) const NO_QUERY: u64 = 0;
@@ -46,18 +48,6 @@ impl Seal {
     }
 }
 
-/// A write that is not durable yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Write {
-    Stage(Token),
-    Entry(Lsn),
-    Fence(Incarnation),
-    Copy,
-    Checkpoint(Lsn),
-    /// A write that needs no action once it is durable.
-    Other,
-}
-
 /// The context that every component needs for a step.
 #[derive(Debug, Default)]
 pub(crate) struct Io {
@@ -69,9 +59,11 @@ pub(crate) struct Io {
     pub(crate) seal: Seal,
     /// Wide colors that the leader was asked to watch, and whose stable mark it has not sent yet.
     pub(crate) watched: FxHashSet<Color>,
-    /// Outstanding writes, oldest first. The first is number `durable + 1`.
-    pub(crate) writes: VecDeque<Write>,
-    durable: u64,
+    pub(crate) writes: Writes,
+    /// `None` if the fast path is not enabled.
+    pub(crate) budget: Option<Budget>,
+    /// `None` until the current leader has shown that it supports the fast path. Appends are then synced at once.
+    pub(crate) reporting: Option<Reporting>,
     /// The reason why writes have stopped. The replica keeps its role and leader, and still serves settled records.
     stopped: Option<String>,
     last_fetch: u64,
@@ -122,22 +114,20 @@ impl Io {
     }
 
     pub(crate) fn persist(&mut self, what: Persist) {
-        self.writes.push_back(match &what {
+        let write = match &what {
             Persist::Stage(append) => Write::Stage(append.token()),
             Persist::Entry(entry) => Write::Entry(entry.lsn),
             Persist::Fence(incarnation) => Write::Fence(*incarnation),
             Persist::Copy { .. } => Write::Copy,
             Persist::Truncate { .. } | Persist::Repair { .. } | Persist::Commit(_) => Write::Other,
             Persist::Checkpoint { upto, .. } => Write::Checkpoint(*upto),
-        });
+        };
+        if self.reporting.is_some() && matches!(write, Write::Stage(_)) {
+            self.writes.push_deferred(self.now, write);
+        } else {
+            self.writes.push_urgent(write);
+        }
         self.out.push(Output::Persist(what));
-    }
-
-    /// Removes and returns the oldest outstanding write, if it is among the first `upto` since the start.
-    pub(crate) fn pop_durable(&mut self, upto: u64) -> Option<Write> {
-        let write = self.writes.pop_front_if(|_| self.durable < upto)?;
-        self.durable += 1;
-        Some(write)
     }
 
     pub(crate) fn drop_staged(&mut self, tokens: Vec<Token>) {

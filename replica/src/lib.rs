@@ -1,6 +1,6 @@
 //! A member of a shard, as a pure state machine: its outputs are a function of its inputs.
 //!
-//! [`Replica`] stages the records that clients send, reports them to the shard leader once they are persisted, keeps
+//! [`Replica`] stages the records that clients send, reports them to the shard leader once they are written, keeps
 //! the shard log that the leader writes, and serves readers from the committed state. It has no clock, socket, thread
 //! or file: the time is an input, and it requests storage operations with [`Output::Persist`] and [`Output::Fetch`].
 //! The engine performs these in order and reports back, at once on persistent memory or later on a disk.
@@ -12,10 +12,11 @@
 //! | dispatch, roles, and steps that span several parts | `machine` |
 //! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
-//! | outputs and outstanding writes | `io` |
+//! | outputs and outstanding writes | `io`, `writes`, `budget` |
 //! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
 
 mod appenders;
+mod budget;
 mod catch_up;
 mod checkpoint;
 mod color;
@@ -38,6 +39,7 @@ mod state;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod writes;
 
 pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};

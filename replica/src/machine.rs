@@ -2,8 +2,10 @@
 //!
 //! A step that concerns one part is a method of that part, and borrows only the state that it needs. Steps that span
 //! several parts are in the submodules, each of which uses only later ones: `following` (messages from the leader),
-//! `learning` (a learner's catch-up), `commit` (committed entries) and `role` (joining and leaving a view).
+//! `buffering` (the fast path), `learning` (a learner's catch-up), `commit` (committed entries) and `role` (joining and
+//! leaving a view).
 
+mod buffering;
 mod commit;
 mod following;
 mod learning;
@@ -22,7 +24,7 @@ use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View
 use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, SnapshotRequest};
 use crate::catch_up::learner::Learner;
-use crate::catch_up::pull::Puller;
+use crate::catch_up::pull::{Puller, Unavailable};
 use crate::durability::{self, StagedQueries};
 use crate::exports::Exports;
 use crate::follower::Follower;
@@ -114,10 +116,14 @@ impl Replica {
 
     /// Handles `input`, and appends the resulting outputs to `out`, in order.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        self.step(now, out, |this| this.dispatch(input));
+    }
+
+    fn step(&mut self, now: Time, out: &mut Vec<Output>, action: impl FnOnce(&mut Self)) {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);
         let start = self.io.out.len();
-        self.dispatch(input);
+        action(self);
         if self.state.undecided.has_new() {
             self.tick_decisions();
         }
@@ -178,6 +184,7 @@ impl Replica {
             Input::Durable { upto } => self.on_durable(upto),
             Input::Room(room) => self.appenders.free_space = room,
             Input::StageRefused(token) => {
+                self.puller.verifier.restart();
                 self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io);
             }
             Input::CopyRefused => self.on_copy_refused(),
@@ -309,8 +316,12 @@ impl Replica {
         if is_learning {
             return appenders.refuse_early(from, request, io);
         }
+        let staged_before = state.sessions.usage.tokens;
         match appenders.append(from, request, state, io) {
             Some(retries) => {
+                if state.sessions.usage.tokens > staged_before {
+                    puller.on_sent_by_client(request.session);
+                }
                 puller.unblock(state, io);
                 retries.answer(from, state, io);
             }
@@ -330,7 +341,7 @@ impl Replica {
         if query.shard == self.io.shard {
             let session = query.session;
             let is_current = self.is_current_member();
-            let staged = self.staged_queries.on_query(from, query, &self.state);
+            let staged = self.staged_queries.on_query(from, query, &self.state, &mut self.io);
             durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
         }
     }
@@ -367,11 +378,11 @@ impl Replica {
                 }
             }
             PeerMessage::Copied { copy, color, records, covered, condition } => match CopyPurpose::of(copy) {
-                CopyPurpose::Pull => {
-                    if puller.on_copied((color, covered), records, condition, &mut state.sessions, io).is_err() {
-                        self.on_pull_unavailable(peer);
-                    }
-                }
+                CopyPurpose::Pull => match puller.on_copied((color, covered), records, condition, state, io) {
+                    Ok(None) => {}
+                    Ok(Some(replaced)) => self.appenders.refuse(replaced, AppendRefusal::Conflict, io),
+                    Err(Unavailable) => self.on_pull_unavailable(peer),
+                },
                 CopyPurpose::CatchUp => self.step_learner(|learner, io| {
                     learner.expects(peer, copy).then(|| learner.on_copied(color, records, covered, io))?
                 }),
@@ -431,10 +442,11 @@ impl Replica {
     }
 
     fn tick(&mut self) {
+        self.io.writes.tick(self.io.now);
         self.repair().tick(None);
         self.reads().expire();
         self.exports.expire(&mut self.io);
-        self.puller.tick(&self.state, &mut self.io);
+        self.puller.tick(&mut self.state, &mut self.io);
         self.step_learner(Learner::tick);
         self.tick_decisions();
     }
@@ -451,6 +463,7 @@ impl Replica {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
+            self.io.writes.next_deadline(),
             self.readers.next_deadline(),
             self.exports.next_deadline(),
             self.puller.next_deadline(),

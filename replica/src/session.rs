@@ -59,6 +59,11 @@ impl Slot {
         matches!(self.state, SlotState::Assigned(..))
     }
 
+    /// Whether the store has accepted the append, and it has no number.
+    pub(crate) fn is_staged(self) -> bool {
+        matches!(self.state, SlotState::Buffered | SlotState::Staged)
+    }
+
     /// The append's report for the leader.
     pub(crate) fn report(self, token: Token) -> Staged {
         Staged { token, color: self.color, records: self.records, digest: self.digest }
@@ -68,8 +73,10 @@ impl Slot {
 /// An append's progress on this replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SlotState {
-    /// Written, not durable yet.
+    /// Written, but the store may still refuse it.
     Staging,
+    /// Accepted by the store, and not durable yet. Only the fast path has this state.
+    Buffered,
     /// Durable, without a number.
     Staged,
     /// Numbered by the entry at this lsn.
@@ -228,6 +235,13 @@ impl Session {
         }
     }
 
+    pub(crate) fn get_mut(&mut self, seq: u64) -> Option<&mut Slot> {
+        match seq.checked_sub(self.base) {
+            Some(at) => self.ring.get_mut(at as usize)?.as_mut(),
+            None => self.below_ring.get_mut(&seq),
+        }
+    }
+
     /// Puts `slot` at `seq`. A seq more than the window above the base moves the base: the client had abandoned
     /// everything below when it sent that seq.
     pub(crate) fn put(&mut self, seq: u64, slot: Slot) {
@@ -302,7 +316,7 @@ impl Session {
     }
 
     pub(crate) fn staged(&self) -> impl Iterator<Item = (u64, Slot)> {
-        self.slots().filter(|(_, slot)| slot.state == SlotState::Staged)
+        self.slots().filter(|(_, slot)| slot.is_staged())
     }
 
     pub(crate) fn unnumbered(&self) -> impl Iterator<Item = (u64, Slot)> {

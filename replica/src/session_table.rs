@@ -6,8 +6,9 @@ use flexlog_protocol::{Color, Lsn, SessionId, ShardId, Token};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use crate::io::{Io, Write};
+use crate::io::Io;
 use crate::session::{Session, Slot, SlotState};
+use crate::writes::Write;
 
 /// The count and total size of unnumbered appends.
 #[derive(Debug, Default)]
@@ -41,6 +42,10 @@ impl SessionTable {
         self.open.get(&token.session)?.get(token.seq)
     }
 
+    fn slot_mut(&mut self, token: Token) -> Option<&mut Slot> {
+        self.open.get_mut(&token.session)?.get_mut(token.seq)
+    }
+
     pub(crate) fn by_nonce(&self, nonce: Uuid) -> Option<SessionId> {
         self.nonces.get(&nonce).copied()
     }
@@ -72,7 +77,7 @@ impl SessionTable {
         Some(dropped.map(|(seq, _)| Token { shard, session: id, seq }).collect())
     }
 
-    /// The appends that are durable and have no number. Sorted, so that the same history always gives the same report.
+    /// The appends that the store has and no entry numbers. Sorted, so that the same history gives the same report.
     pub(crate) fn staged(&self, shard: ShardId) -> Vec<Staged> {
         let mut staged = Vec::new();
         for (id, session) in &self.open {
@@ -90,12 +95,32 @@ impl SessionTable {
         sessions
     }
 
-    /// Marks an append as durable. Returns its report for the leader.
-    pub(crate) fn on_staged(&mut self, token: Token) -> Option<Staged> {
-        let session = self.open.get_mut(&token.session)?;
-        let slot = session.get(token.seq).filter(|slot| slot.state == SlotState::Staging)?;
-        session.put(token.seq, Slot { state: SlotState::Staged, ..slot });
-        Some(slot.report(token))
+    pub(crate) fn on_buffered(&mut self, token: Token) {
+        if let Some(slot) = self.slot_mut(token).filter(|slot| slot.state == SlotState::Staging) {
+            slot.state = SlotState::Buffered;
+        }
+    }
+
+    /// Marks an append as durable. Returns its slot from before.
+    pub(crate) fn on_staged(&mut self, token: Token) -> Option<Slot> {
+        let slot = self.slot_mut(token).filter(|slot| slot.state != SlotState::Staged)?;
+        let before = *slot;
+        if !slot.is_numbered() {
+            slot.state = SlotState::Staged;
+        }
+        Some(before)
+    }
+
+    /// Drops an append whose token an entry has numbered for other records.
+    pub(crate) fn drop_conflicting(&mut self, token: Token, io: &mut Io) {
+        if let Some(session) = self.open.get_mut(&token.session)
+            && let Some(slot) = session.get(token.seq)
+        {
+            session.clear(token.seq);
+            self.usage.remove(slot);
+            io.writes.ignore(|write| write == Write::Stage(token));
+            io.drop_staged(vec![token]);
+        }
     }
 
     /// Drops staged appends that a numbered append of their session and color has overtaken: leaders number in order,
@@ -128,11 +153,7 @@ impl SessionTable {
         }
         tokens.sort_unstable();
         // Writes in flight for them must not be reported.
-        for write in &mut io.writes {
-            if matches!(write, Write::Stage(token) if tokens.binary_search(token).is_ok()) {
-                *write = Write::Other;
-            }
-        }
+        io.writes.ignore(|write| matches!(write, Write::Stage(token) if tokens.binary_search(&token).is_ok()));
         tokens.iter().for_each(|token| self.unstage(*token, AppendRefusal::NotReady));
         io.drop_staged(tokens.clone());
         tokens
@@ -160,7 +181,7 @@ impl SessionTable {
             return false;
         };
         // Its records may have been staged right before, and not be durable yet.
-        let state = if io.writes.contains(&Write::Stage(token)) { SlotState::Staging } else { SlotState::Staged };
+        let state = if io.writes.contains(Write::Stage(token)) { SlotState::Staging } else { SlotState::Staged };
         session.put(token.seq, Slot { state, records, ..slot });
         session.set_outcome(token.seq, None);
         self.usage.tokens += 1;

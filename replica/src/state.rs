@@ -12,13 +12,14 @@ use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, Seq
 
 use crate::color::{ColorState, Colors, NumberStatus, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
-use crate::io::{Io, Write};
+use crate::io::Io;
 use crate::log::ShardLog;
 use crate::message::{Output, Persist, Records};
 use crate::phases::Phases;
 use crate::session::{LatestAppend, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::tags::{self, GuardCheck, Hidden, Tags};
+use crate::writes::Write;
 
 /// The marks of the appends that a store has recovered, sorted by token.
 pub(crate) type RecoveredMarks = [(Token, Marks)];
@@ -180,9 +181,7 @@ impl State {
             }
         }
         // The truncated entries must not be acknowledged when they become durable.
-        for write in io.writes.iter_mut().filter(|write| matches!(write, Write::Entry(lsn) if *lsn > upto)) {
-            *write = Write::Other;
-        }
+        io.writes.ignore(|write| matches!(write, Write::Entry(lsn) if lsn > upto));
         io.persist(Persist::Truncate { upto, entries });
         let is_all_restaged = dropped.is_empty();
         io.drop_staged(dropped);

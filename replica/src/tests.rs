@@ -22,6 +22,7 @@ mod backpressure;
 mod conditions;
 mod decisions;
 mod durability;
+mod fast_path;
 mod forgetting;
 mod learning;
 mod order;

@@ -3,10 +3,10 @@
 //! It relies on the members of its view: each seals to it before anything else, reports a token only before it has
 //! acknowledged its number, persists entries in order, and acknowledges an entry only when it is durable together with
 //! its records. It also relies on streams to them and to its parent that are ordered and exactly-once while the
-//! incarnation lives. It guarantees that a number is requested only when every member has the record (I2), that each
-//! number goes to one token and each token gets one number (I1), that no entry is announced as committed before every
-//! member has it (I3), and that messages of other incarnations are ignored (I9). The clock only decides when to retry
-//! and which sessions are idle (I11).
+//! incarnation lives. It guarantees that a number is requested only when every member has the record, or on the
+//! [fast path](fast_path) the anchor (I2), that each number goes to one token and each token gets one number (I1), that
+//! no entry is announced as committed before every member has it (I3), and that messages of other incarnations are
+//! ignored (I9). The clock only decides when to retry and which sessions are idle (I11).
 //!
 //! ```text
 //!          all members      ┌─ Leading ──────────────────────────────────────────────┐
@@ -24,6 +24,7 @@
 
 mod context;
 mod detector;
+mod fast_path;
 mod leading;
 mod log;
 mod members;
@@ -41,6 +42,7 @@ mod view_tests;
 
 use std::collections::VecDeque;
 
+use flexlog_protocol::fast_path::Offer;
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
 
@@ -48,7 +50,7 @@ use crate::checks::ensure;
 use context::Context;
 use leading::Leading;
 pub use log::MAX_UNCOMMITTED_ENTRIES;
-use members::MAX_MEMBERS;
+use members::{MAX_MEMBERS, MemberSet};
 pub use recovery::StopReason;
 use sealing::Sealing;
 pub use views::ViewOutcome;
@@ -185,6 +187,43 @@ impl ShardLeader {
         self.cx.views.min_view = min_view.max(1) as usize;
         self.cx.detector.timeout = timeout_micros;
         self
+    }
+
+    /// Enables the fast path with members that support it, and the detection of failures before the timeout. `anchor`
+    /// is the replica in the leader's own process, if there is one.
+    #[must_use]
+    pub fn with_fast_path(mut self, anchor: Option<ReplicaId>) -> Self {
+        self.cx.fast_path.is_enabled = true;
+        self.cx.fast_path.anchor = anchor;
+        self.cx.detector.is_quick = true;
+        self
+    }
+
+    /// Reports that a member is probably down, such as when its address refuses connections. Unless it sends a message
+    /// first, it is dropped as soon as the shard waits for it. Needs [`ShardLeader::with_fast_path`].
+    pub fn suspect(&mut self, now: Time, replica: ReplicaId) {
+        if let Some(slot) = self.cx.views.slot_of(replica).filter(|slot| self.cx.views.members().contains(*slot)) {
+            self.cx.detector.suspect(now, slot);
+        }
+    }
+
+    /// Whether the failure detector has given up on a member, as opposed to one that leaves by plan.
+    #[must_use]
+    pub fn has_failed(&self, replica: ReplicaId) -> bool {
+        self.cx.views.slot_of(replica).is_some_and(|slot| self.cx.detector.stalled.contains(slot))
+    }
+
+    /// Drops a member that delays all appends, and keeps it out for a while. Returns false if the view cannot do
+    /// without it. Needs [`ShardLeader::with_fast_path`].
+    pub fn drop_slow(&mut self, now: Time, replica: ReplicaId) -> bool {
+        let Context { views, detector, .. } = &mut self.cx;
+        let slow: MemberSet = views.slot_of(replica).into_iter().collect();
+        let may_drop = detector.acts_early() && views.without(slow).is_some();
+        if may_drop {
+            detector.slow = slow;
+            detector.arm(now);
+        }
+        may_drop
     }
 
     /// Lowers the time after which members that make no progress are dropped to `timeout_micros`, if it is longer.
@@ -381,6 +420,13 @@ impl ShardLeader {
     /// restored from an older state, and a new claim above all of them repairs that.
     fn on_member(&mut self, slot: usize, message: ToLeader) {
         let cx = &mut self.cx;
+        cx.detector.note_message(cx.now, slot);
+        if let Some(offer) = Offer::of(&message).filter(|_| cx.fast_path.is_enabled) {
+            return cx.fast_path.on_offer(slot, offer);
+        }
+        if matches!(message, ToLeader::Sealed(_)) {
+            cx.fast_path.on_report(slot);
+        }
         match (&mut self.role, message) {
             (Role::Sealing(_), ToLeader::Sealed(report)) if report.last.0 >= cx.me.epoch => {
                 self.stop(Output::ClaimAgain)

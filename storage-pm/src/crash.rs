@@ -122,6 +122,8 @@ impl Recorder {
 struct Stats {
     workloads: u64,
     steps: u64,
+    /// The steps with too many undurable units to try every subset.
+    sampled_steps: u64,
     states: u64,
     crashed_twice: u64,
     failed_fences: u64,
@@ -131,6 +133,7 @@ impl std::ops::AddAssign for Stats {
     fn add_assign(&mut self, other: Self) {
         self.workloads += other.workloads;
         self.steps += other.steps;
+        self.sampled_steps += other.sampled_steps;
         self.states += other.states;
         self.crashed_twice += other.crashed_twice;
         self.failed_fences += other.failed_fences;
@@ -275,6 +278,7 @@ impl Run {
                 self.check_image(media, step.folder.crash_with(choice >> lines), writes, step.fenced)?;
             }
         }
+        self.stats.sampled_steps += u64::from(choices > MAX_EXHAUSTIVE_UNITS);
         let sampled = if choices > MAX_EXHAUSTIVE_UNITS { SAMPLES } else { choices.min(6) as u64 };
         for _ in 0..sampled {
             let seed = self.draw.draw();
@@ -430,7 +434,7 @@ fn every_crash_of_every_short_workload_keeps_the_fenced_writes() {
             Err(error) => panic!("{error}"),
         }
     }
-    let Stats { workloads, steps, states, crashed_twice, failed_fences } = stats;
+    let Stats { workloads, steps, states, crashed_twice, failed_fences, .. } = stats;
     // Write to stderr directly, because the test harness captures `eprintln!`.
     let summary = format!(
         "crash enumeration: {workloads} workloads, {steps} steps, {states} states, {crashed_twice} of them twice, {failed_fences} after a failed fence\n"
@@ -453,6 +457,35 @@ fn every_crash_while_staged_appends_are_relocated_keeps_them() -> Result<(), Str
         assert!(run.world.store.staged_entries().iter().all(|entry| !pinned.contains(entry)), "seed {seed}");
         run.workload(&[next, Op::Move], true)?;
         Recorder::unwatch(&run.world.media, &run.folder);
+    }
+    Ok(())
+}
+
+/// Writes an append and the entry that numbers it under one fence, as the fast path does, and tries every subset of
+/// their cache lines. Returns whether the entry is in the next segment.
+fn try_append_with_its_entry(space: usize, planted: Option<Bug>) -> Result<bool, String> {
+    let mut run = Run::new(space as u64, space, None)?;
+    run.workload(&[Op::Assign], true)?;
+    run.op(Op::Append)?;
+    let left = run.world.store.head_bytes_left();
+    flexlog_planted::plant(planted);
+    let checked = run.workload(&[Op::Assign], false);
+    flexlog_planted::plant(None::<Bug>);
+    Recorder::unwatch(&run.world.media, &run.folder);
+    checked?;
+    assert_eq!(run.stats.sampled_steps, 0, "some subsets were not tried with {space} bytes of space");
+    Ok(run.world.store.head_bytes_left() > left)
+}
+
+#[test]
+fn an_entry_that_reaches_the_disk_before_its_record_is_not_recovered() -> Result<(), String> {
+    let mut crossing = Vec::new();
+    for space in (200..520).step_by(40) {
+        crossing.extend(try_append_with_its_entry(space, None)?.then_some(space));
+    }
+    assert!((1..8).contains(&crossing.len()), "entries in the same segment and in the next: {crossing:?}");
+    for space in crossing {
+        assert!(try_append_with_its_entry(space, Some(Bug::OnlyHeadChecked)).is_err(), "{space}");
     }
     Ok(())
 }

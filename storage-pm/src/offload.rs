@@ -17,6 +17,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
 use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -33,6 +34,12 @@ pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
 const LOG_TARGET: &str = "flexlog_storage_pm::tiers";
 /// The memory overhead of a cached record, in bytes.
 const CACHED_OVERHEAD: u64 = 96;
+
+/// The maximum number of segments that move into one SSD file.
+pub(crate) const MAX_SEGMENTS_PER_MOVE: usize = 4;
+
+/// The segment buffers of the process's last move. New ones would cost a page fault for every 4 KiB that moves.
+static SPARE_BUFFERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// Records that were read from SSD files, by color and number; bounded in bytes.
 pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, ByteWeighter>);
@@ -265,10 +272,11 @@ impl Offload {
             if generations.is_empty() {
                 return Outcome::Moved { skipped_slots };
             }
-            match tier.add(&mut records.iter().filter(is_kept).filter_map(found), upto, generations) {
-                Ok(_) => Outcome::Moved { skipped_slots },
-                Err(error) => outcome_of(error),
-            }
+            let added = tier.add(&mut records.iter().filter(is_kept).filter_map(found), upto, generations);
+            let mut spare = SPARE_BUFFERS.lock();
+            spare.extend(segments.into_values().map(|(_, bytes)| bytes));
+            spare.truncate(MAX_SEGMENTS_PER_MOVE);
+            added.map_or_else(outcome_of, |_| Outcome::Moved { skipped_slots })
         })
     }
 
@@ -374,7 +382,9 @@ fn read_segments(
     let mut segments = BTreeMap::new();
     let mut skipped_slots = Vec::new();
     for source in sources {
-        let mut bytes = vec![0; source.end as usize];
+        let mut bytes = SPARE_BUFFERS.lock().pop().unwrap_or_default();
+        bytes.reserve_exact((segment_bytes as usize).saturating_sub(bytes.len()));
+        bytes.resize(source.end as usize, 0);
         match area.read(layout::start_of(source.slot, segment_bytes), &mut bytes) {
             Ok(()) => {
                 segments.insert(source.slot, (source.generation, bytes));

@@ -9,6 +9,8 @@ pub(crate) enum Bug {
     GenerationReuse,
     /// Recovery ignores truncations.
     TruncationIgnored,
+    /// Recovery takes an intact head segment as proof that the segment before it is intact.
+    OnlyHeadChecked,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

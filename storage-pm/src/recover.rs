@@ -730,6 +730,7 @@ impl<D: Device> Search<'_, D> {
         self.scan(chain.iter().map(|end| end.generation).filter(|generation| *generation >= fenced))?;
         let is_scanned = |end: &LogAddress| self.scanned.scans.contains_key(&end.generation);
         let scanned = chain.iter().rev().take_while(|end| is_scanned(end)).last().map_or(head, |end| end.generation);
+        planted_bug!(OnlyHeadChecked => let scanned = head);
         let mut slots = Vec::with_capacity(chain.len());
         for end in chain {
             let bad = if end.generation < scanned { None } else { self.first_invalid(end) };

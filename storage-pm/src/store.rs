@@ -191,6 +191,12 @@ impl<D: Device> ReplicaStore<D> {
         self.log.wait(fence)
     }
 
+    /// The size of the area's segments, which was fixed when it was formatted.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.log.segment_bytes()
+    }
+
     /// The device under the store.
     #[must_use]
     pub fn device(&self) -> &D {
@@ -314,12 +320,17 @@ impl<D: Device> ReplicaStore<D> {
     /// Writes an append as an entry of `kind`, unless that would use the reserve. Returns the entry's area offset.
     #[inline]
     fn put_append(&mut self, kind: Kind, append: &Append) -> Result<u64, StoreError> {
+        self.put_append_leaving(kind, append, self.reserve())
+    }
+
+    /// Like [`Self::put_append`], but leaves only `reserve` segments free.
+    #[inline]
+    fn put_append_leaving(&mut self, kind: Kind, append: &Append, reserve: usize) -> Result<u64, StoreError> {
         self.log.check()?;
         if append.records().iter().any(|record| !record.attributes().is_empty()) {
             self.log.require_version(WITH_ATTRIBUTES)?;
         }
         let len = ENTRY_HEADER + codec::staged_len(append);
-        let reserve = self.reserve();
         if let Err(error) = self.log.ensure_space(len, reserve) {
             self.overflow.has_refused = true;
             self.update_checkpoint_need();
@@ -330,6 +341,25 @@ impl<D: Device> ReplicaStore<D> {
         let entry = self.log.finish_with(kind, len, append.records())?;
         self.log.grow_ahead(len, reserve);
         Ok(entry)
+    }
+
+    #[inline]
+    fn stage_leaving(&mut self, append: &Append, reserve: usize) -> Result<(), StoreError> {
+        if let Some(Guard::Extended(_)) = append.guard() {
+            self.log.require_version(Extended::VERSION)?;
+        }
+        let before = self.log.head();
+        let entry = self.put_append_leaving(Kind::Staged, append, reserve)?;
+        let bytes = (self.log.next_at() - entry) as u32;
+        self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count(), bytes });
+        if codec::has_marks(append) {
+            self.marked.insert(append.token(), append.marks().tags);
+        }
+        if before != self.log.head() {
+            self.since.segments += 1;
+            self.update_checkpoint_need();
+        }
+        Ok(())
     }
 
     fn write_checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
@@ -389,21 +419,16 @@ impl<D: Device> ReplicaStore<D> {
 
 impl<D: Device> LogStore for ReplicaStore<D> {
     fn stage(&mut self, append: &Append) -> Result<(), StoreError> {
-        if let Some(Guard::Extended(_)) = append.guard() {
-            self.log.require_version(Extended::VERSION)?;
+        self.stage_leaving(append, self.reserve())
+    }
+
+    fn stage_in_reserve(&mut self, append: &Append) -> Result<(), StoreError> {
+        match self.stage(append) {
+            Err(StoreError::Full { .. }) if self.fits_in_reserve(ENTRY_HEADER + codec::staged_len(append)) => {
+                self.stage_leaving(append, self.reserve() - 1)
+            }
+            result => result,
         }
-        let before = self.log.head();
-        let entry = self.put_append(Kind::Staged, append)?;
-        let bytes = (self.log.next_at() - entry) as u32;
-        self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count(), bytes });
-        if codec::has_marks(append) {
-            self.marked.insert(append.token(), append.marks().tags);
-        }
-        if before != self.log.head() {
-            self.since.segments += 1;
-            self.update_checkpoint_need();
-        }
-        Ok(())
     }
 
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError> {

@@ -196,6 +196,25 @@ impl<S: LogStore> Engine<S> {
         Self { unopened, ..self }
     }
 
+    /// Enables the fast path of the shards that this process leads, and the detection of failures before the timeout.
+    /// A process's only member is its shard's anchor. Members are enabled one by one, with
+    /// [`with_fast_path`](flexlog_replica::Replica::with_fast_path).
+    #[must_use]
+    pub fn with_fast_path(self) -> Self {
+        let anchors = if let [only] = &self.members[..] { vec![only.id] } else { Vec::new() };
+        self.with_anchors(anchors)
+    }
+
+    /// Like [`Engine::with_fast_path`], with any replicas as anchors. That is safe, but only a local one is faster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_anchors(mut self, anchors: Vec<ReplicaId>) -> Self {
+        if let Some(cores) = &mut self.cores {
+            cores.anchors = Some(anchors);
+        }
+        self
+    }
+
     /// The members of this process.
     #[must_use]
     pub fn members(&self) -> &[Member<S>] {
@@ -278,6 +297,11 @@ impl<S: LogStore> Engine<S> {
         if let Peer::Replica(replica) = peer {
             self.reached.remove(&replica);
         }
+    }
+
+    /// Reports that a replica is probably down; see [`ShardLeader::suspect`]. Call [`Engine::run`] next.
+    pub fn suspect(&mut self, now: Time, replica: ReplicaId) {
+        self.cores.iter_mut().flat_map(|cores| &mut cores.leaders).for_each(|(_, leader)| leader.suspect(now, replica));
     }
 
     /// Announces every connected replica to its leader, so that one in backoff is retried soon. Call [`Engine::run`]
@@ -536,10 +560,13 @@ impl<S: LogStore> Engine<S> {
         next
     }
 
-    /// Does the work that is batched until the queue is empty: flushes the leaders and the sequencer, then fences and
-    /// maintains the stores. Stops as soon as a step queues messages.
+    /// Does the work that is batched until the queue is empty: flushes the members, the leaders and the sequencer, then
+    /// fences and maintains the stores. Stops as soon as a step queues messages.
     pub fn idle(&mut self, now: Time) {
         self.now = now;
+        if self.queue.is_empty() {
+            self.flush_members();
+        }
         self.for_each_leader(ShardLeader::flush);
         self.probe(now);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);

@@ -394,6 +394,9 @@ impl<S: LogStore> Engine<S> {
         }
         let result = match &write {
             Persist::Stage(append) if member.refusing.stands_before(append) => return self.refuse(index, append),
+            Persist::Stage(append) if member.replica.is_numbered(append.token()) => {
+                member.store.stage_in_reserve(append)
+            }
             Persist::Stage(append) => member.store.stage(append),
             Persist::Entry(entry) => member.store.append(entry),
             Persist::Fence(incarnation) => member.store.seal(*incarnation),
@@ -493,11 +496,22 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Starts one fence per store for all writes since the previous fence, unless one is still in flight.
+    /// Tells the members that their stores have accepted their writes. The queue must be empty: it may hold refusals.
+    pub(crate) fn flush_members(&mut self) {
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
+            let room = member.room();
+            member.replica.flush(self.now, room, &mut self.member_out);
+            self.route_member(index);
+        }
+    }
+
+    /// Starts one fence per store for all writes since the previous fence, unless one is still in flight or all of them
+    /// can wait.
     pub(crate) fn start_fences(&mut self) {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
-            if member.fence.is_some() || member.written == member.covered || member.failed.is_some() {
+            if member.fence.is_some() || member.replica.urgent_writes() <= member.covered || member.failed.is_some() {
                 continue;
             }
             member.fences.begin(self.now);

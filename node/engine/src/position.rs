@@ -78,11 +78,13 @@ pub(crate) struct PositionCores {
     pub(crate) leaders: Vec<(ShardId, ShardLeader)>,
     /// Count of numbers granted by earlier incarnations in this process.
     granted: u64,
+    /// The replicas that anchor their shards' fast paths; `None` if the fast path is not enabled.
+    pub(crate) anchors: Option<Vec<ReplicaId>>,
 }
 
 impl PositionCores {
     pub(crate) fn new(config: PositionConfig) -> Self {
-        Self { config, held: None, leaders: Vec::new(), granted: 0 }
+        Self { config, held: None, leaders: Vec::new(), granted: 0, anchors: None }
     }
 
     /// Replaces all cores with those of a new incarnation and starts its sequencer. The caller starts the leaders.
@@ -97,7 +99,11 @@ impl PositionCores {
             .with_neighbours(claimed.neighbours);
         sequencer.start(out);
         let leader = |led: &ShardConfig| {
-            let leader = ShardLeader::new(me, led.shard, led.view.clone());
+            let mut leader = ShardLeader::new(me, led.shard, led.view.clone());
+            if let Some(anchors) = &self.anchors {
+                let is_of_shard = |id: &ReplicaId| led.replicas.contains(id) || led.view.members.contains(id);
+                leader = leader.with_fast_path(anchors.iter().copied().find(is_of_shard));
+            }
             (led.shard, leader.with_views(led.min_view, *replica_timeout))
         };
         self.leaders = shards.iter().map(leader).collect();

@@ -1,9 +1,11 @@
-//! Detects a member that consistently delays a shard's appends, whether its disk, processor or network is slow.
+//! Detects a member that consistently delays a shard's appends, whether its disk, processor or network is slow, and has
+//! the leader drop it.
 //!
 //! At most ten times a second, a probe times one entry of the shard log until every member has acknowledged it.
 
 use std::collections::VecDeque;
 
+use flexlog_protocol::limits::MAX_ADD_PAUSE_MICROS;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time};
 
@@ -39,6 +41,8 @@ pub(crate) struct Probes {
     times: Vec<(ReplicaId, Option<u64>)>,
     /// The late member, if any, of each recent probe, oldest first.
     late: VecDeque<Option<Slow>>,
+    /// The member that was last dropped for being slow, and when.
+    dropped: Option<(Slow, Time)>,
 }
 
 impl Probes {
@@ -89,19 +93,26 @@ impl Probes {
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn probe(&mut self, now: Time) {
-        for (shard, leader) in self.cores.iter().flat_map(|cores| &cores.leaders) {
+        for (shard, leader) in self.cores.iter_mut().flat_map(|cores| &mut cores.leaders) {
             let probes = self.probes.entry(*shard).or_default();
             if probes.is_due(now) {
                 probes.update(now, leader.status().last, &leader.view().members, |member| leader.acked(member));
+                if let Some(slow) = probes.slow(now).filter(|slow| leader.drop_slow(now, slow.replica)) {
+                    let Slow { replica, micros, others_micros } = slow;
+                    tracing::warn!(%shard, %replica, micros, others_micros, "dropping a slow replica from the view");
+                    probes.dropped = Some((slow, now));
+                    probes.late.clear();
+                }
             }
         }
     }
 
-    /// The member that has recently delayed the appends of a shard led by this process, if any.
+    /// The member that has recently delayed the appends of a shard led by this process, or is kept out for that.
     #[must_use]
     pub fn slow_member(&self, shard: ShardId, now: Time) -> Option<Slow> {
-        let slow = self.probes.get(&shard)?.slow(now)?;
-        self.leader(shard)?.view().members.contains(&slow.replica).then_some(slow)
+        let (probes, leader) = (self.probes.get(&shard)?, self.leader(shard)?);
+        let dropped = probes.dropped.filter(|(_, at)| now < at.after(MAX_ADD_PAUSE_MICROS)).map(|(slow, _)| slow);
+        probes.slow(now).filter(|slow| leader.view().members.contains(&slow.replica)).or(dropped)
     }
 }
 

@@ -5,7 +5,8 @@
 //!
 //! It promises that a process:
 //! - claims the position only from the holder that it knows, and only if that holder has missed its heartbeats for the
-//!   detection time, there is no holder, the holder ran at this process's own address, or an operator asks for it;
+//!   detection time or refuses connections, there is no holder, the holder ran at this process's own address, or an
+//!   operator asks for it;
 //! - leads after each successful claim, and stops as soon as it learns of a newer holder.
 //!
 //! Safety depends on none of this: each claim takes a fresh epoch, and all other processes reject messages from older
@@ -27,6 +28,7 @@ use std::mem;
 
 use flexlog_protocol::{Epoch, Time};
 use flexlog_tree_config::Holder;
+use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
 use uuid::Uuid;
 
 /// Heartbeats per detection time.
@@ -235,6 +237,21 @@ impl Standby {
         out
     }
 
+    /// Reports that the holder of this epoch refuses connections. If it has answered before, the position is claimed at
+    /// once, unless the detection time is longer than the default: an operator who raises it wants patience.
+    pub fn holder_is_down(&mut self, epoch: Epoch) -> Vec<Output> {
+        let mut out = Vec::new();
+        if let Phase::Waiting(waiting) = &mut self.phase
+            && waiting.stands_by
+            && waiting.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
+            && matches!(waiting.step, Step::Listening | Step::BackingOff { .. })
+            && self.config.detect_micros <= DEFAULT_DETECT_MS * 1000
+        {
+            waiting.claim(&mut out);
+        }
+        out
+    }
+
     fn on_holder(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
         let reported = holder.as_ref().map(|holder| holder.epoch);
         let known = match &self.phase {
@@ -351,7 +368,7 @@ impl Standby {
                 }
                 match waiting.step {
                     Step::Listening if waiting.missed >= BEATS => {
-                        let wait = next_random(&mut self.seed) % (detect / 3 + 1);
+                        let wait = next_random(&mut self.seed) % (detect / BEATS + 1);
                         waiting.step = Step::BackingOff { until: now.after(wait) };
                     }
                     Step::BackingOff { until } if until <= now => {

@@ -56,6 +56,9 @@ pub type Dialing = Pin<Box<dyn Future<Output = Result<LinkConnection, ConnectErr
 /// Connects to an address, including the handshake and a timeout.
 pub type Dial = Box<dyn Fn(String) -> Dialing>;
 
+/// Called after each failed attempt to connect, with whether the peer was ever connected.
+type OnUnreachable = Box<dyn Fn(Peer, bool)>;
+
 /// An event for the engine: a message, or a change of a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -107,6 +110,7 @@ struct Shared {
     inbox: Inbox,
     /// Called by the reading task when messages have arrived.
     arrived: RefCell<Option<Box<dyn Fn()>>>,
+    unreachable: RefCell<Option<OnUnreachable>>,
 }
 
 impl fmt::Debug for Shared {
@@ -128,6 +132,8 @@ struct Link {
     writer: Writer<LinkFrame>,
     /// Signals that the connection must be dropped, and reopened unless the peer is forgotten.
     reconnect: Notify,
+    /// Ends the wait between two attempts.
+    retry: Notify,
     forgotten: Cell<bool>,
 }
 
@@ -200,6 +206,7 @@ impl Links {
             new_stream: Notify::new(),
             inbox: Inbox::default(),
             arrived: RefCell::default(),
+            unreachable: RefCell::default(),
         };
         Self { shared: Rc::new(shared), tasks: RefCell::default() }
     }
@@ -208,6 +215,16 @@ impl Links {
     /// [`Links::next`] without a task switch. [`Links::ready`] still signals all other events.
     pub fn on_arrival(&self, arrived: impl Fn() + 'static) {
         self.shared.arrived.replace(Some(Box::new(arrived)));
+    }
+
+    /// Sets a callback for each failed attempt to connect. It also gets whether the peer was ever connected.
+    pub(crate) fn on_unreachable(&self, unreachable: impl Fn(Peer, bool) + 'static) {
+        self.shared.unreachable.replace(Some(Box::new(unreachable)));
+    }
+
+    /// Ends the backoff of the link to `peer`, if it has no connection.
+    pub(crate) fn retry_now(&self, peer: Peer) {
+        self.shared.links.borrow().get(&peer).into_iter().for_each(|link| link.retry.notify_waiters());
     }
 
     /// Adds `peer` to those that this process hosts, so that messages for it are accepted.
@@ -305,6 +322,7 @@ impl Links {
             down: RefCell::new(Some("not connected yet".into())),
             writer: Writer::default(),
             reconnect: Notify::new(),
+            retry: Notify::new(),
             forgotten: Cell::new(false),
         });
         self.shared.links.borrow_mut().insert(peer, Rc::clone(&link));
@@ -374,13 +392,15 @@ impl Shared {
     async fn maintain(self: Rc<Self>, link: Rc<Link>) {
         let mut backoff = FIRST_BACKOFF;
         let mut failed = false;
+        let mut was_ever_up = false;
         loop {
             let address = link.address.borrow().clone();
             let acks = Cell::new(0);
             let new_stream = self.new_stream.notified();
-            let why = select! {
-                Err(why) = self.connection(&link, address.clone(), &acks) => why,
-                () = link.reconnect.notified() => "reconnecting".to_owned(),
+            let began = Instant::now();
+            let (why, has_failed) = select! {
+                Err(why) = self.connection(&link, address.clone(), &acks) => (why, true),
+                () = link.reconnect.notified() => ("reconnecting".to_owned(), false),
             };
             link.writer.take();
             link.outgoing.borrow_mut().disconnected();
@@ -401,7 +421,16 @@ impl Shared {
             if acks.get() > 0 {
                 backoff = FIRST_BACKOFF;
             }
+            was_ever_up |= was_up;
+            // An immediate attempt shows whether the peer has ended. One that keeps closing connections gets a backoff.
+            if was_up && began.elapsed() >= backoff {
+                continue;
+            }
+            if has_failed && !was_up {
+                self.unreachable.borrow().iter().for_each(|unreachable| unreachable(link.peer, was_ever_up));
+            }
             select! {
+                () = link.retry.notified() => {}
                 () = sleep(backoff) => backoff = (backoff * 2).min(MAX_BACKOFF),
                 () = link.reconnect.notified() => backoff = FIRST_BACKOFF,
                 // The new stream may come from this peer after a restart. Retry soon, or a leader could time out a

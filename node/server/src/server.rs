@@ -150,6 +150,7 @@ impl Server {
             opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
+            .with_fast_path()
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
         engine.set_tracer(peers.as_ref().and_then(|_| Trace::wanted(&name)));

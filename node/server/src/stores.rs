@@ -163,7 +163,8 @@ pub(crate) async fn open(
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
             let core = member(replica, shards[index].shard, path, &mut store, recovered, &fenced[index])?;
-            Ok((core.with_staged_limit(staged_limit(options, &shards[index])), store))
+            let core = core.with_staged_limit(staged_limit(options, &shards[index]));
+            Ok((core.with_fast_path(store.segment_bytes()), store))
         });
         match member {
             Ok((core, store)) => opened.push((index, replica, path, opening, core, store)),

@@ -56,10 +56,12 @@ pub(crate) struct ServeArgs {
     /// Set the time for which any node of the cluster may be silent before others take its replicas and its vote.
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
     replace_after: Option<Duration>,
-    /// How long a leader may be silent before another node takes over.
+    /// How long a leader may be silent before another node takes over. Above 300ms, a crash takes that long to
+    /// notice too.
     #[arg(long, value_name = "TIME", default_value = "300ms", value_parser = timeout)]
     detect: Duration,
-    /// How long a replica may be silent before its shard continues without it.
+    /// How long a replica may make no progress before its shard continues without it. Above 1s, a crash takes that long
+    /// to notice too.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = timeout)]
     replica_timeout: Duration,
     /// The longest time that the node hands over its duties after SIGTERM. A second signal ends it at once.

@@ -134,7 +134,8 @@ async fn members_of_one_process_report_a_staged_append_together_and_before_its_n
     let mut talk = Talk::to(&cluster).await;
     let info = talk.color("orders").await;
     let (shard, view) = (info.shards[0].shard, info.shards[0].view.clone());
-    let (session, members) = (talk.session(shard, 1).await, view.members.clone());
+    // The third member must pull the append first. Otherwise one sync would cover its number too.
+    let (session, members) = (talk.session(shard, 1).await, view.members[..2].to_vec());
     talk.say(StagedQuery { shard, session, seqs: vec![1] }.to_request(info.color)).await;
     let append = Append::new(Token { shard, session, seq: 1 }, info.color, None, vec![Record::new("a").unwrap()]);
     let request =

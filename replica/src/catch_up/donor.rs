@@ -113,7 +113,7 @@ impl Donor {
 
     pub(crate) fn on_pull(&mut self, peer: ReplicaId, token: Token, state: &State, io: &mut Io) {
         match state.sessions.slot(token) {
-            Some(Slot { state: SlotState::Staged, .. }) => {
+            Some(Slot { state: SlotState::Buffered | SlotState::Staged, .. }) => {
                 self.pulled.insert(token);
                 io.out.push(Output::FetchStaged { token, to: peer });
             }

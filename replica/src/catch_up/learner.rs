@@ -10,10 +10,11 @@ use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
 
 use super::COPY_LIMIT;
 use crate::color::{ColorState, Colors};
-use crate::io::{Io, Write};
+use crate::io::Io;
 use crate::log::ShardLog;
 use crate::message::{CopyPurpose, FetchId, Persist, Records};
 use crate::state::State;
+use crate::writes::Write;
 
 /// Microseconds before a learner requests records again that its store had no space for. Meanwhile the store moves
 /// records to SSD files.
@@ -136,7 +137,7 @@ impl Learner {
         }
         // Wait for the writes: the store may still refuse some, and records that an installed snapshot covers are never
         // copied again.
-        if io.writes.contains(&Write::Copy) {
+        if io.writes.contains(Write::Copy) {
             return None;
         }
         let snapshot = std::mem::take(&mut self.transfer()?.snapshot);
@@ -215,7 +216,7 @@ impl Learner {
 
     /// Called when copied records have become durable.
     pub(crate) fn on_durable(&mut self, io: &mut Io) -> Option<Snapshot> {
-        let transfer = self.transfer().filter(|_| !io.writes.contains(&Write::Copy))?;
+        let transfer = self.transfer().filter(|_| !io.writes.contains(Write::Copy))?;
         transfer.written.clear();
         if transfer.remaining.is_empty() { self.advance(io) } else { None }
     }

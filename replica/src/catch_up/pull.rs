@@ -1,13 +1,15 @@
 //! Appends the leader's entries to the log. An entry that numbers a missing append is blocked, with all later entries,
-//! until the append has been pulled from a peer.
+//! until the append has arrived from its client or has been pulled from a peer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use flexlog_protocol::fast_path::Reporting;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::peer::PeerMessage;
-use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, ReplicaId, SeqNum, SessionId, Time, Token};
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, Lsn, ReplicaId, SeqNum, SessionId, Time, Token};
 
+use super::verify::{Verdict, Verifier};
 use crate::io::Io;
 use crate::log::view_of;
 use crate::message::{CopyPurpose, Persist, Records};
@@ -19,12 +21,14 @@ use crate::state::{Origin, State, runs_of};
 const RETRY_MICROS: u64 = 200_000;
 /// The maximum number of pulls retried at once, so that a slow member does not get more work with each retry.
 const MAX_RETRIED: usize = 1024;
+/// How long an entry waits for appends that are probably on their way from their client, in microseconds.
+const GRACE_MICROS: u64 = 1_000;
 
 /// Holds back the leader's entries until the appends that they number have been fetched from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
     /// Appends requested from a peer; for an unnumbered one, the value is the peer whose answer is awaited. They stay
-    /// until they are durable, so that none overtakes one that the store refuses for lack of space (I13).
+    /// until the store has accepted them, so that none overtakes one that it refuses for lack of space (I13).
     requested: BTreeMap<Token, Option<ReplicaId>>,
     /// The pulls that were in flight when a color was last forgotten. Their colors are unknown until their answers
     /// arrive.
@@ -36,6 +40,13 @@ pub(crate) struct Puller {
     retry: Option<(Time, usize)>,
     /// The donor of the last copy. It is asked first: others may lack the end of the log.
     pub(crate) last_donor: Option<ReplicaId>,
+    /// The member whose reports the leader numbers, or did. It is asked before all others.
+    pub(crate) anchor: Option<ReplicaId>,
+    /// When the missing appends of the blocked entries up to this lsn are pulled.
+    grace: Option<(Time, Lsn)>,
+    /// The sessions whose latest append was pulled. Their entries get no grace.
+    lagging: BTreeSet<SessionId>,
+    pub(crate) verifier: Verifier,
 }
 
 /// A peer lacks records of an append that an entry waits for, because they were trimmed meanwhile.
@@ -49,11 +60,27 @@ impl Puller {
     /// Drops the blocked entries. The leader will resend or replace them.
     pub(crate) fn drop_blocked(&mut self) {
         self.blocked.clear();
+        self.verifier = Verifier::default();
+    }
+
+    pub(crate) fn on_new_leader(&mut self) {
+        self.drop_blocked();
+        self.anchor = None;
+    }
+
+    /// Whether a blocked entry waits for this append.
+    pub(crate) fn awaits(&self, token: Token) -> bool {
+        self.is_blocked() && self.requested.get(&token) == Some(&None)
+    }
+
+    pub(crate) fn on_sent_by_client(&mut self, session: SessionId) {
+        self.lagging.remove(&session);
     }
 
     /// Cancels the pulls of one session, or of all sessions if it is `None`.
     pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
         self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
+        self.lagging.retain(|other| session.is_some_and(|id| id != *other));
     }
 
     pub(crate) fn on_color_forgotten(&mut self) {
@@ -69,11 +96,16 @@ impl Puller {
     /// Appends an entry of the leader, or blocks it.
     pub(crate) fn on_entry(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
         let is_new = entry.lsn > state.log.last().1;
-        if !self.is_blocked() && (!is_new || is_ready(entry, &state.sessions)) {
+        if !self.is_blocked() && (!is_new || self.is_ready(entry, state, io)) {
             return self.append(entry, state, io);
         }
         if is_new {
-            self.pull_each(missing(entry, &state.sessions).collect(), 0, state, io);
+            let is_quiet = matches!(io.reporting, Some(Reporting::Quiet { .. }));
+            let is_due = |token: &Token| !is_quiet || self.lagging.contains(&token.session);
+            self.pull_each(missing(entry, &state.sessions).filter(is_due).collect(), 0, state, io);
+            if is_quiet {
+                self.grace.get_or_insert((io.now.after(GRACE_MICROS), entry.lsn));
+            }
         }
         if self.blocked.back().is_none_or(|last| last.lsn < entry.lsn) {
             self.blocked.push_back(Arc::clone(entry));
@@ -87,16 +119,48 @@ impl Puller {
 
     /// Appends the blocked entries whose records have arrived.
     pub(crate) fn unblock(&mut self, state: &mut State, io: &mut Io) {
-        while let Some(entry) = self.blocked.pop_front_if(|it| !io.is_stopped() && is_ready(it, &state.sessions)) {
+        while let Some(entry) = self.blocked.front().cloned()
+            && !io.is_stopped()
+            && self.is_ready(&entry, state, io)
+        {
+            self.blocked.pop_front();
             self.append(&entry, state, io);
         }
     }
 
+    /// Whether the store has accepted all appends that the next entry numbers, and they are the right ones. It may
+    /// still refuse a write in flight, and the entry would then number missing records.
+    fn is_ready(&mut self, entry: &Entry, state: &State, io: &mut Io) -> bool {
+        if !slots(entry, &state.sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging)) {
+            return false;
+        }
+        let verdict = self.verifier.judge(entry, state, io);
+        if verdict == Verdict::StartCheck {
+            self.read_unconfirmed(entry, state, io);
+        }
+        verdict == Verdict::Matches
+    }
+
+    /// Asks all peers for the records of an entry's unconfirmed appends. Those without the entry have none.
+    fn read_unconfirmed(&self, entry: &Entry, state: &State, io: &mut Io) {
+        let peers = self.peers(state, io.id);
+        let appends = runs_of(entry).iter().flat_map(|run| run.each().map(move |(token, first)| (run, token, first)));
+        for (run, _, from) in appends.filter(|(_, token, _)| self.verifier.is_unconfirmed(*token)) {
+            let upto = from.plus(run.records).unwrap_or(SeqNum::MAX);
+            let read = PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color: run.color, from, upto };
+            peers.iter().for_each(|peer| io.send_peer(*peer, read.clone()));
+        }
+    }
+
     fn append(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
+        let staged_bytes = state.sessions.usage.bytes;
         match state.append(entry, Origin::Leader) {
             Ok(true) => io.persist(Persist::Entry(Arc::clone(entry))),
             Ok(false) => return,
             Err(why) => return io.stop(why),
+        }
+        if let Some(budget) = &mut io.budget {
+            budget.on_numbered(entry.lsn, staged_bytes - state.sessions.usage.bytes);
         }
         // Only the current leader's view is known to be newer than the donor's membership.
         if let Some(view) = view_of(entry)
@@ -117,6 +181,9 @@ impl Puller {
 
     /// Pulls from the `nth` peer, wrapping around.
     fn pull_each(&mut self, tokens: Vec<Token>, nth: usize, state: &State, io: &mut Io) {
+        if tokens.is_empty() {
+            return;
+        }
         let peers = self.peers(state, io.id);
         if let Some(peer) = peers.get(nth % peers.len().max(1)) {
             for token in tokens {
@@ -136,7 +203,7 @@ impl Puller {
     fn peers(&self, state: &State, me: ReplicaId) -> Vec<ReplicaId> {
         let view = self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view());
         let mut peers: Vec<_> = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != me).collect();
-        peers.sort_by_key(|id| self.last_donor != Some(*id));
+        peers.sort_by_key(|id| (self.anchor != Some(*id), self.last_donor != Some(*id)));
         peers.extend(self.last_donor.filter(|donor| !peers.contains(donor)));
         peers
     }
@@ -148,21 +215,41 @@ impl Puller {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        self.retry.map(|(at, _)| at)
+        self.retry.map(|(at, _)| self.grace.map_or(at, |(grace, _)| grace.min(at)))
     }
 
     /// Keeps the timer running for as long as entries are blocked.
     pub(crate) fn update_timer(&mut self, io: &Io) {
         let is_due = self.is_blocked() && !io.is_stopped();
         self.retry = is_due.then(|| self.retry.unwrap_or((io.now.after(RETRY_MICROS), 1)));
+        // A grace whose entries are all appended passes to those that came since.
+        let first = self.blocked.front().filter(|_| is_due).map(|entry| entry.lsn);
+        if self.grace.is_some_and(|(_, upto)| first.is_none_or(|first| upto < first)) {
+            self.restart_grace(io.now);
+        }
     }
 
     /// Retries the pulls, from another member each time: the last one may have failed permanently, and only the sender
     /// notices when an answer is lost with its stream.
-    pub(crate) fn tick(&mut self, state: &State, io: &mut Io) {
+    pub(crate) fn tick(&mut self, state: &mut State, io: &mut Io) {
+        if let Some((_, upto)) = self.grace.take_if(|(at, _)| *at <= io.now) {
+            let waited = self.blocked.iter().take_while(|entry| entry.lsn <= upto);
+            let tokens = waited.flat_map(|entry| missing(entry, &state.sessions));
+            self.pull_each(tokens.filter(|token| !self.awaits(*token)).collect(), 0, state, io);
+            if self.blocked.back().is_some_and(|last| last.lsn > upto) {
+                self.restart_grace(io.now);
+            }
+        }
         let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
         self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
         self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
+        self.verifier.note_retry();
+        self.blocked.front().into_iter().for_each(|entry| self.read_unconfirmed(entry, state, io));
+        self.unblock(state, io);
+    }
+
+    fn restart_grace(&mut self, now: Time) {
+        self.grace = self.blocked.back().map(|last| (now.after(GRACE_MICROS), last.lsn));
     }
 
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
@@ -197,11 +284,12 @@ impl Puller {
             let slot = Slot::staging(&append);
             session.stage(token.seq, slot, append.marks());
             sessions.usage.add(slot);
+            self.lagging.insert(token.session);
             io.persist(Persist::Stage(append));
         }
     }
 
-    /// Called when an append has become durable here, whether it was pulled or not.
+    /// Called when the store has accepted an append, whether it was pulled or not.
     pub(crate) fn on_staged(&mut self, token: Token) {
         self.requested.remove(&token);
     }
@@ -217,31 +305,40 @@ impl Puller {
         }
     }
 
-    /// Stages the copied records of the append whose numbers end at `covered`.
+    /// Stages the copied records of the append whose numbers end at `covered`, or compares them with the local copy.
+    /// Returns the token if they replace that.
     pub(crate) fn on_copied(
         &mut self,
         (color, covered): (Color, SeqNum),
         records: Records,
         condition: Option<Guard>,
-        sessions: &mut SessionTable,
+        state: &mut State,
         io: &mut Io,
-    ) -> Result<(), Unavailable> {
+    ) -> Result<Option<Token>, Unavailable> {
         let nth = |run: &Assign| {
             let offset = covered.to_raw().checked_sub(run.first.above().to_raw()).filter(|_| run.color == color)?;
             offset.checked_div(run.records.into())
         };
-        let Some((token, _, first, upto)) = self.find_missing(sessions, nth) else { return Ok(()) };
+        let Some((token, _, first, upto)) = self.find_missing(&state.sessions, nth) else { return Ok(None) };
         let is_complete = records.len() as u64 == upto.to_raw() - first.to_raw();
         let records = records.into_iter().map(|(_, record)| record).collect();
-        let append =
-            Append::guarded(token, color, condition, records).ok().filter(|_| is_complete).ok_or(Unavailable)?;
+        let local = state.sessions.slot(token);
+        let Some(append) = Append::guarded(token, color, condition, records).ok().filter(|_| is_complete) else {
+            return if local.is_some() { Ok(None) } else { Err(Unavailable) };
+        };
+        self.verifier.confirm(token);
+        if local.is_some_and(|slot| slot.digest == append.digest()) {
+            self.unblock(state, io);
+            return Ok(None);
+        }
+        state.sessions.drop_conflicting(token, io);
         self.requested.insert(token, None);
-        self.stage(Arc::new(append), sessions, io);
-        Ok(())
+        self.stage(Arc::new(append), &mut state.sessions, io);
+        Ok(local.map(|_| token))
     }
 
-    /// Finds a missing append of a blocked entry, and returns its token, color, first number and exclusive end. `nth`
-    /// gives the append's index in a run.
+    /// Finds a missing or unconfirmed append of a blocked entry, and returns its token, color, first number and
+    /// exclusive end. `nth` gives the append's index in a run.
     fn find_missing(
         &self,
         sessions: &SessionTable,
@@ -252,7 +349,12 @@ impl Puller {
             let token = Token { seq: run.token.seq + nth, ..run.token };
             let first = run.first.plus((nth as u32).checked_mul(run.records)?)?;
             let is_missing = sessions.open.get(&token.session)?.get(token.seq).is_none();
-            is_missing.then_some((token, run.color, first, first.plus(run.records)?))
+            (is_missing || self.verifier.is_unconfirmed(token)).then_some((
+                token,
+                run.color,
+                first,
+                first.plus(run.records)?,
+            ))
         })
     }
 }
@@ -269,10 +371,4 @@ fn slots(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = (Token,
 
 fn missing(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = Token> {
     slots(entry, sessions).filter(|(_, slot)| slot.is_none()).map(|(token, _)| token)
-}
-
-/// Whether all appends that an entry numbers are durable here. The store may still refuse a write in flight, and the
-/// entry would then number missing records.
-fn is_ready(entry: &Entry, sessions: &SessionTable) -> bool {
-    slots(entry, sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging))
 }

@@ -4,16 +4,18 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
 
 use super::Replica;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
-use crate::io::{NO_QUERY, Seal, Write};
+use crate::io::{NO_QUERY, Seal};
 use crate::message::{Output, Persist};
 use crate::session::SlotState;
 use crate::state::runs_of;
+use crate::writes::Write;
 
 impl Replica {
     pub(super) fn on_leader(&mut self, leader: Incarnation, message: ToMember) {
@@ -38,6 +40,7 @@ impl Replica {
                 }
             }
             ToMember::Conflict { token } => self.appenders.refuse(token, AppendRefusal::Conflict, &mut self.io),
+            message if Notice::is_in(&message) => Notice::of(&message).into_iter().for_each(|it| self.on_notice(it)),
             ToMember::Stable { upto, commit } => {
                 self.follower.on_commit(commit);
                 self.follower.on_stable(upto);
@@ -81,7 +84,8 @@ impl Replica {
         let Some(session) = self.state.sessions.open.get(&token.session) else { return };
         match session.get(token.seq) {
             None => self.puller.pull(token, peer, &mut self.io),
-            Some(slot) if slot.state == SlotState::Staged => {
+            Some(slot) if slot.is_staged() => {
+                self.report_buffered();
                 self.state.report_staged(vec![slot.report(token)], &mut self.io);
             }
             Some(_) => {}
@@ -115,12 +119,13 @@ impl Replica {
                 self.reject_seal(leader, newest);
             }
             Seal::Following(same) if same == leader => self.send_seal_report(leader),
-            Seal::Sealing(same) if same == leader && self.io.writes.contains(&Write::Fence(leader)) => {}
+            Seal::Sealing(same) if same == leader && self.io.writes.contains(Write::Fence(leader)) => {}
             _ => {
                 self.io.seal = Seal::Sealing(leader);
                 self.follower.rejected = None;
                 self.role.end_copy_if(|_| true);
-                self.puller.drop_blocked();
+                self.io.reporting = None;
+                self.puller.on_new_leader();
                 self.io.persist(Persist::Fence(leader));
             }
         }
@@ -185,6 +190,9 @@ impl Replica {
         let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
         in_use.extend(self.readers.subscriptions.by_color.colors());
         in_use.sort_unstable();
+        if let Some(offer) = io.budget.as_ref().map(|budget| budget.offer) {
+            io.send_leader(offer.into());
+        }
         io.send_leader(ToLeader::Sealed(Box::new(report)));
         placements.into_iter().for_each(|message| _ = io.send_leader(message));
         // Resend all requests that an earlier leader left unanswered.
@@ -196,16 +204,24 @@ impl Replica {
     }
 
     pub(super) fn on_durable(&mut self, upto: u64) {
+        // The appends to report to the leader, and to clients.
         let mut staged = Vec::new();
+        let mut durable = Vec::new();
         let mut acked = None;
         let mut answers = Acknowledgements::default();
         let mut has_copied = false;
         let mut checkpoint = None;
-        while let Some(write) = self.io.pop_durable(upto) {
+        while let Some((write, is_reported)) = self.io.writes.pop_durable(upto) {
             match write {
                 Write::Stage(token) => {
                     self.puller.on_staged(token);
-                    staged.extend(self.state.sessions.on_staged(token));
+                    let Some(before) = self.state.sessions.on_staged(token) else { continue };
+                    if before.state == SlotState::Staging || before.state == SlotState::Buffered && !is_reported {
+                        staged.push(before.report(token));
+                    }
+                    if !self.staged_queries.is_empty() {
+                        durable.push(before.report(token));
+                    }
                 }
                 Write::Entry(lsn) => {
                     self.state.log.mark_persisted(lsn);
@@ -215,6 +231,7 @@ impl Replica {
                 Write::Fence(leader) => {
                     // The report covers everything up to here.
                     staged.clear();
+                    durable.clear();
                     acked = None;
                     if self.io.seal.newest() == Some(leader) {
                         self.send_seal_report(leader);
@@ -227,7 +244,7 @@ impl Replica {
         }
         if !self.staged_queries.is_empty() {
             let view = self.state.log.view().filter(|_| self.is_current_member());
-            self.staged_queries.on_staged(&staged, &self.state.phases, view, &mut self.io);
+            self.staged_queries.on_staged(&durable, &self.state.phases, view, &mut self.io);
         }
         self.state.report_staged(staged, &mut self.io);
         if let Some(lsn) = acked {

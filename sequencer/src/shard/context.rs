@@ -4,6 +4,7 @@ use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
 use super::detector::Detector;
+use super::fast_path::FastPath;
 use super::members::MemberSet;
 use super::views::{ViewOutcome, Views};
 use super::{MAX_MEMBERS, Output, StopReason};
@@ -17,6 +18,7 @@ pub(super) struct Context {
     pub(super) now: Time,
     pub(super) views: Views,
     pub(super) detector: Detector,
+    pub(super) fast_path: FastPath,
     /// Seals from above that are answered once the leader serves.
     pub(super) pending_seals: Vec<Incarnation>,
     /// Faults in members' logs that the caller has not taken yet.
@@ -34,6 +36,7 @@ impl Context {
             now: Time::default(),
             views: Views::new(view),
             detector: Detector::new(),
+            fast_path: FastPath::default(),
             pending_seals: Vec::new(),
             faults: Vec::new(),
             ignored: Ignored::default(),
@@ -42,6 +45,9 @@ impl Context {
     }
 
     pub(super) fn send(&mut self, slot: usize, message: ToMember) {
+        if matches!(message, ToMember::Seal) {
+            self.fast_path.on_seal(slot);
+        }
         self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leader: self.me, message } });
     }
 
@@ -54,7 +60,7 @@ impl Context {
     /// requests a new incarnation, which starts with only the members' slots in use.
     pub(super) fn start_learner(&mut self, unfit: MemberSet) -> Option<usize> {
         let was_out_of_slots = self.views.is_out_of_slots;
-        let slot = self.views.start_learner(self.now, unfit);
+        let slot = self.views.start_learner(self.now, unfit, !self.detector.stalled.is_empty());
         if self.views.is_out_of_slots && !was_out_of_slots {
             self.out.push(Output::ClaimAgain);
         }
@@ -73,7 +79,7 @@ impl Context {
     pub(super) fn decide(&mut self, outcome: ViewOutcome) -> bool {
         let changed = self.views.decide(self.now, outcome == ViewOutcome::Applied);
         if changed {
-            self.detector.restart();
+            self.detector.restart(self.views.members());
         }
         self.detector.arm(self.now);
         changed

@@ -1,5 +1,9 @@
 //! The failure detector: it finds members that owe the leader a response and make no progress. Its clock decides only
 //! when to give up on a member, and never affects safety (I11).
+//!
+//! A member that owes a response is *stalled* after the timeout without progress. With the default timeout or a shorter
+//! one, two signs need less time: its address refuses connections, or it sends nothing at all, not even the answer to a
+//! probe. A member with a slow disk still answers probes, and gets the whole timeout.
 
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
@@ -12,6 +16,13 @@ const CHECKS_PER_TIMEOUT: u64 = 20;
 const TIMEOUTS_UNTIL_RECLAIM: u64 = 2;
 /// The timeout of a leader with a fixed view.
 const DISABLED: u64 = u64::MAX;
+/// The interval between checks while a suspected member is not known to be stalled, in microseconds.
+const SUSPECT_CHECK_MICROS: u64 = 1_000;
+/// A member may be silent for this many of the longest recent round trips, and for this long at least, in microseconds.
+const SILENT_ROUND_TRIPS: u64 = 4;
+const MIN_SILENCE_MICROS: u64 = 300_000;
+/// How long a measured round trip counts as recent, in microseconds.
+const ROUND_TRIP_TTL_MICROS: u64 = 60_000_000;
 
 #[derive(Debug)]
 pub(super) struct Detector {
@@ -23,6 +34,22 @@ pub(super) struct Detector {
     pub(super) next_check: Option<Time>,
     /// The members that the last check found stalled.
     pub(super) stalled: MemberSet,
+    /// The members that are to leave the view because they delay all appends.
+    pub(super) slow: MemberSet,
+    /// Whether a refused connection or silence counts before the timeout.
+    pub(super) is_quick: bool,
+    /// The replicas that were found unreachable after their last message.
+    suspected: MemberSet,
+    contacts: [Contact; MAX_MEMBERS],
+    /// The longest recent round trip of a probe in microseconds, and when it ended.
+    round_trip: (u64, Time),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Contact {
+    heard: Time,
+    /// When the probe was sent that has had no answer yet.
+    probed: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +66,65 @@ impl Timer {
 
 impl Detector {
     pub(super) fn new() -> Self {
-        Self { timeout: DISABLED, timers: Default::default(), next_check: None, stalled: MemberSet::default() }
+        Self {
+            timeout: DISABLED,
+            timers: Default::default(),
+            next_check: None,
+            stalled: MemberSet::default(),
+            slow: MemberSet::default(),
+            is_quick: false,
+            suspected: MemberSet::default(),
+            contacts: Default::default(),
+            round_trip: (0, Time(0)),
+        }
+    }
+
+    /// Whether members may be dropped before the timeout. An operator who raises the timeout wants patience.
+    pub(super) fn acts_early(&self) -> bool {
+        self.is_quick && self.timeout <= REPLICA_TIMEOUT_MICROS
+    }
+
+    pub(super) fn suspect(&mut self, now: Time, slot: usize) {
+        if self.acts_early() && self.suspected.insert(slot) {
+            self.check_at_once(now);
+        }
+    }
+
+    /// Records any message from a replica.
+    pub(super) fn note_message(&mut self, now: Time, slot: usize) {
+        self.suspected.remove(slot);
+        let contact = std::mem::replace(&mut self.contacts[slot], Contact { heard: now, probed: None });
+        if let Some(micros) = contact.probed.map(|sent| now.0.saturating_sub(sent.0))
+            && micros >= self.recent_round_trip(now)
+        {
+            self.round_trip = (micros, now);
+        }
+    }
+
+    fn recent_round_trip(&self, now: Time) -> u64 {
+        let (micros, at) = self.round_trip;
+        if now < at.after(ROUND_TRIP_TTL_MICROS) { micros } else { 0 }
+    }
+
+    /// Call it after [`Detector::check`]. Adds the `members` that have been silent for too long to the stalled ones.
+    /// Returns those to send a probe to.
+    pub(super) fn check_silence(&mut self, now: Time, members: MemberSet) -> MemberSet {
+        let mut probes = MemberSet::default();
+        let limit = (SILENT_ROUND_TRIPS * self.recent_round_trip(now)).max(MIN_SILENCE_MICROS);
+        for slot in members.iter().take(if self.acts_early() { MAX_MEMBERS } else { 0 }) {
+            let Some(owing_since) = self.timers[slot].iter().filter_map(|timer| timer.owing_since).min() else {
+                continue;
+            };
+            let contact = &mut self.contacts[slot];
+            let since = owing_since.max(contact.heard);
+            if contact.probed.is_some() && since.after(limit) <= now {
+                self.stalled.insert(slot);
+            } else if contact.probed.is_none() && since.after(self.timeout / CHECKS_PER_TIMEOUT) <= now {
+                contact.probed = Some(now);
+                probes.insert(slot);
+            }
+        }
+        probes
     }
 
     /// Turns the detector on when the view must change, even if the leader was not configured for view changes.
@@ -52,7 +137,9 @@ impl Detector {
     /// Schedules a check, unless one is scheduled.
     pub(super) fn arm(&mut self, now: Time) {
         if self.timeout != DISABLED {
-            self.next_check.get_or_insert(now.after(self.timeout / CHECKS_PER_TIMEOUT));
+            let is_urgent = !self.suspected.is_subset(self.stalled);
+            let delay = if is_urgent { SUSPECT_CHECK_MICROS } else { self.timeout / CHECKS_PER_TIMEOUT };
+            self.next_check.get_or_insert(now.after(delay));
         }
     }
 
@@ -69,6 +156,9 @@ impl Detector {
         if at.after(self.timeout / 2) < now {
             self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.progress = now);
         }
+        if at.after(MIN_SILENCE_MICROS / 3) < now {
+            self.contacts.iter_mut().for_each(|contact| contact.heard = now);
+        }
         true
     }
 
@@ -81,20 +171,24 @@ impl Detector {
         confirmation.progress = now;
     }
 
-    /// Gives all members the full timeout again, for a new view.
-    pub(super) fn restart(&mut self) {
+    /// Gives the `members` of a new view the full timeout again.
+    pub(super) fn restart(&mut self, members: MemberSet) {
+        self.slow = MemberSet::default();
+        self.suspected = self.suspected & members;
+        // The answer of a dropped member would not measure a round trip.
+        self.contacts.iter_mut().for_each(|contact| contact.probed = None);
         self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.owing_since = None);
     }
 
     /// Takes the members that owe a write (an entry, a record, a seal report) and those that owe a confirmation.
-    /// Returns the ones that have made no progress for a timeout.
+    /// Returns the ones that are suspected, or have made no progress for a timeout.
     pub(super) fn check(&mut self, now: Time, writes: MemberSet, confirmations: MemberSet) -> MemberSet {
         for (slot, timers) in self.timers.iter_mut().enumerate() {
             for (timer, owing) in timers.iter_mut().zip([writes, confirmations]) {
                 timer.owing_since = owing.contains(slot).then(|| timer.owing_since.unwrap_or(now));
             }
         }
-        self.stalled = self.expired(now, self.timeout);
+        self.stalled = self.expired(now, self.timeout) | (self.suspected & (writes | confirmations));
         self.stalled
     }
 

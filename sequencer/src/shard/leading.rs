@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
 use flexlog_protocol::transfer::Phase;
@@ -20,6 +21,7 @@ use uuid::Uuid;
 use self::commands::Commands;
 use super::context::Context;
 use super::log::{Acked, ShardLog, runs};
+use super::members::MemberSet;
 use super::numbering::Numbering;
 use super::recovery::Recovered;
 use super::sealing::EarlyMessages;
@@ -158,8 +160,9 @@ impl Leading {
             // A snapshot's hold, which defers these writes, may have ended.
             self.write_trims_and_notes();
         }
-        if let Some((entries, commit)) = self.log.take_unsent() {
-            cx.broadcast(&ToMember::Entries { entries, commit });
+        cx.send_reporting();
+        if let Some((entries, _)) = self.log.take_unsent() {
+            self.send_entries(cx, cx.views.recipients(), &entries);
         }
         // A stable mark follows the commit that covers this shard's part of it.
         if self.serves()
@@ -182,6 +185,19 @@ impl Leading {
         let is_waiting = self.log.last() > self.log.commit() || self.tokens.has_incomplete();
         if is_waiting || self.tails.to_confirm().is_some() || cx.views.has_work() {
             cx.detector.arm(cx.now);
+        }
+    }
+
+    /// Sends entries and the commit. Members on the fast path get the entries' digests first.
+    fn send_entries(&self, cx: &mut Context, to: MemberSet, entries: &[Arc<Entry>]) {
+        let capable = to & cx.fast_path.capable;
+        let own = entries.iter().filter(|entry| !capable.is_empty() && entry.epoch == cx.me.epoch);
+        let digests: Vec<_> = own.filter_map(|entry| Some((entry.lsn, self.tokens.digest(runs(entry))?))).collect();
+        for slot in to.iter() {
+            if capable.contains(slot) && !digests.is_empty() {
+                cx.send(slot, Notice::Digests(digests.clone()).into());
+            }
+            cx.send(slot, ToMember::Entries { entries: entries.to_vec(), commit: self.log.commit() });
         }
     }
 
@@ -287,6 +303,7 @@ impl Leading {
         if !reports.chunk_by(|one, next| one.color == next.color).all(|run| is_wanted(&run[0])) {
             reports.to_mut().retain(is_wanted);
         }
+        self.tokens.anchor = cx.active_anchor();
         let (complete, conflicts) = self.tokens.report(cx.now, slot, &reports, &mut cx.ignored);
         conflicts.into_iter().for_each(|token| cx.send(slot, ToMember::Conflict { token }));
         self.enqueue(&complete);
@@ -368,7 +385,6 @@ impl Leading {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::members::MemberSet;
     use crate::shard::tests::{assert_caught, serving_with_a_request};
     use crate::shard::{Role, ShardLeader};
 

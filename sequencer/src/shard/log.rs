@@ -184,6 +184,12 @@ impl ShardLog {
         last.is_none_or(|last| members.iter().any(|slot| self.acked[slot] >= last.lsn))
     }
 
+    /// The uncommitted entries that one of these members has, with their records.
+    pub(super) fn acked_by_any(&self, members: MemberSet) -> impl Iterator<Item = &Arc<Entry>> {
+        let acked = members.iter().map(|slot| self.acked[slot]).max();
+        self.uncommitted.iter().take_while(move |entry| Some(entry.lsn) <= acked)
+    }
+
     /// Retains the entries after the current commit, which it returns.
     pub(super) fn start_retaining(&mut self) -> Lsn {
         self.retained = Some((self.commit, Vec::new()));

@@ -43,7 +43,7 @@ impl MemberSet {
 
     /// The slots in ascending order.
     pub(super) fn iter(self) -> impl Iterator<Item = usize> {
-        (0..MAX_MEMBERS).filter(move |slot| self.contains(*slot))
+        (0..MAX_MEMBERS - self.0.leading_zeros() as usize).filter(move |slot| self.contains(*slot))
     }
 }
 

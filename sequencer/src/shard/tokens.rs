@@ -3,7 +3,7 @@
 //! It relies on members to report a token only before they acknowledge the entry that numbers it, on a stream that
 //! keeps that order. So a token can be forgotten when this entry commits: no member reports it afterwards. Until then a
 //! repeated report has no effect. It guarantees that a token becomes complete once, and only when every member has
-//! reported the same append (I2); a token that members disagree on never does.
+//! reported the same append, or the anchor has and no member is known to disagree (I2).
 //!
 //! It also guarantees that a session's appends to one color are *released* for numbering in the order of their seqs
 //! (I13): a complete token waits for earlier ones that some member has, and a token reported after a later one was
@@ -14,7 +14,9 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
+use flexlog_protocol::fast_path::entry_digest;
 use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS, TOKEN_WINDOW};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Assign, Color, SessionId, ShardId, Time, Token};
@@ -38,6 +40,8 @@ pub(super) struct Tokens {
     shard: ShardId,
     /// The members that must report a token for it to be complete.
     needed: MemberSet,
+    /// The member whose report is enough instead.
+    pub(super) anchor: Option<usize>,
     sessions: FxHashMap<SessionId, Session>,
     /// Tokens numbered by uncommitted entries of earlier incarnations. A member that lacks those may report them as
     /// staged.
@@ -59,6 +63,26 @@ struct Session {
     /// Pending tokens by seq, bounded by the members' limit on staged appends.
     pending: FxHashMap<u64, Pending>,
     queues: Queues,
+    gaps: Gaps,
+}
+
+/// Finds out whether the anchor has skipped a seq. Other members may have that append, and would keep it for as long as
+/// the session lives if a later one were numbered before they have reported it.
+#[derive(Debug, Default)]
+struct Gaps {
+    /// The highest seq that was complete.
+    complete: u64,
+    /// The latest consecutive seqs that the anchor has reported.
+    run: Range<u64>,
+}
+
+impl Gaps {
+    /// Records a report of the anchor. Returns whether it follows a complete append without a gap.
+    fn follows_on(&mut self, seq: u64) -> bool {
+        let start = if seq == self.run.end { self.run.start } else { seq };
+        self.run = start..seq.saturating_add(1);
+        start <= self.complete.saturating_add(1)
+    }
 }
 
 /// The order in which a session's tokens are released, color by color.
@@ -91,7 +115,7 @@ struct Pending {
     holders: MemberSet,
     /// The members that have a different append under this token, and were sent `Conflict`.
     conflicting: MemberSet,
-    /// Whether every needed member has reported the token.
+    /// Whether every needed member, or the anchor, has reported the token.
     complete: bool,
     times_late: u32,
 }
@@ -206,9 +230,10 @@ impl Tokens {
         let mut released = Vec::new();
         let mut conflicts = Vec::new();
         let needed = self.needed;
+        let is_anchor = self.anchor == Some(slot);
         for session_reports in reports.chunk_by(|one, next| one.token.session == next.token.session) {
             let first = session_reports[0].token;
-            let Some(Session { last_used, pending, queues, .. }) = self.sessions.get_mut(&first.session) else {
+            let Some(Session { last_used, pending, queues, gaps, .. }) = self.sessions.get_mut(&first.session) else {
                 ignored.stale += session_reports.len() as u64;
                 continue;
             };
@@ -237,8 +262,13 @@ impl Tokens {
                             conflicts.push(token);
                             conflicting_colors.push(known.color);
                         }
-                    } else if known.holders.insert(slot) && !known.complete && needed.is_subset(known.holders) {
+                    } else if known.holders.insert(slot)
+                        && !known.complete
+                        && (is_anchor && gaps.follows_on(token.seq) && known.conflicting.is_empty()
+                            || needed.is_subset(known.holders))
+                    {
                         known.complete = true;
+                        gaps.complete = gaps.complete.max(token.seq);
                         if queue.mark_complete(token.seq) {
                             released.push(*staged);
                         } else {
@@ -252,6 +282,15 @@ impl Tokens {
                 .for_each(|color| queues.queue_mut(color).release(needed, pending, first, &mut released));
         }
         (released, conflicts)
+    }
+
+    /// The digest of an entry with these runs. `None` if it has none, or their tokens are forgotten.
+    pub(super) fn digest(&self, runs: &[Assign]) -> Option<u64> {
+        let digests = runs.iter().flat_map(|run| {
+            let session = self.sessions.get(&run.token.session);
+            run.each().map(move |(token, _)| Some(session?.pending.get(&token.seq)?.digest))
+        });
+        entry_digest(digests).filter(|_| !runs.is_empty())
     }
 
     /// Records tokens that an earlier incarnation numbered, in an entry that some member lacks.
@@ -317,6 +356,22 @@ impl Tokens {
         })
     }
 
+    /// Applies the repeated report of a member that may have lost buffered appends, even of released tokens. Unreleased
+    /// ones that no member has any more are discarded. [`Tokens::resync`] comes next.
+    pub(super) fn forget_lost(&mut self, slot: usize, staged: &[Staged]) {
+        let has: FxHashSet<_> = staged.iter().map(|staged| (staged.token.session, staged.token.seq)).collect();
+        for (id, Session { pending, queues, .. }) in &mut self.sessions {
+            let lost = pending.iter_mut().filter(|(seq, _)| !has.contains(&(*id, **seq)));
+            lost.for_each(|(_, known)| known.holders.remove(slot));
+            for queue in queues.by_color.values_mut() {
+                queue.waiting.retain(|seq| {
+                    let is_lost = pending.get(seq).is_some_and(|it| (it.holders | it.conflicting).is_empty());
+                    !(is_lost && pending.remove(seq).is_some())
+                });
+            }
+        }
+    }
+
     /// Recomputes which unreleased tokens are complete, after applying `update` to each token's holders. Returns the
     /// released ones, in order. Tokens that are no longer complete become late at once, keeping the order in which
     /// members must pull them.
@@ -354,10 +409,12 @@ impl Tokens {
         }
     }
 
-    /// Whether one of these members has each token that was complete and is not settled.
-    pub(super) fn all_held_by(&self, members: MemberSet) -> bool {
-        let mut pending = self.sessions.values().flat_map(|session| session.pending.values());
-        pending.all(|pending| !pending.complete || !(pending.holders & members).is_empty())
+    /// Whether one of these members has reported each token that was complete and is not settled, other than `except`.
+    pub(super) fn all_held_by(&self, members: MemberSet, except: &FxHashSet<Token>) -> bool {
+        self.sessions.iter().all(|(id, session)| {
+            let lacking = session.pending.iter().filter(|(_, it)| it.complete && (it.holders & members).is_empty());
+            lacking.map(|(&seq, _)| Token { shard: self.shard, session: *id, seq }).all(|it| except.contains(&it))
+        })
     }
 
     /// Discards a replica's reports.

@@ -73,6 +73,8 @@ pub(super) struct Views {
     /// Reachable replicas outside of the view.
     candidates: Vec<ReplicaId>,
     backoffs: BTreeMap<ReplicaId, Backoff>,
+    /// Replicas that were dropped for being slow, and until when they stay out.
+    quarantined: BTreeMap<ReplicaId, Time>,
     aborted_learners: usize,
 }
 
@@ -91,6 +93,7 @@ impl Views {
             registered: Vec::new(),
             candidates: Vec::new(),
             backoffs: BTreeMap::new(),
+            quarantined: BTreeMap::new(),
             aborted_learners: 0,
         }
     }
@@ -244,12 +247,16 @@ impl Views {
     }
 
     /// Chooses a learner, which is to be sealed. `unfit` members come before the candidates: they have less to copy.
-    pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet) -> Option<usize> {
+    /// If the shard `is_stalled`, a slow replica is better than none.
+    pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet, is_stalled: bool) -> Option<usize> {
         let is_full = self.view.members.len() >= MAX_MEMBERS && unfit.is_empty();
         if self.learner.is_some() || self.is_changing() || is_full {
             return None;
         }
-        let is_due = |id: &ReplicaId| self.backoffs.get(id).is_none_or(|backoff| backoff.until <= now);
+        self.quarantined.retain(|_, until| now < *until && !is_stalled);
+        let is_due = |id: &ReplicaId| {
+            self.backoffs.get(id).is_none_or(|backoff| backoff.until <= now) && !self.quarantined.contains_key(id)
+        };
         let id = unfit.iter().map(|slot| self.ids[slot]).chain(self.candidates.iter().copied()).find(is_due)?;
         if self.slot(id).is_none() {
             if self.ids.len() >= MAX_MEMBERS {
@@ -260,6 +267,11 @@ impl Views {
         }
         self.learner = Some(Learner { slot: self.slot(id)?, step: LearnerStep::Sealing, progress: now });
         self.learner()
+    }
+
+    /// Keeps these replicas from rejoining for [`MAX_ADD_PAUSE_MICROS`].
+    pub(super) fn quarantine(&mut self, now: Time, slots: MemberSet) {
+        self.quarantined.extend(slots.iter().map(|slot| (self.ids[slot], now.after(MAX_ADD_PAUSE_MICROS))));
     }
 
     /// Aborts the learner, if any. It is tried again after an exponential backoff.

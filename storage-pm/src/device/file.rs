@@ -22,7 +22,7 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::mmap::ReadMap;
-use super::space::{allocate, fill_holes, write_in_place};
+use super::space::{allocate, fill_holes, write_in_place, write_zeros};
 use super::{AreaFile, Failure};
 use crate::log::is_full;
 
@@ -40,12 +40,22 @@ struct Run {
     len: usize,
 }
 
+impl Run {
+    fn end(&self) -> u64 {
+        self.at + self.len as u64
+    }
+}
+
 /// The interval between retries on a full disk.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum preallocation. The worker allocates as much beyond the device's length as was written since the opening,
 /// so that growing does not wait for the disk. This does not extend the file, or the next opening would take it for
 /// part of the area.
 const MAX_PREALLOCATION: u64 = 32 << 20;
+/// How far ahead of small batches the worker writes zeros. The first sync of an allocated block also has to write the
+/// file's extents, which makes it a quarter slower. Larger batches share that cost, and are not written twice.
+const ZEROED_AHEAD: u64 = 256 << 10;
+const SMALL_BATCH_BYTES: usize = 32 << 10;
 /// A batch buffer larger than this is not reused.
 const MAX_REUSED_BYTES: usize = 16 << 20;
 /// Longer reads use a system call, which costs less than the page faults of a mapping.
@@ -54,7 +64,7 @@ const MAX_MAPPED_READ: usize = 64 << 10;
 impl Batch {
     fn push(&mut self, at: u64, parts: &[&[u8]]) {
         // The log pads its writes to whole lines and continues within the padding, so a write may overlap the last run.
-        let extends_last = self.runs.last().is_some_and(|run| run.at <= at && at <= run.at + run.len as u64);
+        let extends_last = self.runs.last().is_some_and(|run| run.at <= at && at <= run.end());
         if !extends_last {
             self.runs.push(Run { at, start: self.bytes.len(), len: 0 });
         }
@@ -74,7 +84,7 @@ impl Batch {
         let end = at + into.len() as u64;
         for run in &self.runs {
             let from = run.at.max(at);
-            let to = (run.at + run.len as u64).min(end);
+            let to = run.end().min(end);
             if from < to {
                 let start = run.start + (from - run.at) as usize;
                 let bytes = &self.bytes[start..start + (to - from) as usize];
@@ -309,12 +319,14 @@ impl Drop for FileDevice {
 
 fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
     let mut written = 0;
+    let mut zeroed = 0;
     loop {
         let idle = |state: &mut WorkerState| state.job.is_none() && !state.stop;
         let job = shared.changed.wait_while(shared.state(), idle).unwrap_or_else(PoisonError::into_inner).job.take();
         let Some((fence, batch)) = job else { return };
         written += batch.bytes.len() as u64;
         let result = write_when_possible(&area.file, &batch, shared, &area.path);
+        let small_end = batch.runs.last().filter(|_| batch.bytes.len() <= SMALL_BATCH_BYTES).map(Run::end);
         // Release the batch before reporting the fence, so that its memory can be reused.
         drop(batch);
         let wake = {
@@ -337,7 +349,26 @@ fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
         }
         area.len = shared.len.load(Ordering::Acquire);
         allocate_ahead(&area, shared, limit, written.min(MAX_PREALLOCATION));
+        if let Some(end) = small_end {
+            zeroed = zero_ahead(&area, end, zeroed);
+        }
     }
+}
+
+/// Writes zeros over the unwritten blocks after `end`, where the log continues, unless enough of them are written.
+/// `zeroed` is the result of the last call: the end of the range that it examined.
+fn zero_ahead(area: &AreaFile, end: u64, zeroed: u64) -> u64 {
+    let is_near = (end..=end + 2 * ZEROED_AHEAD).contains(&zeroed);
+    if is_near && zeroed - end >= SMALL_BATCH_BYTES as u64 {
+        return zeroed;
+    }
+    let from = if is_near { zeroed } else { end.next_multiple_of(4096) };
+    let to = from + ZEROED_AHEAD;
+    // Only this thread writes, so a hole stays one. If the zeros fail, the next sync or the log's own write reports it.
+    if to <= area.len && area.has_hole(from, ZEROED_AHEAD) && area.check_medium().is_ok() {
+        let _ = write_zeros(&area.file, from, to);
+    }
+    to
 }
 
 fn allocate_ahead(area: &AreaFile, shared: &Shared, limit: u64, ahead: u64) {
@@ -397,6 +428,21 @@ mod tests {
         device.wait(fence).unwrap();
         device.fenced().unwrap();
         device
+    }
+
+    #[test]
+    fn zeros_are_written_only_over_unwritten_blocks() {
+        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let mut device = filled(folder.path());
+        device.grow(1 << 20).unwrap();
+        // The range after the first offset is partly written, and that after the second is not.
+        for end in [100, 1 << 17] {
+            zero_ahead(&device.area, end, 0);
+        }
+        let mut read = vec![1; 1 << 20];
+        device.read(0, &mut read).unwrap();
+        let (written, rest) = read.split_at(1 << 17);
+        assert!(written.iter().all(|byte| *byte == 7) && rest.iter().all(|byte| *byte == 0));
     }
 
     #[test]

@@ -21,17 +21,17 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
         done => return done.map_err(io::Error::from),
     }
-    let mut at = from;
-    while at < to {
-        let n = (to - at).min(ZEROS.len() as u64) as usize;
-        if let Err(error) = file.write_all_at(&ZEROS[..n], at) {
-            // Release the partial extension. If that fails too, the next attempt overwrites it.
-            let _ = file.set_len(from);
-            return Err(error);
-        }
-        at += n as u64;
-    }
-    Ok(())
+    // Release a partial extension. If that fails too, the next attempt overwrites it.
+    write_zeros(file, from, to).inspect_err(|_| drop(file.set_len(from)))
+}
+
+/// Writes zeros from `from` to `to`.
+///
+/// # Errors
+/// Those of the file system. A part may have been written.
+pub(super) fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
+    let zeros = |at: u64| &ZEROS[..(to - at).min(ZEROS.len() as u64) as usize];
+    (from..to).step_by(ZEROS.len()).try_for_each(|at| file.write_all_at(zeros(at), at))
 }
 
 /// Allocates the holes in a file of `len` bytes, since a copied area may be sparse and the disk may later be full. Does

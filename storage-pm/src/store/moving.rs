@@ -9,12 +9,9 @@ use flexlog_protocol::media::{Background, Device, StoreError};
 use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
-use crate::offload::{Batch, MovingRecord, Offload, Outcome, Source};
+use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
-
-/// The maximum number of segments that move into one SSD file.
-const MAX_SEGMENTS_PER_MOVE: usize = 4;
 
 impl<D: Device> ReplicaStore<D> {
     /// The worker that moves SSD files to the archive, if one is configured. One thread should run it for the lifetime

@@ -12,6 +12,13 @@ impl<D: Device> ReplicaStore<D> {
         segments.map_or(0, |segments| segments as u64 * self.log.segment_bytes() + self.log.head_bytes_left())
     }
 
+    /// Whether an entry of `len` bytes takes the reserve down by half a segment at most.
+    pub(super) fn fits_in_reserve(&self, len: usize) -> bool {
+        let segment = self.log.segment_bytes();
+        let head = if self.log.fits(len) { self.log.head_bytes_left() } else { 0 };
+        self.log.available() as u64 * segment + head + segment / 2 >= self.reserve() as u64 * segment + len as u64
+    }
+
     /// An upper bound on the size of an append: a little more than half a segment.
     pub(super) fn max_append_bytes(&self) -> u64 {
         self.log.segment_bytes() / 8 * 5

@@ -430,3 +430,17 @@ fn a_trim_recorded_only_in_a_checkpoint_is_reclaimed_once_that_is_durable() {
     drop(member);
     assert_eq!(read_all(&open_tiered(&media, &folder, options).unwrap().0, 1), []);
 }
+
+#[test]
+fn a_full_store_takes_half_a_segment_of_numbered_appends_and_can_still_be_trimmed() {
+    let media = SimMedia::new(4 << 20);
+    let mut member = Member::new(open(&media, options(SEGMENT, 8)).unwrap().0);
+    while member.append(1000).is_ok() {
+        member.run_until_idle();
+    }
+    let numbered = |nth| append(UNNUMBERED + nth, 2, &[vec![0; 1000]]);
+    let taken = (0..100).take_while(|nth| member.store.stage_in_reserve(&numbered(*nth)).is_ok()).count() as u64;
+    assert!((1..=SEGMENT / 2 / 1000).contains(&taken), "{taken}");
+    member.trim_all();
+    assert_eq!(member.store.room(), Room::Enough);
+}

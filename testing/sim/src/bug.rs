@@ -169,4 +169,6 @@ pub enum Bug {
     HandoverIgnored,
     /// A node reports a new process id at every poll, so the planner waits for it to become stable.
     ProcessIdChanges,
+    /// A member gets no digests, and takes its own copy of an append for the numbered one.
+    DigestsDropped,
 }

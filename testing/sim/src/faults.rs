@@ -10,6 +10,7 @@ use crate::invariants::Checked;
 use crate::net::{Endpoint, Stream};
 use crate::nodes::NodeFault;
 use crate::schedule::Chooser;
+use crate::versions::Versions;
 use crate::world::World;
 use crate::{Config, Happened};
 
@@ -54,6 +55,7 @@ pub(crate) enum Fault {
 /// The parameters of a run. They are drawn once, so that runs differ in kind.
 #[derive(Debug)]
 pub(crate) struct Kind {
+    pub(crate) versions: Versions,
     pub(crate) fences: Fences,
     pub(crate) numbers_per_epoch: u32,
     pub(crate) colors: u64,
@@ -167,6 +169,7 @@ impl Kind {
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
         let kind = Self {
+            versions: Versions::draw(chooser, config),
             fixed,
             standbys: config.views && chooser.one_in(3),
             outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },

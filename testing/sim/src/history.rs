@@ -254,8 +254,10 @@ impl History {
             Write::Truncate(upto) => invariants::i02_on_every_member::takes_back(self, member, *upto)?,
             _ => {}
         }
+        let staged = if let Write::Stage(append) = &write { Some(append.token()) } else { None };
         let committed = &self.shards[self.homes[member]].committed;
         self.ledgers[member].note(write, committed);
+        staged.into_iter().for_each(|token| self.note_staged(member, token));
         Ok(())
     }
 
@@ -460,19 +462,18 @@ impl History {
 
     /// Writes of a member became durable.
     pub(crate) fn durable_upto(&mut self, member: usize, upto: u64) -> Checked {
-        let news = self.ledgers[member].durable_upto(upto);
-        for token in news.staged {
-            self.staged_durably(member, token);
-        }
-        if news.entries { self.advance(self.homes[member]) } else { Ok(()) }
+        let has_entries = self.ledgers[member].durable_upto(upto);
+        if has_entries { self.advance(self.homes[member]) } else { Ok(()) }
     }
 
-    /// Some replica has this token durably.
-    pub(crate) fn staged_durably(&mut self, member: usize, token: Token) {
+    /// Some replica has written this token's records.
+    pub(crate) fn note_staged(&mut self, member: usize, token: Token) {
         if !self.tokens.contains_key(&token)
             && let Some(written) = self.ledgers[member].staged.get(&token)
         {
-            self.open.insert(token, (written.append.color(), written.append.count()));
+            // A client that breaks the rules sends several variants, and any of them may be numbered.
+            let (_, records) = self.open.entry(token).or_insert((written.append.color(), 0));
+            *records = written.append.count().max(*records);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Incarnation, Lsn, ReplicaId, View};
 use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
@@ -101,7 +102,7 @@ impl World {
                 self.leader_writes(at, shard, entries)?;
                 i02::commits(&self.history, shard, *commit)?;
             }
-            ToMember::Stable { upto: colors, .. } => {
+            ToMember::Stable { upto: colors, .. } if !Notice::is_in(message) => {
                 colors.iter().for_each(|(color, upto)| i06::told_stable(&mut self.history, *color, *upto));
             }
             _ => {}
@@ -111,7 +112,7 @@ impl World {
 
     /// Checks a leader's message to its sequencer, and sends it.
     pub(crate) fn leader_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
-        let members = self.in_force(at, shard);
+        let (members, anchor) = (self.in_force(at, shard), self.anchor(at, shard));
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)
             && let Some(led) = self.sequencers[at].led_mut(shard)
@@ -120,7 +121,7 @@ impl World {
             let outstanding = led.outstanding.entry(*color).or_default();
             *outstanding += u64::from(*count);
             let (log, numbers) = ((shard_id(shard), *color), (*count, *outstanding));
-            i02::asks(&self.history, (&members, &since), log, numbers, &led.numbered)?;
+            i02::asks(&self.history, (&members, &since, anchor), log, numbers, &led.numbered)?;
         }
         self.push(Stream::ToSequencer { at, shard }, Packet::ToSequencer(message));
         Ok(())
@@ -200,7 +201,7 @@ impl World {
     fn leader_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Checked {
         let deposed = self.is_deposed(at, shard);
         let epoch = self.sequencers[at].incarnation.epoch;
-        let members = self.in_force(at, shard);
+        let (members, anchor) = (self.in_force(at, shard), self.anchor(at, shard));
         let Some(led) = self.sequencers[at].led_mut(shard) else { return Ok(()) };
         // Members that joined later fetch the records of earlier requests themselves.
         let since = led.since(&members);
@@ -213,7 +214,7 @@ impl World {
                 if !deposed {
                     i01::has_no_number(&self.history, &members, token, first)?;
                 }
-                i02::numbers(&self.history, &since, token)?;
+                i02::numbers(&self.history, &since, anchor, token)?;
                 led.numbered.insert(token);
             }
             let hole = if let Body::Hole { color, count, .. } = entry.body { Some((color, count)) } else { None };

@@ -51,13 +51,6 @@ pub(crate) enum Write {
     Nothing,
 }
 
-/// What became durable.
-#[derive(Debug, Default)]
-pub(crate) struct Durable {
-    pub(crate) staged: Vec<Token>,
-    pub(crate) entries: bool,
-}
-
 #[derive(Debug)]
 enum Pending {
     Stage(Token),
@@ -117,6 +110,8 @@ pub(crate) struct Ledger {
     had: (u64, Epoch),
     /// What was staged here when it lost that, and is not any more: its leader may have heard of it.
     pub(crate) forgotten: BTreeSet<Token>,
+    /// What it has reported to a leader before that was durable.
+    pub(crate) reported_early: BTreeSet<Token>,
     pending: VecDeque<Pending>,
     /// How many writes of this process are durable.
     settled: u64,
@@ -200,9 +195,9 @@ impl Ledger {
         lsn.checked_sub(1).and_then(|at| self.log.get(at as usize)).map(|entry| entry.epoch).unwrap_or_default()
     }
 
-    /// The first `upto` writes of this process are durable.
-    pub(crate) fn durable_upto(&mut self, upto: u64) -> Durable {
-        let mut news = Durable::default();
+    /// The first `upto` writes of this process are durable. Returns whether that is new for an entry.
+    pub(crate) fn durable_upto(&mut self, upto: u64) -> bool {
+        let mut has_entries = false;
         while self.settled < upto {
             let Some(pending) = self.pending.pop_front() else { break };
             self.settled += 1;
@@ -212,12 +207,11 @@ impl Ledger {
                     if let Some(written) = self.staged.get_mut(&token) {
                         written.durable = true;
                         self.forgotten.remove(&token);
-                        news.staged.push(token);
                     }
                 }
                 Pending::Entry(lsn, true) | Pending::Jump(_, lsn) => {
                     self.durable = lsn;
-                    news.entries = true;
+                    has_entries = true;
                 }
                 Pending::Fence(incarnation) => self.fence = Some(incarnation),
                 Pending::Commit(upto) => self.committed = upto,
@@ -225,7 +219,7 @@ impl Ledger {
                 Pending::Entry(_, false) | Pending::Truncate(_) | Pending::Nothing => {}
             }
         }
-        news
+        has_entries
     }
 
     /// The process is gone; what is pending may be there or not.

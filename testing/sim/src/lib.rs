@@ -46,6 +46,7 @@ mod store;
 pub mod tenants;
 mod transfers;
 mod turns;
+mod versions;
 mod world;
 
 pub use bug::Bug;

@@ -19,6 +19,7 @@ use crate::machine::member_of;
 use crate::net::{Cut, Endpoint, Packet, Sites, Stream};
 use crate::shape::{place_of, position_of};
 use crate::store::Engine;
+use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// The links of a running process.
@@ -245,6 +246,14 @@ impl World {
         let Some(link) = self.link(from, peer) else { return Ok(()) };
         link.connection = Connection::None;
         link.outgoing.disconnected();
+        // The connection may be refused, and the replica may be alive all the same.
+        if let Peer::Replica(replica) = peer
+            && self.kind.versions != Versions::Old
+            && self.chooser.one_in(2)
+        {
+            let now = self.now;
+            self.tell(from, |engine| engine.suspect(now, replica))?;
+        }
         self.tell(from, |engine| engine.unreached(peer))
     }
 

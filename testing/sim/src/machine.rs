@@ -49,6 +49,8 @@ pub(crate) struct Member {
     /// The newest incarnation that asked it to seal, and the one that it has sealed to.
     pub(crate) sealing: Option<Incarnation>,
     pub(crate) follows: Option<Incarnation>,
+    /// The last leader that has allowed it to report appends before they are durable.
+    pub(crate) buffers_for: Option<Incarnation>,
     /// The end of its copy, if it was told to learn. It serves nobody until a view that contains it has committed after
     /// that.
     pub(crate) outside: Option<u64>,
@@ -166,6 +168,8 @@ pub(crate) struct Machine {
     pub(crate) options: Options,
     /// The most bytes of appends that its member holds staged.
     pub(crate) staged_limit: u64,
+    /// Whether its process is of a version with the fast path.
+    pub(crate) has_fast_path: bool,
 }
 
 impl Machine {
@@ -194,6 +198,7 @@ impl Machine {
             fences,
             options,
             staged_limit,
+            has_fast_path: false,
         }
     }
 
@@ -350,17 +355,22 @@ impl Machine {
         let mut store = Observed::new(store, bug);
         let replica =
             flexlog_engine::restore(id, self.shard, &mut store, recovered).map_err(|error| error.to_string())?;
-        let replica = replica.opened(self.opened).with_staged_limit(self.staged_limit);
+        let mut replica = replica.opened(self.opened).with_staged_limit(self.staged_limit);
+        if self.has_fast_path {
+            replica = replica.with_fast_path(self.options.segment_bytes);
+        }
         let damage = store.store.damaged().into_iter().map(Damage::from).collect();
         let member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
+        let engine = Engine::new(vec![member.with_damage(damage)], position);
         self.process = Process::Up(Box::new(Member {
-            engine: Engine::new(vec![member.with_damage(damage)], position),
+            engine: if self.has_fast_path { engine.with_fast_path() } else { engine },
             inspected: 0,
             is_stirred: true,
             job: None,
             reads: Vec::new(),
             sealing,
             follows: None,
+            buffers_for: None,
             outside: None,
             damage: Found::default(),
             store_failure: None,

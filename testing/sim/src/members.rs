@@ -4,6 +4,7 @@ use std::mem;
 
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
+use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation};
@@ -178,6 +179,11 @@ impl World {
         }
         if !heeded {
             return self.passes_over(at, leader, of);
+        }
+        match Notice::of(&of.message) {
+            Some(Notice::Report(_)) => member.buffers_for = Some(leader),
+            Some(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
+            _ => {}
         }
         if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
             member.outside = Some(u64::MAX);
@@ -381,10 +387,12 @@ impl World {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
             sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
         };
+        let may_buffer = self.member(at).is_some_and(|member| member.buffers_for == Some(of.leader));
         match &of.message {
             ToLeader::Sealed(report) if says_so(report) => {}
             ToLeader::Sealed(report) => {
                 i09::seals(&self.history, at, of.leader, report)?;
+                i02::reports_staged(&mut self.history, at, &report.staged, may_buffer)?;
                 if let Some(member) = self.machines[at].up_mut() {
                     // If it has stopped learning, what it copied under the earlier leader is now its own log.
                     if !member.replica().is_learning() {
@@ -393,7 +401,7 @@ impl World {
                     member.follows = Some(of.leader);
                 }
             }
-            ToLeader::Persisted(list) => i02::reports_staged(&self.history, at, list)?,
+            ToLeader::Persisted(list) => i02::reports_staged(&mut self.history, at, list, may_buffer)?,
             ToLeader::Acked(lsn) => i02::acknowledges(&self.history, at, *lsn)?,
             ToLeader::Learned { upto } => {
                 i02::has_all(&self.history, at, *upto)?;

@@ -20,6 +20,7 @@ use crate::machine::{member_of, replica_id};
 use crate::net::{Endpoint, Packet, Stream};
 use crate::shape::{position_of, shard_id};
 use crate::store::Engine;
+use crate::versions::Versions;
 use crate::world::{Action, World};
 
 /// How long a holder may be silent, in microseconds.
@@ -57,6 +58,8 @@ pub(crate) struct Sequencer {
     pub(crate) incarnation: Incarnation,
     /// Unused if it shares a replica's; see [`World::engine`].
     engine: Engine,
+    /// The replicas whose reports are enough for its leaders.
+    pub(crate) anchors: Vec<ReplicaId>,
     /// The replicas that it keeps out of their view.
     pub(crate) drained: BTreeSet<ReplicaId>,
     /// `None` while no process runs.
@@ -81,6 +84,7 @@ impl Sequencer {
             drained: BTreeSet::new(),
             incarnation: Incarnation { position: position_of(place), epoch: Epoch(0), uuid: Uuid::nil() },
             engine: Engine::new(Vec::new(), None),
+            anchors: Vec::new(),
             standby: None,
             told: None,
             numbers_per_epoch: 0,
@@ -148,6 +152,13 @@ impl World {
         (0..self.sequencers.len()).flat_map(|at| self.statuses(at))
     }
 
+    /// The member whose report is enough for a leader, if it has one.
+    pub(crate) fn anchor(&self, at: usize, shard: usize) -> Option<usize> {
+        let Sequencer { member, anchors, .. } = &self.sequencers[at];
+        let own = member.filter(|member| self.machines[*member].has_fast_path);
+        own.into_iter().chain(anchors.iter().copied().map(member_of)).find(|it| self.history.home(*it) == shard)
+    }
+
     /// The members of a leader's view, and of the view that it has requested.
     pub(crate) fn in_force(&self, at: usize, shard: usize) -> Vec<usize> {
         let views = self.leader_at(at, shard).map(ShardLeader::view).into_iter();
@@ -205,7 +216,7 @@ impl World {
         self.stop(at);
         let place = self.sequencers[at].place;
         self.start_links(Endpoint::Position(at), self.shape.next_to(place).collect::<Vec<_>>());
-        self.sequencers[at].engine = Engine::new(Vec::new(), Some(self.position_config(place)));
+        (self.sequencers[at].engine, self.sequencers[at].anchors) = self.position_engine(place);
         self.start_standby(at, is_alone)
     }
 
@@ -276,13 +287,21 @@ impl World {
 
     /// Gives the standby machine an input, and carries out its outputs.
     pub(crate) fn drive_standby(&mut self, at: usize, input: Input) -> Result<(), Violation> {
-        let Some(standby) = &mut self.sequencers[at].standby else { return Ok(()) };
-        for output in standby.handle(self.now, input) {
+        let outputs = self.sequencers[at].standby.as_mut().map(|standby| standby.handle(self.now, input));
+        self.on_standby_outputs(at, outputs.unwrap_or_default())
+    }
+
+    fn on_standby_outputs(&mut self, at: usize, outputs: Vec<Output>) -> Result<(), Violation> {
+        for output in outputs {
             match output {
                 Output::Beat { epoch, address } => {
                     let to = address.parse().ok().filter(|to: &usize| self.sequencers[*to].holds());
                     if to.is_some_and(|to| self.answers(Endpoint::Position(at), Endpoint::Position(to))) {
                         self.drive_standby(at, Input::Answered(epoch))?;
+                    } else if self.kind.versions != Versions::Old && self.chooser.one_in(8) {
+                        // The holder may have ended, or a firewall may refuse connections to it.
+                        let outputs = self.sequencers[at].standby.as_mut().map(|it| it.holder_is_down(epoch));
+                        self.on_standby_outputs(at, outputs.unwrap_or_default())?;
                     }
                 }
                 // The shards to lead are read from the metadata.

@@ -93,6 +93,10 @@ impl LogStore for Observed {
         self.write(Write::Stage(Arc::new(append.clone())), None, |store| store.stage(append))
     }
 
+    fn stage_in_reserve(&mut self, append: &Append) -> Result<(), StoreError> {
+        self.write(Write::Stage(Arc::new(append.clone())), None, |store| store.stage_in_reserve(append))
+    }
+
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError> {
         self.write(Write::Entry(Arc::new(entry.clone())), None, |store| store.append(entry))
     }

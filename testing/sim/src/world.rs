@@ -492,6 +492,7 @@ impl World {
                 self.machines[at].lost.clear();
                 i10_recovery::recovered(&mut self.history, at, &recovered, &store)?;
                 let position = candidate.map(|candidate| self.position_config(self.sequencers[candidate].place));
+                self.machines[at].has_fast_path |= self.starts_new_version();
                 let started = self.machines[at].start(store, recovered, position, self.config.bug);
                 started.map_err(|why| i10_recovery::opening(at, &why))?;
                 self.note_calls(at)?;

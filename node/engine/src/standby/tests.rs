@@ -54,7 +54,7 @@ fn the_primary_claims_a_vacant_position_at_once_and_a_standby_after_the_timeout(
     assert_eq!(standby.handle(Time(0), Input::Told(None)), []);
     let (at, out) = silence(&mut standby);
     assert_eq!(out, [Output::Read]);
-    assert!(at >= Time(DETECT) && at <= Time(DETECT + DETECT / 3), "{at:?}");
+    assert!(at >= Time(DETECT) && at <= Time(DETECT + BEAT), "{at:?}");
     assert_eq!(standby.handle(at, Input::Read(None)), [Output::Claim(None)]);
 }
 
@@ -97,7 +97,7 @@ fn a_silent_holder_is_replaced_after_it_was_read_again() {
     standby.handle(Time(2), Input::Answered(Epoch(0)));
     let (at, out) = silence(&mut standby);
     assert_eq!(out, [Output::Read]);
-    assert!(at >= Time(DETECT + BEAT) && at <= Time(DETECT + BEAT + DETECT / 3), "{at:?}");
+    assert!(at >= Time(DETECT + BEAT) && at <= Time(DETECT + 2 * BEAT), "{at:?}");
     assert_eq!(standby.handle(at, Input::Told(Some(holder(1)))), [], "only a fresh read leads to a claim");
     assert_eq!(standby.handle(at, Input::Read(Some(holder(1)))), [Output::Claim(Some(Epoch(1)))]);
     assert_eq!(standby.handle(at, Input::Claimed(Epoch(4))), [Output::Lead(Epoch(4))]);
@@ -343,4 +343,19 @@ proptest! {
         prop_assert_eq!(holding, holder.into_iter().collect::<Vec<_>>());
         prop_assert_eq!(group.processes.iter().filter(|(process, _)| process.stands_by()).count(), 2);
     }
+}
+
+#[test]
+fn a_holder_that_has_answered_and_now_refuses_connections_is_replaced_at_once() {
+    let mut standby = waiting();
+    assert_eq!(standby.holder_is_down(Epoch(1)), [], "it may still be starting");
+    standby.handle(Time(1), Input::Answered(Epoch(1)));
+    assert_eq!(standby.holder_is_down(Epoch(0)), [], "an earlier holder");
+    assert_eq!(standby.holder_is_down(Epoch(1)), [Output::Claim(Some(Epoch(1)))]);
+    assert_eq!(standby.holder_is_down(Epoch(1)), [], "the claim is under way");
+
+    let mut patient = Standby::new(CandidateConfig { detect_micros: DEFAULT_DETECT_MS * 1000 + 1, ..config() }, 1);
+    patient.handle(Time(0), Input::Told(Some(holder(1))));
+    patient.handle(Time(1), Input::Answered(Epoch(1)));
+    assert_eq!(patient.holder_is_down(Epoch(1)), []);
 }

@@ -151,7 +151,7 @@ fn shard(families: &mut Families, state: &ShardState) {
         let mut out = families.with(&[shard, ("replica", &replica.to_string())]);
         out.gauge("flexlog_replica_in_view", "Whether the replica is a member.", state.view.contains(replica));
         let is_slow = state.slow.is_some_and(|slow| slow.replica == *replica);
-        out.gauge("flexlog_replica_slow", "Whether the other members wait for it.", is_slow);
+        out.gauge("flexlog_replica_slow", "Whether it delays the other members, or was dropped for that.", is_slow);
         out.gauge("flexlog_replica_lag_entries", "Entries of the shard log that it has not acknowledged.", *lag);
     }
 }

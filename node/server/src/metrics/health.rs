@@ -156,8 +156,8 @@ impl Findings {
             let own = micros / 1000;
             let others = others_micros as f64 / 1e3;
             let detail = format!(
-                "replica {replica} is slow, and appends to shard {id} wait for it: it takes {own} ms for a write, the \
-                 others {others:.1}. Check its disk, load and network, or replace it"
+                "replica {replica} is slow, and appends to shard {id} wait for it while it is a member: it takes {own} \
+                 ms for a write, the others {others:.1}. Check its disk, load and network, or replace it"
             );
             self.add(Severity::Warning, "slow_replica", detail);
         }

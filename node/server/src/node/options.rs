@@ -44,7 +44,7 @@ pub struct Options {
     pub replace_after: Option<Duration>,
     /// How long a leader may be silent before another takes over.
     pub detect: Duration,
-    /// How long a replica may be silent before its shard continues without it.
+    /// How long a replica may make no progress before its shard continues without it.
     pub replica_timeout: Duration,
     /// The longest time that the node hands over its duties before it stops.
     pub drain_timeout: Duration,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::standby;
+use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
 use flexlog_protocol::{ReplicaId, ShardId, Time};
 use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
@@ -91,9 +92,21 @@ impl Server {
         }
         let weak = Rc::downgrade(self);
         peers.links.on_arrival(move || weak.upgrade().iter().for_each(Self::take_link_events));
+        let weak = Rc::downgrade(self);
+        peers.links.on_unreachable(move |peer, was_up| weak.upgrade().iter().for_each(|it| it.suspect(peer, was_up)));
         spawn_local(Rc::clone(self).watch_links());
         spawn_local(Rc::clone(self).flush_delayed());
         spawn_local(follow(Rc::clone(self)));
+    }
+
+    /// Reports a failed attempt to connect to the shard leaders. Processes that start together get time to listen.
+    fn suspect(self: &Rc<Self>, peer: Peer, was_up: bool) {
+        let now = self.driver.now();
+        if let Peer::Replica(replica) = peer
+            && (was_up || now >= Time(REPLICA_TIMEOUT_MICROS))
+        {
+            self.step(|engine| engine.suspect(now, replica));
+        }
     }
 
     /// Handles state changes of links. Messages are handled by the tasks that read them.

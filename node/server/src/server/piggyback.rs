@@ -6,6 +6,7 @@
 //! a tail query, which the leader and every member see. To the cores this is just network delay, so safety does not
 //! depend on it.
 
+use flexlog_protocol::fast_path::{Notice, Offer};
 use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Entry, Time};
 
@@ -32,6 +33,7 @@ impl Piggyback {
         let is_plain = match message {
             NodeMessage::ToLeader { message, .. } => {
                 matches!(message.message, ToLeader::Persisted(_) | ToLeader::Acked(_))
+                    || Offer::of(&message.message).is_some()
             }
             NodeMessage::ToMember { message, .. } => match &message.message {
                 ToMember::Entries { entries, .. } if entries.is_empty() => true,
@@ -43,7 +45,7 @@ impl Piggyback {
                     }
                     return self.is_busy && self.prompt_until <= now.after(PROMPT_MICROS / 2);
                 }
-                _ => false,
+                other => Notice::is_in(other),
             },
             NodeMessage::Peer { .. } | NodeMessage::Up { .. } | NodeMessage::Down { .. } => true,
         };

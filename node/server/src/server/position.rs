@@ -16,12 +16,12 @@ use std::time::Duration;
 use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, Request, Role};
-use flexlog_protocol::net::Connection;
+use flexlog_protocol::net::{ConnectError, Connection};
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::throttle::Throttle;
 use super::{Server, State, address_of, hello};
@@ -34,6 +34,8 @@ use crate::logging;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Consecutive unanswered heartbeats after which the connection is reopened: half of those that a holder may miss.
 const MAX_MISSED: u32 = 3;
+/// A connection that ends sooner is not reopened before the next heartbeat is due.
+const MIN_CONNECTION_LIFE: Duration = Duration::from_millis(10);
 /// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each attempt costs
 /// the members a write.
 const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
@@ -67,6 +69,8 @@ pub(super) struct PositionHolder {
     /// Notified when the state machine's deadline may have changed.
     rearm: Notify,
     heartbeats: RefCell<Option<Heartbeats>>,
+    /// The address of the holder, while it refuses connections or answers no heartbeat at all.
+    silent_holder: RefCell<Option<String>>,
     /// The current metadata failure has been logged.
     warned: Cell<bool>,
     /// The number of view changes that block a shard and could not be written to the metadata.
@@ -124,6 +128,7 @@ impl PositionHolder {
             candidacy,
             rearm: Notify::new(),
             heartbeats: RefCell::default(),
+            silent_holder: RefCell::default(),
             warned: Cell::new(false),
             stuck_changes: Cell::new(0),
             awaits_metadata: Cell::new(false),
@@ -173,9 +178,13 @@ impl Server {
 
     /// Passes an input to the standby state machine, and executes its outputs.
     pub(super) fn drive_standby(self: &Rc<Self>, input: Input) {
+        self.step_standby(|standby| standby.handle(self.driver.now(), input));
+    }
+
+    fn step_standby(self: &Rc<Self>, step: impl FnOnce(&mut Standby) -> Vec<Output>) {
         let Some(holder) = &self.holder else { return };
         let position = holder.position();
-        let outputs = holder.standby.borrow_mut().handle(self.driver.now(), input);
+        let outputs = step(&mut holder.standby.borrow_mut());
         for output in outputs {
             match output {
                 Output::Beat { epoch, address } => self.beat(holder, epoch, address),
@@ -247,6 +256,7 @@ impl Server {
         }
         self.engine.borrow_mut().set_children(tree.children(position).map(|child| child.position).collect());
         self.engine.borrow_mut().lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
+        self.find_failed_members(holder, &tree);
         // Once the watch has passed the claim, it may also have passed `tree`, and will not report those changes again.
         let watched = self.catalog.tree().position(position).and_then(|record| Some(record.holder.as_ref()?.epoch));
         for led in shards {
@@ -255,6 +265,19 @@ impl Server {
         }
         self.run();
         self.check_position();
+    }
+
+    /// Keeps new leaders from waiting for members that are down: the one that failed with the previous holder, and
+    /// those that refuse the next attempt to connect.
+    fn find_failed_members(&self, holder: &PositionHolder, tree: &Tree) {
+        let Some(peers) = &self.peers else { return };
+        let silent = holder.silent_holder.take();
+        for record in &tree.replicas {
+            peers.links.retry_now(Peer::Replica(record.replica));
+            if silent.as_ref().is_some_and(|address| record.addresses.contains(address)) {
+                self.engine.borrow_mut().suspect(self.driver.now(), record.replica);
+            }
+        }
     }
 
     /// Retries a read of the metadata until it succeeds.
@@ -314,6 +337,7 @@ impl Server {
         let mut current = holder.heartbeats.borrow_mut();
         current.take_if(|heartbeats| heartbeats.epoch != epoch);
         let heartbeats = current.get_or_insert_with(|| {
+            holder.silent_holder.take();
             let due = Rc::new(Notify::new());
             let task = spawn_local(Rc::clone(self).send_heartbeats(epoch, address, Rc::clone(&due)));
             Heartbeats { epoch, due, task }
@@ -328,9 +352,16 @@ impl Server {
         let hello = hello(self.cluster, Role::Client);
         loop {
             due.notified().await;
+            let began = Instant::now();
             let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello, &self.access.key)).await;
             // The next heartbeat retries. Nothing is logged, because a holder that stays unreachable is replaced.
-            let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else { continue };
+            let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else {
+                holder.silent_holder.replace(Some(address.clone()));
+                if matches!(dialed, Ok(Err(ConnectError::Unreachable { .. } | ConnectError::Broken(_)))) {
+                    self.step_standby(|standby| standby.holder_is_down(epoch));
+                }
+                continue;
+            };
             // Send the heartbeat that was due over the new connection.
             due.notify_one();
             let mut id = 0;
@@ -340,7 +371,7 @@ impl Server {
                 tokio::select! {
                     () = due.notified() => {
                         if missed == MAX_MISSED {
-                            due.notify_one();
+                            holder.silent_holder.replace(Some(address.clone()));
                             break;
                         }
                         id += 1;
@@ -354,12 +385,17 @@ impl Server {
                         for answer in answers.drain(..) {
                             let Answer::Pong { holder: holds, .. } = answer else { continue };
                             missed = 0;
+                            holder.silent_holder.take();
                             if holds {
                                 self.drive_standby(Input::Answered(epoch));
                             }
                         }
                     }
                 }
+            }
+            // An immediate attempt shows whether the holder has ended, unless it closes every connection.
+            if began.elapsed() >= MIN_CONNECTION_LIFE {
+                due.notify_one();
             }
         }
     }

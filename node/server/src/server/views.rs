@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_protocol::{Incarnation, ShardId, View};
+use flexlog_protocol::{Incarnation, ReplicaId, ShardId, View};
 use flexlog_sequencer::ViewOutcome;
 use flexlog_tree_config::operations::{self, OperationError, ViewChange};
 use flexlog_tree_config::record::ShardRecord;
@@ -48,6 +48,7 @@ impl Server {
         let is_in_doubt = |error: &OperationError| matches!(error, OperationError::Commit(CommitError::Unknown { .. }));
         let stuck = &holder.stuck_changes;
         let mut is_stuck = false;
+        let mut is_first_attempt = !adds_only;
         let outcome = loop {
             match operations::change_view(&*self.metadata, by, shard, &from, &to).await {
                 Ok(ViewChange::Applied) => break ViewOutcome::Applied,
@@ -57,6 +58,8 @@ impl Server {
                     logging::warn!(%shard, %error, "cannot add a replica to the view now; will retry");
                     break ViewOutcome::Away;
                 }
+                // The metadata's leader may have failed with the member, and the next one may serve already.
+                Err(error) if is_in_doubt(&error) && std::mem::take(&mut is_first_attempt) => continue,
                 Err(error) if !is_stuck => {
                     is_stuck = true;
                     stuck.set(stuck.get() + 1);
@@ -71,6 +74,11 @@ impl Server {
         stuck.set(stuck.get() - u32::from(is_stuck));
         if outcome == ViewOutcome::Applied {
             self.monitor.view_changed(shard);
+            let engine = self.engine.borrow();
+            let has_failed = |replica: &&ReplicaId| engine.leader(shard).is_some_and(|it| it.has_failed(**replica));
+            for replica in from.members.iter().filter(|it| !to.members.contains(it)).filter(has_failed) {
+                logging::warn!(%shard, %replica, "the shard continues without a replica that does not respond");
+            }
         }
         let known = self.catalog.tree().shard(shard).cloned();
         // A cluster's only server does not watch its metadata, because it makes all changes itself.

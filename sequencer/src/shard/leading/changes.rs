@@ -3,11 +3,14 @@
 
 use std::cmp::Reverse;
 
+use flexlog_protocol::fast_path::PROBE_ROUND;
 use flexlog_protocol::peer::{SealReport, ToMember};
-use flexlog_protocol::{Body, Lsn, ReplicaId};
+use flexlog_protocol::{Assign, Body, Lsn, ReplicaId};
 
 use super::{Leading, Stage};
 use crate::shard::context::Context;
+use crate::shard::detector::Detector;
+use crate::shard::log::runs;
 use crate::shard::members::MemberSet;
 use crate::shard::views::{LearnerStep, ViewOutcome};
 use crate::shard::{Output, StopReason};
@@ -23,13 +26,20 @@ impl Leading {
         let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
         let writes = (self.tokens.lacking(cx.detector.stalled) & members) | lagging.collect();
         let confirmations = self.tails.lacking(members);
-        let stalled = cx.detector.check(cx.now, writes, confirmations);
-        let gone = if self.serves() { stalled | cx.views.retired() } else { stalled };
+        cx.detector.check(cx.now, writes, confirmations);
+        for slot in cx.detector.check_silence(cx.now, members - cx.views.unsynced).iter() {
+            cx.send(slot, ToMember::Confirm { round: PROBE_ROUND });
+        }
+        let Detector { stalled, slow, .. } = cx.detector;
+        // A slow member is better than a stalled one.
+        let slow = if stalled.is_empty() { slow } else { MemberSet::default() };
+        let gone = if self.serves() { stalled | slow | cx.views.retired() } else { stalled };
 
         // A learner gets records from a member, so the last member with a numbered or complete record is not dropped.
-        let keeps_records = self.tokens.all_held_by(members - gone) && self.log.recovered_held_by(members - gone);
-        if keeps_records {
-            cx.propose(cx.views.without(gone));
+        let keeps_records = gone.is_empty() || self.is_held_by(members - gone);
+        let keeps_records = keeps_records && self.log.recovered_held_by(members - gone);
+        if keeps_records && cx.propose(cx.views.without(gone)) {
+            cx.views.quarantine(cx.now, gone & slow);
         }
         // A member that cannot be dropped blocks this leader permanently if it alone has records that are already in
         // the log, or during recovery, when the commit is unknown and no learner can join. A new leader seals the
@@ -50,6 +60,20 @@ impl Leading {
         }
         if !(writes | confirmations).is_empty() || cx.views.has_work() {
             cx.detector.arm(cx.now);
+        }
+    }
+
+    /// Whether these members together have the records of all appends that are complete and not committed.
+    fn is_held_by(&self, members: MemberSet) -> bool {
+        let acked = self.log.acked_by_any(members).flat_map(|entry| runs(entry));
+        self.tokens.all_held_by(members, &acked.flat_map(Assign::each).map(|(token, _)| token).collect())
+    }
+
+    /// Buffered records are lost in a restart. If no member has one that this leader numbers, its log cannot continue.
+    /// The next leader does not find that entry, since no member can have accepted it.
+    fn check_records_exist(&mut self, cx: &mut Context) {
+        if !cx.fast_path.capable.is_empty() && !self.is_held_by(cx.views.in_force()) {
+            self.request_reclaim(cx);
         }
     }
 
@@ -79,6 +103,7 @@ impl Leading {
         self.enqueue(&complete);
         let committed = self.log.set_needed(members);
         self.on_commit(cx, &committed);
+        self.check_records_exist(cx);
         self.tails.try_finish(members).into_iter().for_each(|(to, answer)| cx.send(to, answer));
         self.tails.lacking(members).iter().for_each(|slot| self.resend_confirm(cx, slot));
     }
@@ -111,12 +136,16 @@ impl Leading {
         self.on_commit(cx, &committed);
         // Sent even without entries, since the member may have missed a commit.
         if let Some(entries) = self.log.entries_after(last).filter(|entries| was_unsynced || !entries.is_empty()) {
-            cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
+            self.send_entries(cx, MemberSet::from_iter([slot]), &entries);
         }
         self.numbering.resend_stable();
+        if cx.fast_path.capable.contains(slot) {
+            self.tokens.forget_lost(slot, &report.staged);
+        }
         let complete = self.tokens.resync(cx.now, slot, &report.staged);
         self.enqueue(&complete);
         self.on_persisted(cx, slot, &report.staged);
+        self.check_records_exist(cx);
         self.resend_confirm(cx, slot);
     }
 
@@ -179,7 +208,7 @@ impl Leading {
         // If the copy took so long that the entries are gone, the learner copies again, with less to copy.
         let Some(entries) = self.log.entries_after(upto) else { return self.start_copy(cx, slot) };
         self.log.set_acked(slot, upto);
-        cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
+        self.send_entries(cx, MemberSet::from_iter([slot]), &entries);
         self.numbering.resend_stable();
         cx.views.set_step(LearnerStep::Following);
     }

@@ -15,9 +15,12 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::always("I2: a durable entry has its record", |_, s: &State| {
             s.members.iter().all(|member| assigned(member.durable_log()).all(|(token, _)| member.records.has(token)))
         }),
-        Property::sometimes("every copy of a numbered record is lost, and the next leaf goes on", |model, s: &State| {
-            is_left_behind(s) || !model.bounds.fast || model.bounds.restarts == 0 || model.bounds.changes == 0
-        }),
+        Property::sometimes(
+            "every copy of a numbered record is lost, and the next leaf goes on",
+            |model, s: &State| {
+                is_left_behind(s) || !model.bounds.fast || model.bounds.restarts == 0 || model.bounds.changes == 0
+            },
+        ),
         Property::always("I3: what is acknowledged is on every member of the view", |_, s: &State| i3(s)),
         Property::always("I4: acknowledged before sent is numbered before", |_, s: &State| i4(s)),
         Property::always("I5: what is acknowledged is in the log that a later leaf recovers", |_, s: &State| i5(s)),

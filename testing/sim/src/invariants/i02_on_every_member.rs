@@ -1,5 +1,7 @@
-//! I2: a number is asked for only when every member of the view at that time has persisted the record; an entry commits
-//! only when its bytes are on every member of the view in force; and who joins a view has all that is committed.
+//! I2: a number is asked for only when every member of the view at that time has written the record, or the leader's
+//! anchor has; a member reports a record before it is durable only to a leader that allows it; an entry is acknowledged
+//! only when it is durable with its records, and commits only when that holds on every member of the view in force; and
+//! who joins a view has all that is committed.
 //!
 //! Checked against the media: what members report, what the leader asks for and gives out, and what it calls committed.
 
@@ -23,18 +25,22 @@ fn is_short(history: &History, member: usize) -> bool {
 fn had(history: &History, member: usize, token: Token) -> bool {
     let ledger = &history.ledgers[member];
     let is_past = ledger.forgotten.contains(&token) || ledger.was_staged_durably(token);
-    is_short(history, member) || is_past || ledger.is_staged_durably(token)
+    is_short(history, member) || is_past || ledger.reported_early.contains(&token) || ledger.is_staged_durably(token)
 }
 
-/// A member says that it has these persisted.
-pub(crate) fn reports_staged(history: &History, member: usize, list: &[Staged]) -> Checked {
+/// Whether a token is complete: all `members` had it, or the anchor.
+fn is_complete(history: &History, members: &[usize], anchor: Option<usize>, token: Token) -> bool {
+    members.iter().all(|member| had(history, *member, token)) || anchor.is_some_and(|it| had(history, it, token))
+}
+
+/// A member says that it has these staged: durably, unless it `may_buffer`.
+pub(crate) fn reports_staged(history: &mut History, member: usize, list: &[Staged], may_buffer: bool) -> Checked {
     for staged in list {
         // A learner may take a state that numbers it in the same step.
         let written = history.ledgers[member].written(staged.token);
-        let right = written.is_some_and(|written| written.durable && written.staged() == *staged);
-        check(right, I2, || {
-            format!("member {member} reports {} persisted, its medium does not have it", staged.token)
-        })?;
+        let right = written.is_some_and(|written| (written.durable || may_buffer) && written.staged() == *staged);
+        check(right, I2, || format!("member {member} reports {} staged, its medium does not have it", staged.token))?;
+        history.ledgers[member].reported_early.extend(may_buffer.then_some(staged.token));
     }
     Ok(())
 }
@@ -52,7 +58,7 @@ pub(crate) fn acknowledges(history: &History, member: usize, lsn: Lsn) -> Checke
 /// lack some, but not those that were there `since`.
 pub(crate) fn asks(
     history: &History,
-    (members, since): (&[usize], &[usize]),
+    (members, since, anchor): (&[usize], &[usize], Option<usize>),
     (shard, color): (ShardId, Color),
     (count, outstanding): (u32, u64),
     numbered: &BTreeSet<Token>,
@@ -60,7 +66,7 @@ pub(crate) fn asks(
     let records = |at: &[usize]| {
         let open = history.open.iter();
         let open = open.filter(|(token, (of, _))| *of == color && token.shard == shard && !numbered.contains(token));
-        let complete = open.filter(|(token, _)| at.iter().all(|member| had(history, *member, **token)));
+        let complete = open.filter(|(token, _)| is_complete(history, at, anchor, **token));
         complete.map(|(_, (_, records))| u64::from(*records)).sum::<u64>()
     };
     let (now, before) = (records(members), records(since));
@@ -72,11 +78,10 @@ pub(crate) fn asks(
     })
 }
 
-/// A leader gives a number to `token`, which these members have had since it was asked for.
-pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Checked {
-    let lacking = members.iter().find(|member| !had(history, **member, token));
-    check(lacking.is_none(), I2, || {
-        format!("the leader numbers {token}, the medium of member {lacking:?} does not have it")
+/// A leader gives a number to `token`, which these members or its anchor have had since it was asked for.
+pub(crate) fn numbers(history: &History, members: &[usize], anchor: Option<usize>, token: Token) -> Checked {
+    check(is_complete(history, members, anchor, token), I2, || {
+        format!("the leader numbers {token}, which neither all of {members:?} nor the anchor {anchor:?} had")
     })
 }
 

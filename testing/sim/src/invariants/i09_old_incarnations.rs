@@ -27,6 +27,5 @@ pub(crate) fn seals(history: &History, member: usize, leader: Incarnation, repor
     let last = report.last.1.0;
     check(last <= ledger.durable && ledger.epoch_at(last) == report.last.0, I9, || {
         format!("member {member} reports a log up to {:?}, its medium has {} entries", report.last, ledger.durable)
-    })?;
-    super::i02_on_every_member::reports_staged(history, member, &report.staged)
+    })
 }

@@ -28,7 +28,7 @@ pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered,
     (ledger.fence, ledger.fences) = (found.fence, found.fence.into_iter().collect());
     ledger.staged.values_mut().for_each(|written| written.durable = true);
     let there: Vec<Token> = ledger.staged.keys().copied().collect();
-    there.into_iter().for_each(|token| history.staged_durably(member, token));
+    there.into_iter().for_each(|token| history.note_staged(member, token));
     history.advance(history.home(member))
 }
 

@@ -98,6 +98,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::CutWithoutHold => &[I::CutsAreConsistent],
         // A mover reads from snapshots too, but what it misses is trimmed by the end.
         Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
+        Bug::DigestsDropped => &[I::OneNumberOneRecord],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.

@@ -1,0 +1,52 @@
+//! What makes appends and failovers fast: one sync for each append, and early failure detection.
+
+use flexlog_testkit::history::PATIENCE;
+use flexlog_testkit::nodes::{Nodes, Plan, Workload};
+use flexlog_testkit::{exclusive_turn, http, turn};
+
+/// The sum of a metric's series at each node.
+fn metric(nodes: &Nodes, name: &str) -> Vec<u64> {
+    let at = |node| {
+        let body = String::from_utf8(http::request(&nodes.http(node), "GET /metrics", "", b"").unwrap().body).unwrap();
+        let series = body.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    nodes.all().map(at).collect()
+}
+
+#[test]
+fn a_lone_append_costs_each_replica_one_sync() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "1"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let log = runtime.block_on(async { nodes.client(PATIENCE).await.color("orders").await.unwrap() });
+    // On a busy machine some entries come too late to share their append's sync.
+    nodes.wait_until("20 appends with fewer than 30 syncs", || {
+        let before = metric(&nodes, "flexlog_syncs_total");
+        (0..20).for_each(|_| _ = runtime.block_on(log.append("x")).unwrap());
+        let after = metric(&nodes, "flexlog_syncs_total");
+        let syncs: Vec<_> = after.iter().zip(before).map(|(after, before)| after - before).collect();
+        if syncs.iter().all(|count| (20..30).contains(count)) { Ok(()) } else { Err(format!("{syncs:?}")) }
+    });
+}
+
+#[test]
+fn with_default_timeouts_any_node_may_be_killed_or_frozen() {
+    let _turn = exclusive_turn();
+    let nodes = Plan::new(3).options(&["--detect", "300ms", "--replica-timeout", "1s"]).start(&["--shards", "2"]);
+    let mut workload = Workload::patient(&nodes);
+    for node in nodes.all() {
+        nodes.wait_until_settled();
+        nodes.kill(node);
+        workload.grow(2);
+        nodes.restart(node);
+        nodes.wait_until_settled();
+        nodes.freeze(node);
+        workload.grow(2);
+        nodes.thaw(node);
+    }
+    nodes.wait_until_settled();
+    workload.finish();
+    assert!(nodes.all().any(|node| nodes.log(node).contains("continues without a replica that does not respond")));
+    nodes.stop_and_compare_stores();
+}

@@ -1,0 +1,95 @@
+//! The fast path at a member: appends are reported and numbered while they are only in the store's buffer, and one sync
+//! then covers an append and its entry. The record precedes the entry in the log, so a durable entry has its record.
+
+use flexlog_protocol::fast_path::{Notice, Reporting};
+use flexlog_protocol::media::Room;
+use flexlog_protocol::{Time, Token};
+
+use super::Replica;
+use crate::budget::Budget;
+use crate::message::Output;
+use crate::session::SlotState;
+
+impl Replica {
+    /// Enables the fast path with leaders that support it. The caller must then call [`Replica::flush`], should sync
+    /// only for [`Replica::urgent_writes`], and must stage [numbered appends](Replica::is_numbered) in the reserve.
+    ///
+    /// `segment_bytes` is the segment size of the store. An eighth of it may be numbered before it is stored here.
+    #[must_use]
+    pub fn with_fast_path(mut self, segment_bytes: u64) -> Self {
+        self.io.budget = Some(Budget::new(segment_bytes / 8));
+        self
+    }
+
+    /// Reports that the store has accepted or refused every write so far, and that all refusals were handled. `room` is
+    /// its space for appends.
+    pub fn flush(&mut self, now: Time, room: Room, out: &mut Vec<Output>) {
+        if self.io.budget.is_some() {
+            self.step(now, out, |this| {
+                this.update_offer(room);
+                this.on_buffered();
+            });
+        }
+    }
+
+    /// The number of writes since the start that need a sync now. Later ones wait for [`Replica::next_deadline`] at
+    /// most.
+    #[must_use]
+    pub fn urgent_writes(&self) -> u64 {
+        self.io.writes.urgent()
+    }
+
+    /// Whether this member's log cannot continue without an append, because an entry numbers it.
+    #[must_use]
+    pub fn is_numbered(&self, token: Token) -> bool {
+        self.io.budget.is_some() && self.role.is_member() && self.puller.awaits(token)
+    }
+
+    pub(super) fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            _ if self.io.budget.is_none() => {}
+            Notice::Report(reporting) => {
+                self.io.reporting = Some(reporting);
+                if let Reporting::Quiet { anchor } = reporting {
+                    self.puller.anchor = Some(anchor);
+                }
+            }
+            Notice::Digests(_) if self.is_learning() => {}
+            Notice::Digests(digests) => self.puller.verifier.on_digests(digests, self.state.log.last().1),
+        }
+    }
+
+    fn update_offer(&mut self, room: Room) {
+        let Self { role, state, io, .. } = self;
+        let can_accept = room == Room::Enough && role.is_member() && !io.is_stopped();
+        let update = |it: &mut Budget| it.update(io.now, state.log.commit(), state.sessions.usage.bytes, can_accept);
+        if let Some(offer) = io.budget.as_mut().and_then(update) {
+            io.send_leader(offer.into());
+        }
+    }
+
+    fn on_buffered(&mut self) {
+        let Some(reporting) = self.io.reporting.filter(|_| !self.io.is_stopped()) else { return };
+        let mut is_awaited = false;
+        for token in self.io.writes.mark_buffered() {
+            self.puller.on_staged(token);
+            self.state.sessions.on_buffered(token);
+            is_awaited |= self.staged_queries.awaits(token);
+        }
+        if is_awaited {
+            self.io.writes.sync_now();
+        }
+        self.puller.unblock(&mut self.state, &mut self.io);
+        if reporting == Reporting::Eager {
+            self.report_buffered();
+        }
+    }
+
+    /// Reports all buffered appends that have no number and were not reported yet, in the order of their arrival (I13).
+    pub(super) fn report_buffered(&mut self) {
+        let sessions = &self.state.sessions;
+        let report = |token| Some(sessions.slot(token).filter(|it| it.state == SlotState::Buffered)?.report(token));
+        let staged = self.io.writes.mark_reported().filter_map(report).collect();
+        self.state.report_staged(staged, &mut self.io);
+    }
+}

@@ -1,0 +1,54 @@
+//! Which processes of a run have the fast path, and which members anchor it.
+
+use flexlog_protocol::ReplicaId;
+
+use crate::Config;
+use crate::bug::Bug;
+use crate::machine::replica_id;
+use crate::schedule::Chooser;
+use crate::store::Engine;
+use crate::world::World;
+
+/// The versions of a run's processes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Versions {
+    /// No process has the fast path.
+    Old,
+    /// A rolling upgrade: each replica has it from some start on, and positions have it at random.
+    Mixed,
+    New,
+}
+
+impl Versions {
+    pub(crate) fn draw(chooser: &Chooser, config: Config) -> Self {
+        match config.bug {
+            // Scripts hold back single reports and syncs, of which the fast path has fewer.
+            _ if config.scenario.is_some() => Self::Old,
+            Some(Bug::DigestsDropped) => Self::New,
+            _ => [Self::Old, Self::Mixed, Self::New, Self::New, Self::New][chooser.fork().below(5) as usize],
+        }
+    }
+}
+
+impl World {
+    /// Whether a process that starts now has the fast path.
+    pub(crate) fn starts_new_version(&mut self) -> bool {
+        self.kind.versions == Versions::New || self.kind.versions == Versions::Mixed && self.chooser.one_in(2)
+    }
+
+    /// The engine of a position's own process. Its anchors are remote and fail on their own, which a server's cannot.
+    pub(crate) fn position_engine(&mut self, place: usize) -> (Engine, Vec<ReplicaId>) {
+        let engine = Engine::new(Vec::new(), Some(self.position_config(place)));
+        if !self.starts_new_version() {
+            return (engine, Vec::new());
+        }
+        let mut anchors = Vec::new();
+        for shard in &self.shape.places[place].shards {
+            let replicas = &self.shape.shards[*shard].replicas;
+            if !replicas.is_empty() && !self.chooser.one_in(4) {
+                anchors.push(replica_id(replicas[self.chooser.index(replicas.len())]));
+            }
+        }
+        (engine.with_anchors(anchors.clone()), anchors)
+    }
+}
