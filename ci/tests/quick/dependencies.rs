@@ -32,6 +32,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/long/reshape/rig.rs", "the pace at which a condition is looked at"),
     ("tree-config/src/stores/raft/tests/replication.rs", "the length of a partition, by a simulated clock"),
     ("tree-config/src/stores/raft/tests/simulation.rs", "faults and the pace of clients, by a simulated clock"),
+    ("tree-config/src/stores/raft/tests/succession.rs", "the length of a partition, by a simulated clock"),
     ("tree-config/src/stores/raft/tests/world.rs", "the network's delays, by a simulated clock"),
     ("functions/src/core/tests/rig.rs", "functions that sleep, by a simulated clock"),
     ("functions/src/core/tests/operators.rs", "a handler's outage, by a simulated clock"),

@@ -285,7 +285,12 @@ impl Host {
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
         lock(&self.tasks).spawn(async move {
-            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.pause_while_unwritable())
+            _ = tokio::join!(
+                working.compact(),
+                working.reconcile_members(&name),
+                working.pause_while_unwritable(),
+                working.watch_leaders()
+            );
         });
         Ok(member)
     }
@@ -473,6 +478,10 @@ impl Host {
                 Some(member) => member.on_pre_vote(request).await,
                 None => None,
             }),
+            Call::IsLeaderLost(query) => {
+                let member = self.member().filter(|member| member.id == query.to).ok_or("it has lost its copy")?;
+                json(member.on_loss_query(&query))
+            }
             Call::Member(id, rpc) => {
                 let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
                 member.answer(rpc, snapshot).await

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_protocol::ClusterId;
-use flexlog_protocol::net::ConnectError;
+use flexlog_protocol::net::{ConnectError, Connection, NetError, Receiver};
 use futures::StreamExt;
 use futures::future::Either;
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::lock;
 use super::network::{Call, Role, VoterStatus, answer, question};
 use crate::record::Voter;
-use crate::stores::served::message::{MetadataRequest, Reply};
+use crate::stores::served::message::{MetadataAnswer, MetadataRequest, Reply};
 use crate::stores::served::{AskingConnection, Dial};
 
 /// With a shorter time, a response that waits for a disk would count as lost.
@@ -59,13 +60,55 @@ pub struct Locator {
     detect: Duration,
     configured: Mutex<Vec<Voter>>,
     learned: Mutex<Vec<Voter>>,
+    /// The name of the last leader that was replaced while it did not answer.
+    abandoned: watch::Sender<String>,
+}
+
+/// The answers of a leader. They end when it is abandoned, since a frozen process does not close its connections.
+struct UntilAbandoned {
+    answers: Box<dyn Receiver<MetadataAnswer>>,
+    leader: String,
+    abandoned: watch::Receiver<String>,
+}
+
+#[async_trait]
+impl Receiver<MetadataAnswer> for UntilAbandoned {
+    async fn recv(&mut self, into: &mut Vec<MetadataAnswer>) -> Result<bool, NetError> {
+        let abandoned = async {
+            while self.abandoned.changed().await.is_ok() {
+                if *self.abandoned.borrow() == self.leader {
+                    return Some(());
+                }
+            }
+            None
+        };
+        tokio::select! {
+            biased;
+            received = self.answers.recv(into) => received,
+            Some(()) = abandoned => Ok(false),
+        }
+    }
+
+    async fn discard(&mut self) {
+        self.answers.discard().await;
+    }
+
+    fn received_bytes(&self) -> u64 {
+        self.answers.received_bytes()
+    }
 }
 
 impl Locator {
-    /// `configured`: the voters of the cluster's file. A silent leader is replaced after about twice `detect`.
+    /// `configured`: the voters of the cluster's file. A silent leader is replaced after about `detect`.
     pub fn new(connect: impl Connect, configured: Vec<Voter>, detect: Duration) -> Self {
         let configured = Mutex::new(configured);
-        Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned: Mutex::default() }
+        let (learned, abandoned) = Default::default();
+        Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned, abandoned }
+    }
+
+    /// Closes this process's connections to a former leader, so that their users look for the next one.
+    pub(super) fn abandon(&self, leader: &Voter) {
+        self.abandoned.send_replace(leader.name.clone());
     }
 
     /// Replaces the voters that were passed to [`Locator::new`]. Their addresses are tried before the metadata's.
@@ -185,7 +228,10 @@ impl Dial for Arc<Locator> {
         let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured()).collect();
         let lead = async |voter: &Voter| {
             let asked = self.ask::<()>(self.connect_to(&voter.address), Call::Lead).await;
-            asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))
+            let (connection, ()) = asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))?;
+            let (leader, abandoned) = (voter.name.clone(), self.abandoned.subscribe());
+            let receiver = Box::new(UntilAbandoned { answers: connection.receiver, leader, abandoned });
+            Ok::<_, String>(Connection { receiver, ..connection })
         };
         // The leader may be at a new address, which only the metadata has: ask the other voters for it.
         let moved = async |voter: &Voter| {
@@ -201,7 +247,7 @@ impl Dial for Arc<Locator> {
         }
         while let Some(answer) = asked.next().await {
             match answer {
-                Ok((connection, ())) => return Ok(connection),
+                Ok(connection) => return Ok(connection),
                 Err(why) => !why.is_empty() && reasons.insert(why),
             };
         }

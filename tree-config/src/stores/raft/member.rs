@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
 use openraft::async_runtime::WatchReceiver;
@@ -16,7 +17,7 @@ use super::membership::MIN_VOTERS;
 use super::network::{Call, Peers, Role, VoterStatus};
 use super::storage::Storage;
 use super::wire::{AppendReply, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
-use super::{Id, Locator, Raft, Snapshot, lock};
+use super::{Id, Locator, Raft, Snapshot, Vote, lock};
 use crate::key::{Key, Value};
 use crate::record::Voter;
 use crate::stores::served;
@@ -37,6 +38,8 @@ pub(super) struct Member {
     pub(super) absent: Mutex<BTreeMap<String, String>>,
     /// When it last accepted a request of a leader.
     last_heartbeat: Mutex<Option<Instant>>,
+    /// The vote of the leader that it follows, while that does not answer.
+    pub(super) lost_leader: Mutex<Option<Vote>>,
     /// Held while it handles entries or a snapshot. openraft can apply out of order if a snapshot overlaps with either.
     receiving: tokio::sync::Mutex<()>,
     /// Each proposal holds a read lock, and a handover the write lock.
@@ -79,6 +82,7 @@ impl Member {
             server: Mutex::default(),
             absent: Mutex::default(),
             last_heartbeat: Mutex::default(),
+            lost_leader: Mutex::default(),
             receiving: tokio::sync::Mutex::default(),
             proposals: Arc::default(),
         };
@@ -212,6 +216,11 @@ impl Member {
             None => lock(&self.last_heartbeat).map(|received| received.elapsed()),
         };
         silence.is_some_and(|silence| silence < self.locator.detect())
+    }
+
+    /// Whether it has accepted a request of a leader within this time.
+    pub(super) fn has_heard_within(&self, time: Duration) -> bool {
+        lock(&self.last_heartbeat).is_some_and(|received| received.elapsed() < time)
     }
 
     /// The error that keeps it from participating, if any.

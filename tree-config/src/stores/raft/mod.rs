@@ -24,6 +24,7 @@ mod member;
 mod membership;
 mod network;
 mod storage;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod wire;

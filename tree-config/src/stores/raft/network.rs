@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::marks::Mark;
 use super::storage::Storage;
+use super::succession::LossQuery;
 use super::wire::{AppendReply, AppendResponse, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
 use super::{Id, Locator, Snapshot, SnapshotText, Types, Vote, lock};
 use crate::metadata::Revision;
@@ -47,6 +48,8 @@ pub(super) enum Call {
     ClusterName,
     /// Returns a [`PreVoteReply`], or `None` if that member cannot vote. Only a release without pre-vote fails it.
     PreVote(PreVote),
+    /// Returns a [`LossReply`](super::succession::LossReply).
+    IsLeaderLost(LossQuery),
     /// A Raft request for the member with this id. A successor at the same address rejects it.
     Member(Id, Rpc),
 }

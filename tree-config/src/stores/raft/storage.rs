@@ -163,6 +163,11 @@ impl Storage {
         self.0.progress.borrow().applied
     }
 
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
+        last.max(self.0.progress.borrow().purged)
+    }
+
     pub(super) fn has_entry(&self, id: LogId) -> bool {
         lock(&self.0.contents).log.get(&id.index).is_some_and(|entry| entry.log_id == id)
     }
@@ -326,8 +331,7 @@ impl RaftLogStorage<Types> for Storage {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last_purged_log_id = self.0.progress.borrow().purged;
-        let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id, last_log_id: last.max(last_purged_log_id) })
+        Ok(LogState { last_purged_log_id, last_log_id: self.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self {

@@ -4,6 +4,7 @@ mod formats;
 mod guards;
 mod replication;
 mod simulation;
+mod succession;
 mod world;
 
 use std::fs;

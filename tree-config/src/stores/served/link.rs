@@ -124,6 +124,11 @@ impl Link {
         matches!(*self.shared.state(), State::Open(_))
     }
 
+    /// Completes when the connection's task has ended.
+    pub(crate) async fn closed(&self) {
+        self.outbox.closed().await;
+    }
+
     /// Closes the connection. No further responses are delivered.
     pub(crate) fn close(&self, why: &str) {
         self.shared.close(why.to_owned());

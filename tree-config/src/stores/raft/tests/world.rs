@@ -119,6 +119,11 @@ impl World {
         self.cuts.send_modify(|cuts| cuts.extend(pairs));
     }
 
+    /// Partitions two processes from each other only.
+    pub(super) fn sever(&self, one: usize, other: usize) {
+        self.cuts.send_modify(|cuts| cuts.extend([(one, other), (other, one)]));
+    }
+
     /// Partitions a process from clients too, as if it were paused.
     pub(super) fn silence(&self, at: usize) {
         self.cut(at, true);
