@@ -52,8 +52,9 @@ pub use window::Job;
 use calls::{CallOutcome, Calls};
 use moves::Moves;
 use nodes::{LOOKUP_AGAIN_MICROS, Routing};
-use session::ShardSession;
-use session_pool::{SessionKey, Sessions};
+use session::{ShardSession, may_merge};
+pub(crate) use session_pool::SessionKey;
+use session_pool::Sessions;
 use settling::{InDoubt, Step};
 use silence::FailureDetector;
 use subscriptions::Subscriptions;
@@ -293,11 +294,31 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub(crate) fn submit_in(&mut self, key: SessionKey, job: Job<A>, guard: Option<Guard>) -> Option<Ticket> {
         let color = job.color;
         self.submitted += 1;
-        self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false });
+        let mergeable = (guard.is_none() && may_merge(&job.records)).then(|| (job.deadline, open_cost(&job.records)));
+        self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable });
         self.follow_submission(key.shard, color);
         let session = self.sessions.get_mut(key)?;
         session.advance(&mut self.ids, &mut self.routing);
         Some(Ticket { session: key, index: session.submitted })
+    }
+
+    /// Moves the records of an unguarded append into the session's newest append, if that has not been sent and takes
+    /// them. Returns the ticket and the waiter that both share, and the offset of these records in the merged append.
+    pub(crate) fn merge_in(
+        &mut self,
+        key: SessionKey,
+        color: Color,
+        records: &mut Vec<Record>,
+        deadline: Time,
+    ) -> Option<(Ticket, &mut A, u32)> {
+        let session = self.sessions.get_mut(key)?;
+        let ticket = Ticket { session: key, index: session.submitted };
+        session.merge(color, records, deadline).map(|(waiter, offset)| (ticket, waiter, offset))
+    }
+
+    /// How much of the token window a session's appends occupy.
+    pub(crate) fn slots(&self, key: SessionKey) -> u64 {
+        self.sessions.get(key).map_or(0, ShardSession::slots)
     }
 
     fn enqueue(&mut self, key: SessionKey, queued: Queued<A>) {

@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure, Request, RequestId, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Assign, Color, ReplicaId, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId, Time, Token};
 
 use super::backoff::Backoff;
 use super::ledger::{Ledger, Stops};
@@ -41,6 +41,17 @@ const PROBE_MICROS: u64 = 5_000_000;
 const OPENING_MICROS: u64 = 2_000_000;
 /// The most limited prefixes that a session remembers.
 const MAX_PREFIXES: usize = 64;
+/// The limits of merged appends. Beyond them little is saved, and a read of one record has more to skip.
+const MAX_MERGED_RECORDS: usize = 64;
+const MAX_MERGED_BYTES: u64 = 64 << 10;
+/// By how much a merge may extend the deadline of an append, in microseconds.
+const MAX_DEADLINE_GAP_MICROS: u64 = 10_000;
+
+/// Whether these records can share a token with others. Tags can make a member refuse an append alone, and a traced
+/// append gets a span of its own.
+pub(super) fn may_merge(records: &[Record]) -> bool {
+    !records.is_empty() && records.iter().all(|record| record.tags().is_empty() && record.trace_context().is_none())
+}
 
 #[derive(Debug)]
 enum State<A> {
@@ -163,9 +174,12 @@ impl<A> ShardSession<A> {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        // A finished append after an open one still occupies its slot in the window.
-        let slots = self.state.window().map_or(0, Window::span) + self.queued.len() as u64;
-        slots < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
+        self.slots() < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
+    }
+
+    /// The tokens that its appends have or will get. A finished append after an open one still occupies its slot.
+    pub(super) fn slots(&self) -> u64 {
+        self.state.window().map_or(0, Window::span) + self.queued.len() as u64
     }
 
     pub(super) fn has_issued(&self, token: Token) -> bool {
@@ -217,6 +231,24 @@ impl<A> ShardSession<A> {
         self.ledger.bytes += open_cost(&queued.job.records);
         self.submitted += 1;
         self.queued.push_back(Queued { index: self.submitted, ..queued });
+    }
+
+    /// Adds records to the newest append if it still waits for its token, and both may share one outcome. Returns its
+    /// waiter and how many records it had, and leaves `records` empty.
+    pub(super) fn merge(&mut self, color: Color, records: &mut Vec<Record>, deadline: Time) -> Option<(&mut A, u32)> {
+        let last = self.queued.back_mut().filter(|last| last.index == self.submitted && last.job.color == color)?;
+        let (bytes, had) = (open_cost(records), last.job.records.len());
+        let (first_deadline, merged_bytes) = last.mergeable.as_mut()?;
+        let fits = had + records.len() <= MAX_MERGED_RECORDS && *merged_bytes + bytes <= MAX_MERGED_BYTES;
+        let is_close = (*first_deadline..=first_deadline.after(MAX_DEADLINE_GAP_MICROS)).contains(&deadline);
+        if !(fits && is_close && may_merge(records)) {
+            return None;
+        }
+        *merged_bytes += bytes;
+        self.ledger.bytes += bytes;
+        last.job.deadline = last.job.deadline.max(deadline);
+        last.job.records.append(records);
+        Some((&mut last.job.waiter, had as u32))
     }
 
     /// See [`Core::want_durable`](super::Core::want_durable).

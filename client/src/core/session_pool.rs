@@ -14,7 +14,7 @@ use super::session::ShardSession;
 pub(super) const MAX_SESSIONS: usize = 8;
 
 /// Identifies one of the client's sessions, also across its expiry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct SessionKey {
     pub shard: ShardId,
     index: usize,
@@ -48,6 +48,10 @@ impl<A> Sessions<A> {
 
     pub(super) fn at_mut(&mut self, shard: ShardId) -> &mut [ShardSession<A>] {
         self.0.get_mut(&shard).map_or(&mut [], Vec::as_mut_slice)
+    }
+
+    pub(super) fn get(&self, key: SessionKey) -> Option<&ShardSession<A>> {
+        self.at(key.shard).get(key.index)
     }
 
     pub(super) fn get_mut(&mut self, key: SessionKey) -> Option<&mut ShardSession<A>> {

@@ -63,6 +63,8 @@ pub(super) struct Queued<A> {
     pub guard: Option<Guard>,
     /// Its user waits for it to be durable.
     pub wants_durable: bool,
+    /// While later appends may be merged into it: its original deadline, and its bytes.
+    pub mergeable: Option<(Time, u64)>,
 }
 
 /// The same answer for a token from some members of a view.
@@ -231,7 +233,7 @@ impl<A> Window<A> {
     /// Gives an append the next token.
     pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let Queued { index, order, job, guard, wants_durable } = queued;
+        let Queued { index, order, job, guard, wants_durable, .. } = queued;
         let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
         let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
@@ -564,7 +566,8 @@ impl<A> Window<A> {
         let wants_durable = matches!(open.durability, Durability::Awaited { .. });
         let (color, records) = (open.append.color(), open.append.records().to_vec());
         let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
-        Some(Queued { index: open.index, order: open.order, job, guard: open.append.guard().cloned(), wants_durable })
+        let guard = open.append.guard().cloned();
+        Some(Queued { index: open.index, order: open.order, job, guard, wants_durable, mergeable: None })
     }
 
     fn raise_low_mark(&mut self) {

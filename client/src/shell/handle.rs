@@ -106,6 +106,9 @@ impl Handle {
         mut ready: impl FnMut(&mut State) -> Option<T>,
     ) -> Option<T> {
         let shared = &*self.shared;
+        if let Some(value) = ready(&mut shared.state.lock()) {
+            return Some(value);
+        }
         loop {
             // Register before checking, so that no notification is missed.
             let room = shared.room.notified();
@@ -231,10 +234,19 @@ impl Handle {
             let moved = state.core.moves().forward(color).filter(|_| follows);
             let (color, shards) = moved.map_or((color, shards), |location| (location.color, &location.shards));
             let (before, from) = shards.split_at(turn % shards.len().max(1));
-            let with_room = |shard: &ShardId| state.core.session_with_room(*shard, color, name, bytes);
+            let with_room = |shard: &ShardId| state.session_with_room(*shard, color, name, bytes);
             let session = from.iter().chain(before).find_map(with_room)?;
-            let (records, guard, user) = append.take()?;
-            let waiter = AppendWaiter { user, shard: session.shard, color, durable: None };
+            let (mut records, guard, user) = append.take()?;
+            if guard.is_none()
+                && let Some((shared, waiter, offset)) = state.core.merge_in(session, color, &mut records, deadline)
+            {
+                // The connections and the timer were notified for the first of the merged appends.
+                waiter.merged.push((user, offset));
+                *state.merged.entry(*waiter.merged_in.get_or_insert(session)).or_default() += 1;
+                ticket = Some(shared);
+                return Some(true);
+            }
+            let waiter = AppendWaiter::new(user, session.shard, color);
             ticket = state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard);
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
@@ -247,7 +259,12 @@ impl Handle {
     /// Returns a receiver that is notified when the append is durable, or closed if there is no early confirmation.
     pub(crate) fn want_durable(&self, ticket: Ticket) -> oneshot::Receiver<()> {
         let (user, durable) = oneshot::channel();
-        self.input(|state| state.core.want_durable(ticket).map(|waiter| waiter.durable = Some(user)));
+        self.input(|state| match state.core.want_durable(ticket).map(|waiter| &mut waiter.durable) {
+            Some(Some(waiting)) => waiting.push(user),
+            // Another of the merged appends has asked before.
+            Some(None) => _ = user.send(()),
+            None => {}
+        });
         durable
     }
 
@@ -264,7 +281,7 @@ impl Handle {
             let decision = self.begin(|state| {
                 let decision = state.core.decision_for(shard, color);
                 if decision.is_none() {
-                    let waiter = AppendWaiter { user, shard, color: Color::default(), durable: None };
+                    let waiter = AppendWaiter::new(user, shard, Color::default());
                     state.core.open_session(shard, deadline, waiter);
                     self.shared.tick_by(state, deadline);
                 }

@@ -12,24 +12,35 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use flexlog_protocol::api::{Answer, Hello, Request};
+use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::net::Connect;
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
 use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
 use crate::access::{Notices, Secret};
-use crate::core::{AppendOutcomes, CallFailure, Core, NEVER, NodeId, Outcomes, SILENCE_MICROS};
+use crate::core::{AppendOutcomes, CallFailure, Core, NEVER, NodeId, Outcomes, SILENCE_MICROS, SessionKey};
 use crate::subscription::Inbox;
 
 pub(super) type AppendResult = Result<SeqNum, Failed>;
 
-/// The caller that waits for an append, and the append's destination.
+/// The callers that wait for an append, and the append's destination.
 pub(super) struct AppendWaiter {
-    pub user: oneshot::Sender<AppendResult>,
-    pub shard: ShardId,
-    pub color: Color,
-    /// Notifies a caller that waits for durability. Dropped if the outcome arrives first.
-    pub durable: Option<oneshot::Sender<()>>,
+    user: oneshot::Sender<AppendResult>,
+    /// The callers whose appends were merged into this one, each with the offset of its first record.
+    pub merged: Vec<(oneshot::Sender<AppendResult>, u32)>,
+    /// The session whose window counts them.
+    pub merged_in: Option<SessionKey>,
+    shard: ShardId,
+    color: Color,
+    /// Notifies the callers that wait for durability, and `None` once they are. Dropped if the outcome arrives first.
+    pub durable: Option<Vec<oneshot::Sender<()>>>,
+}
+
+impl AppendWaiter {
+    pub(super) fn new(user: oneshot::Sender<AppendResult>, shard: ShardId, color: Color) -> Self {
+        Self { user, merged: Vec::new(), merged_in: None, shard, color, durable: Some(Vec::new()) }
+    }
 }
 
 /// Timeouts and sizes, as the user has set them.
@@ -83,6 +94,8 @@ pub(super) struct State {
     next_tick: Time,
     /// A buffer, kept to reuse its allocation.
     woken: Vec<NodeId>,
+    /// The number of appends in flight that have no token of their own, by session.
+    pub merged: FxHashMap<SessionKey, u64>,
     pub stopped_colors: StoppedColors,
     pub notices: Notices,
     /// The id that each color name last resolved to.
@@ -95,14 +108,21 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Adds the causes to failed appends, and stops their colors.
+    /// A session of this shard that has space for an append. Merged appends count against its window like others.
+    pub(super) fn session_with_room(&self, shard: ShardId, color: Color, name: &str, bytes: u64) -> Option<SessionKey> {
+        let has_room =
+            |key: &SessionKey| self.merged.get(key).is_none_or(|it| it + self.core.slots(*key) < TOKEN_WINDOW);
+        self.core.session_with_room(shard, color, name, bytes).filter(has_room)
+    }
+
+    /// Gives each caller its own outcome, adds the causes to failed appends, and stops their colors.
     fn explain(
         &mut self,
         outcomes: AppendOutcomes<AppendWaiter>,
     ) -> Vec<(oneshot::Sender<AppendResult>, AppendResult)> {
         let mut stopped = Vec::new();
         self.core.take_stopped(&mut stopped);
-        let mut explain = |AppendWaiter { shard, color, .. }: &AppendWaiter, why| {
+        let mut explain = |shard: &ShardId, color: &Color, why| {
             let moves = self.core.moves();
             let (why, notice) = match (self.notices.explain(*color, why), moves.forward(*color)) {
                 ((why, None), Some(location)) => self.notices.explain(location.color, why),
@@ -118,11 +138,18 @@ impl State {
                 .filter(|behind| behind.why == failed.why && notice.is_none())
                 .unwrap_or(failed)
         };
-        let explained = outcomes.into_iter().map(|(waiter, outcome)| {
-            let outcome = outcome.map_err(|why| explain(&waiter, why));
-            (waiter.user, outcome)
-        });
-        explained.collect()
+        let mut results = Vec::with_capacity(outcomes.iter().map(|(waiter, _)| 1 + waiter.merged.len()).sum());
+        for (AppendWaiter { user, merged, merged_in, shard, color, .. }, outcome) in outcomes {
+            if let Some(count) = merged_in.and_then(|key| self.merged.get_mut(&key)) {
+                *count -= merged.len() as u64;
+            }
+            results.extend([(user, 0)].into_iter().chain(merged).map(|(user, offset)| {
+                // An append never spans epochs, so every offset has a number.
+                let number = outcome.clone().map(|first| first.plus(offset).unwrap_or(first));
+                (user, number.map_err(|why| explain(&shard, &color, why)))
+            }));
+        }
+        results
     }
 
     fn is_over(&self) -> bool {
@@ -158,6 +185,7 @@ impl Shared {
             connect_errors: BTreeMap::new(),
             next_tick: NEVER,
             woken: Vec::new(),
+            merged: FxHashMap::default(),
             stopped_colors: StoppedColors::default(),
             notices: Notices::default(),
             ids: FxHashMap::default(),
@@ -248,7 +276,7 @@ impl Shared {
             self.has_moves.store(true, Ordering::Release);
         }
         let is_handing_over = state.core.moves().is_any_leaving();
-        state.core.take_durable(|waiter| _ = waiter.durable.take().map(|user| user.send(())));
+        state.core.take_durable(|waiter| waiter.durable.take().into_iter().flatten().for_each(|it| _ = it.send(())));
         state.core.take_outcomes(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));

@@ -120,10 +120,10 @@ pub struct State {
     /// Former ids of colors, each with its successor; `None` for a deleted color.
     moved: BTreeMap<u64, Option<u64>>,
     sessions: HashMap<Uuid, SessionId>,
-    tokens: HashMap<Token, AppendOutcome>,
+    pub tokens: HashMap<Token, AppendOutcome>,
     /// Appends are accepted, but not answered until this is cleared.
     pub hold: bool,
-    /// Close the connection after so many more appends were taken, without an answer.
+    /// Close the connection after so many more records were taken, without an answer.
     pub close_after: Option<usize>,
     /// The reason given on closing; without one the connection just breaks.
     pub reason: Option<String>,
@@ -570,7 +570,7 @@ impl State {
             }
             push_assign(&mut runs, Assign::one(token, append.color(), first, append.count()));
             if let Some(left) = &mut self.close_after {
-                *left -= 1;
+                *left = left.saturating_sub(append.records().len());
                 if *left == 0 {
                     self.close_after = None;
                     return true;

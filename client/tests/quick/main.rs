@@ -7,6 +7,7 @@ mod error_codes;
 mod fake;
 mod interface;
 mod layers;
+mod merging;
 mod moves;
 
 use std::collections::VecDeque;

@@ -2,13 +2,14 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IsTerminal};
+use std::iter::Peekable;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::{AppendError, Client, Log, Pending, Status};
 use flexlog_protocol::api::ShardStatus;
-use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES, TOKEN_WINDOW};
 use flexlog_protocol::{Condition, Record, SeqNum, Tag};
 use serde_json::json;
 
@@ -20,6 +21,9 @@ use super::{CONNECT_TIMEOUT, Common, Stop, amount, at_once, number, tags};
 
 /// Colors of an input that are remembered; others are looked up again.
 const MAX_KNOWN_COLORS: usize = 4096;
+/// The most lines in one append, and their most bytes.
+const MAX_GROUP_LINES: usize = 64;
+const MAX_GROUP_BYTES: u64 = 64 << 10;
 
 /// Arguments of `flexlog append`.
 #[derive(Args)]
@@ -297,17 +301,27 @@ async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Nu
             printed = numbers.next(), if !numbers.pending.is_empty() => printed.map(|()| Some(Vec::new()))?,
         };
         let Some(batch) = batch else { break };
-        for item in batch {
-            let log = colors.of(&item).await?;
-            let Item { record, color, line, bytes } = item;
-            numbers.progress.sent();
-            match log.submit(record).await {
+        let mut items = batch.into_iter().peekable();
+        while let Some(first) = items.next() {
+            let log = colors.of(&first).await?;
+            let color = first.color.clone().filter(|_| colors.given.is_none());
+            let group = group_from(first, &mut items, !log.color().is_wide());
+            while numbers.in_flight.len() + group.len() > TOKEN_WINDOW as usize {
+                numbers.next().await?;
+            }
+            // Lines after a failed one would leave a gap.
+            if numbers.lines.have_failed() {
+                return Ok(());
+            }
+            let lines: Vec<_> = group.iter().map(|item| (item.line, item.bytes)).collect();
+            lines.iter().for_each(|_| numbers.progress.sent());
+            match log.submit_batch(group.into_iter().map(|item| item.record).collect()).await {
                 Ok(pending) => {
-                    let color = color.filter(|_| colors.given.is_none());
-                    numbers.pending.push_back(Sent { pending, color, line, bytes });
+                    numbers.pending.push_back(Sent { pending, color, records: lines.len() });
+                    numbers.in_flight.extend(lines);
                 }
                 Err(error) => {
-                    numbers.not_taken = Some((line, error));
+                    numbers.not_taken = Some((lines[0].0, error));
                     return Ok(());
                 }
             }
@@ -317,18 +331,36 @@ async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Nu
     Ok(())
 }
 
-/// An [`Item`] under way.
+/// The lines that are appended together with `first`. Those with tags go alone, since a tag can get a record refused,
+/// and so do traced ones. `may_group` is false for a wide color, whose lines go to its shards in turn.
+fn group_from(first: Item, rest: &mut Peekable<impl Iterator<Item = Item>>, may_group: bool) -> Vec<Item> {
+    let is_plain = |item: &Item| may_group && item.record.tags().is_empty() && item.record.trace_context().is_none();
+    let mut bytes = first.bytes;
+    let mut group = vec![first];
+    while group.len() < MAX_GROUP_LINES
+        && is_plain(&group[0])
+        && let Some(next) =
+            rest.next_if(|next| is_plain(next) && next.color == group[0].color && bytes + next.bytes <= MAX_GROUP_BYTES)
+    {
+        bytes += next.bytes;
+        group.push(next);
+    }
+    group
+}
+
+/// The append of consecutive [`Item`]s, in flight.
 struct Sent {
     pending: Pending,
     /// `None` where it goes to the color on the command line.
     color: Option<String>,
-    line: u64,
-    bytes: u64,
+    records: usize,
 }
 
 /// Appends under way, and where their numbers go.
 struct Numbers {
     pending: VecDeque<Sent>,
+    /// The number and the size of each of their lines.
+    in_flight: VecDeque<(u64, u64)>,
     /// The line behind these, and why it did not get under way.
     not_taken: Option<(u64, AppendError)>,
     lines: Lines,
@@ -341,6 +373,7 @@ impl Numbers {
     fn new(args: &AppendArgs) -> Self {
         Self {
             pending: VecDeque::new(),
+            in_flight: VecDeque::new(),
             not_taken: None,
             lines: Lines::default(),
             output: args.common.output(),
@@ -358,14 +391,21 @@ impl Numbers {
 
     /// The oldest append has this outcome.
     fn done(&mut self, outcome: Result<SeqNum, AppendError>) -> Result<(), Stop> {
-        let Some(Sent { color, line, bytes, .. }) = self.pending.pop_front() else { return Ok(()) };
-        self.lines.add(line, outcome.clone());
-        let Ok(number) = outcome else { return Ok(()) };
-        self.progress.answered(bytes);
-        self.print(number, color)
+        let Some(Sent { color, records, .. }) = self.pending.pop_front() else { return Ok(()) };
+        let mut printed = Ok(());
+        for offset in 0..records as u32 {
+            let Some((line, bytes)) = self.in_flight.pop_front() else { break };
+            let outcome = outcome.clone().map(|first| first.plus(offset).unwrap_or(first));
+            if let Ok(number) = outcome {
+                self.progress.answered(bytes);
+                printed = printed.and_then(|()| self.print(number, color.as_deref()));
+            }
+            self.lines.add(line, outcome);
+        }
+        printed
     }
 
-    fn print(&mut self, number: SeqNum, color: Option<String>) -> Result<(), Stop> {
+    fn print(&mut self, number: SeqNum, color: Option<&str>) -> Result<(), Stop> {
         match (self.output.is_json(), color) {
             _ if self.is_quiet => Ok(()),
             (true, Some(color)) => self.output.object(&json!({ "color": color, "number": number.to_string() })),

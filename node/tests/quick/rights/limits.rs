@@ -27,8 +27,8 @@ async fn a_greedy_tenant_waits_in_its_order_and_a_modest_one_passes_it() {
     for _ in 0..MODEST {
         last = modest.append("modest").await.unwrap();
     }
-    // Five a second, the burst of one second, and the one that overdraws.
-    let (passed, allowed) = (last.counter() as usize + 1 - MODEST, 5 * (began.elapsed().as_secs() as usize + 2) + 1);
+    // Five a second, the burst of one second, and the append that overdraws, of up to 64 merged ones.
+    let (passed, allowed) = (last.counter() as usize + 1 - MODEST, 5 * (began.elapsed().as_secs() as usize + 2) + 64);
     assert!(passed <= allowed && passed < GREEDY, "{passed} of the greedy one's, {allowed} were allowed");
 
     admin.run("limit remove --principal greedy");
