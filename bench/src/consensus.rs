@@ -23,6 +23,7 @@ mod lineup;
 mod load;
 mod network;
 mod pauses;
+mod steady;
 mod systems;
 
 use std::path::PathBuf;
@@ -75,6 +76,9 @@ pub(crate) struct ConsensusArgs {
     /// What happens to a node in the part `pauses`, separated by commas [default: both].
     #[arg(long, value_name = "FAULT", value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// Only load FlexLog for so many seconds, on the disk if there is one, and count its changes of view and leader.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["only", "systems", "plot"])]
+    steady: Option<u64>,
     /// Two runs of short turns, two loads, and few failures: to see that everything works.
     #[arg(long)]
     quick: bool,
@@ -231,6 +235,9 @@ pub(crate) fn run(args: &ConsensusArgs) -> Outcome<()> {
             return Err("nats-sync is measured only on the disk: give --disk DIR, without --no-disk".into());
         }
         None => chosen.retain(|kind| *kind != Kind::NatsSync),
+    }
+    if let Some(seconds) = args.steady {
+        return steady::run(args, seconds);
     }
     let lineup = Lineup::find(&chosen);
     let memory = match args.tmpfs() {

@@ -68,7 +68,8 @@ pub(super) async fn with_all_replicas<T>(system: &dyn System, mut turn: impl Asy
         .into())
 }
 
-async fn attempt(system: &dyn System, payload: &Bytes, load: Load, time: Duration) -> Outcome<Turn> {
+/// Like [`turn`], whatever happens to the replicas.
+pub(super) async fn attempt(system: &dyn System, payload: &Bytes, load: Load, time: Duration) -> Outcome<Turn> {
     let append = |since: Instant| async move { Outcome::Ok((system.append(payload).await?, since.elapsed())) };
     let (before, begin) = (cpu_s(system.servers())?, Instant::now());
     let acks = timeout(time + PATIENCE, async {

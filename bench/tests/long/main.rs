@@ -53,6 +53,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_steady_load_is_counted_in_turns() {
+        let (found, _) = quick(|command| command.args(["--steady", "1", "--no-disk"]));
+        assert!(found["turns"] == 1 && found["per_s"].as_f64() > Some(0.0) && found["changes"].is_u64(), "{found}");
+    }
+
     fn list(value: &Value) -> &[Value] {
         value.as_array().unwrap()
     }
