@@ -320,7 +320,13 @@ impl Client {
     fn lie(&mut self, conn: ConnId, appends: &[Arc<Append>], world: &mut Outside<'_>) {
         let mut others = Vec::new();
         for append in appends {
-            let Some(other) = draw_append(append.token(), append.color(), world) else { return };
+            let Some(mut other) = draw_append(append.token(), append.color(), world) else { return };
+            // With as many records, only their digest tells the two apart.
+            if !appends[0].token().seq.is_multiple_of(4) {
+                let records = other.records().iter().cycle().take(append.records().len()).cloned().collect();
+                other = Append::guarded(other.token(), other.color(), other.guard().cloned(), records)
+                    .map_or(other, Arc::new);
+            }
             world.history.sends(&other);
             others.push(other);
             if let Some(open) = self.open.get_mut(&append.token().seq) {
