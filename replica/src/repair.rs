@@ -295,9 +295,12 @@ impl RepairHandler<'_> {
         }
         let repair = &mut self.repairs.running[at];
         let now = self.io.now;
-        let mut members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
-        repair.asked =
-            members.find(|id| *id != self.io.id && !repair.lacking.contains(id) && !repair.unresponsive.contains(id));
+        let members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
+        // A read by tag can meet a damaged copy although an earlier repair has left an intact one in the same store.
+        let mut is_by_tag = |read: &Read| matches!(read, Read::Client(read) if self.readers.tag_of(read).is_some());
+        let own = repair.waiting.iter().any(|(_, read)| is_by_tag(read)).then_some(self.io.id);
+        let mut sources = members.filter(|id| *id != self.io.id).chain(own);
+        repair.asked = sources.find(|id| !repair.lacking.contains(id) && !repair.unresponsive.contains(id));
         if let Some(peer) = repair.asked {
             repair.retry_at = now.after(REPLY_TIMEOUT_MICROS);
             return self.io.send_peer(peer, PeerMessage::CopyRead { copy, color, from: number, upto: end });

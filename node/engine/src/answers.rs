@@ -63,7 +63,8 @@ impl<S: LogStore> Engine<S> {
                 return;
             }
             if new.members.first() == self.members.first().map(|member| &member.id) {
-                self.appends += new.runs.iter().map(|run| u64::from(run.tokens)).sum::<u64>();
+                // Records, since clients merge appends.
+                self.appends += new.runs.iter().map(|run| u64::from(run.count())).sum::<u64>();
             }
         }
         pending.bytes += cost(&answer);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use flexlog_protocol::limits::MAX_ADD_PAUSE_MICROS;
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time};
+use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time, ViewNumber};
 
 use crate::Engine;
 
@@ -16,6 +16,8 @@ const PROBE_INTERVAL_MICROS: u64 = 100_000;
 const FINDING_TTL_MICROS: u64 = 60_000_000;
 /// The smallest lag that counts as late: twice the time that an acknowledgement may wait to be piggybacked.
 const LATE_MICROS: u64 = 10_000;
+/// How long a member must be slow before it is dropped, in microseconds.
+const DROP_AFTER_MICROS: u64 = 5_000_000;
 /// A member is slow if it was late in this many of the last [`PROBES`] probes.
 const MIN_LATE_PROBES: usize = 12;
 const PROBES: usize = 16;
@@ -41,11 +43,22 @@ pub(crate) struct Probes {
     times: Vec<(ReplicaId, Option<u64>)>,
     /// The late member, if any, of each recent probe, oldest first.
     late: VecDeque<Option<Slow>>,
+    /// The member that has been slow without a break, in which view, and since when.
+    suspect: Option<(ReplicaId, ViewNumber, Time)>,
     /// The member that was last dropped for being slow, and when.
     dropped: Option<(Slow, Time)>,
 }
 
 impl Probes {
+    /// The member that has been slow for [`DROP_AFTER_MICROS`] in this view. One that has just joined is still busy.
+    fn persistently_slow(&mut self, now: Time, view: ViewNumber) -> Option<Slow> {
+        let slow = self.slow(now);
+        let known =
+            self.suspect.take().filter(|(replica, of, _)| Some(*replica) == slow.map(|it| it.replica) && *of == view);
+        let (_, _, since) = *self.suspect.insert(known.unwrap_or((slow?.replica, view, now)));
+        slow.filter(|_| since.after(DROP_AFTER_MICROS) <= now)
+    }
+
     fn is_due(&self, now: Time) -> bool {
         !self.times.is_empty() || now >= self.began.after(PROBE_INTERVAL_MICROS)
     }
@@ -97,7 +110,8 @@ impl<S: LogStore> Engine<S> {
             let probes = self.probes.entry(*shard).or_default();
             if probes.is_due(now) {
                 probes.update(now, leader.status().last, &leader.view().members, |member| leader.acked(member));
-                if let Some(slow) = probes.slow(now).filter(|slow| leader.drop_slow(now, slow.replica)) {
+                let slow = probes.persistently_slow(now, leader.view().number);
+                if let Some(slow) = slow.filter(|slow| leader.drop_slow(now, slow.replica)) {
                     let Slow { replica, micros, others_micros } = slow;
                     tracing::warn!(%shard, %replica, micros, others_micros, "dropping a slow replica from the view");
                     probes.dropped = Some((slow, now));
@@ -150,6 +164,15 @@ mod tests {
         assert_eq!(probes.slow(now.after(FINDING_TTL_MICROS)), None);
         assert_eq!(slow([[1, 30, 2]; 11]), None);
         assert_eq!(slow([[1, 30, 2]; 20].into_iter().chain([[1, 1, 1]; 5])), None);
+    }
+
+    #[test]
+    fn a_member_is_dropped_only_after_being_slow_for_a_while_in_one_view() {
+        let (mut probes, now) = after([[1, 30, 2]; 12]);
+        let later = now.after(DROP_AFTER_MICROS);
+        assert_eq!(probes.persistently_slow(now, ViewNumber(1)), None);
+        assert_eq!(probes.persistently_slow(later, ViewNumber(1)), probes.slow(now));
+        assert_eq!(probes.persistently_slow(later, ViewNumber(2)), None);
     }
 
     #[test]

@@ -49,8 +49,8 @@ const FILLERS: [(&str, &str); SHARDS] = [("filler-1", "leaf-1"), ("filler-2", "l
 const PACE: Duration = Duration::from_millis(25);
 /// How long a client may be kept waiting while faults come one after the other.
 const PATIENT: Duration = Duration::from_secs(60);
-/// How long the cluster may take to be whole again.
-const WHOLE: Duration = Duration::from_secs(40);
+/// How long the cluster may take to be whole again. A replica that a busy machine has made slow stays out for 30 s.
+const WHOLE: Duration = Duration::from_secs(70);
 /// The number of concurrent faults of sequencers.
 const SEQUENCERS_AT_ONCE: u64 = 2;
 

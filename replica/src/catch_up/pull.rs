@@ -46,10 +46,14 @@ pub(crate) struct Puller {
     grace: Option<(Time, Lsn)>,
     /// The sessions whose latest append was pulled. Their entries get no grace.
     lagging: BTreeSet<SessionId>,
+    /// The numbered appends that a peer has forgotten. They are committed or abandoned, so later ones may overtake them.
+    forgotten: BTreeSet<Token>,
+    /// The peers that have said that they lack records, since an entry was last appended.
+    lacking: BTreeSet<ReplicaId>,
     pub(crate) verifier: Verifier,
 }
 
-/// A peer lacks records of an append that an entry waits for, because they were trimmed meanwhile.
+/// A peer lacks records of an append that an entry waits for.
 pub(crate) struct Unavailable;
 
 impl Puller {
@@ -60,6 +64,8 @@ impl Puller {
     /// Drops the blocked entries. The leader will resend or replace them.
     pub(crate) fn drop_blocked(&mut self) {
         self.blocked.clear();
+        self.forgotten.clear();
+        self.lacking.clear();
         self.verifier = Verifier::default();
     }
 
@@ -101,8 +107,14 @@ impl Puller {
         }
         if is_new {
             let is_quiet = matches!(io.reporting, Some(Reporting::Quiet { .. }));
-            let is_due = |token: &Token| !is_quiet || self.lagging.contains(&token.session);
-            self.pull_each(missing(entry, &state.sessions).filter(is_due).collect(), 0, state, io);
+            for token in missing(entry, &state.sessions) {
+                // It must not overtake an append that is still in its grace.
+                let before = Token { seq: token.seq.saturating_sub(1), ..token };
+                let is_next = || self.requested.contains_key(&before) || state.sessions.slot(before).is_some();
+                if !is_quiet || self.lagging.contains(&token.session) && is_next() {
+                    self.pull_each(vec![token], 0, state, io);
+                }
+            }
             if is_quiet {
                 self.grace.get_or_insert((io.now.after(GRACE_MICROS), entry.lsn));
             }
@@ -124,6 +136,7 @@ impl Puller {
             && self.is_ready(&entry, state, io)
         {
             self.blocked.pop_front();
+            self.lacking.clear();
             self.append(&entry, state, io);
         }
     }
@@ -169,7 +182,14 @@ impl Puller {
             self.last_donor.take_if(|donor| !view.members.contains(donor));
         }
         if !self.requested.is_empty() {
-            runs_of(entry).iter().flat_map(Assign::each).for_each(|(token, _)| _ = self.requested.remove(&token));
+            runs_of(entry).iter().flat_map(Assign::each).for_each(|(token, _)| self.on_staged(token));
+        }
+    }
+
+    /// Pulls the appends that are in their grace, so that a later pull does not overtake them.
+    pub(crate) fn end_grace(&mut self, state: &State, io: &mut Io) {
+        if self.grace.take().is_some() {
+            self.pull_each(self.all_missing(state).filter(|token| !self.awaits(*token)).collect(), 0, state, io);
         }
     }
 
@@ -214,6 +234,21 @@ impl Puller {
         self.pull_each(self.all_missing(state).collect(), next, state, io);
     }
 
+    /// Handles a peer that lacks numbered records, and returns whether they must have been trimmed. On the fast path it
+    /// may not have them yet, so all other peers are asked first.
+    pub(crate) fn are_trimmed(&mut self, peer: ReplicaId, state: &State, io: &mut Io) -> bool {
+        if io.budget.is_none() {
+            return self.last_donor.is_none_or(|donor| donor == peer);
+        }
+        let peers = self.peers(state, io.id);
+        let is_new = self.lacking.insert(peer);
+        let next = peers.iter().position(|id| !self.lacking.contains(id));
+        if let Some(next) = next.filter(|_| is_new) {
+            self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), next, state, io);
+        }
+        next.is_none() || self.retry.is_some_and(|(_, round)| round > peers.len())
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.retry.map(|(at, _)| self.grace.map_or(at, |(grace, _)| grace.min(at)))
     }
@@ -255,7 +290,7 @@ impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
         // leader will ask again.
-        match self.overtaken_pull(peer, append.token(), sessions) {
+        match self.overtaken_pull(peer, &append, sessions, io) {
             Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
             Some(token) => {
                 self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
@@ -266,12 +301,25 @@ impl Puller {
     }
 
     /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or
-    /// its answer was lost, or the store refused the append.
-    fn overtaken_pull(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
-        self.requested.get(&token).copied()??;
+    /// its answer was lost, or the store refused the append. On the fast path numbered appends count too, since their
+    /// entries may be lost with the only member that has them.
+    fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable, io: &Io) -> Option<Token> {
+        let token = append.token();
+        let asked = self.requested.get(&token)?;
         let session = sessions.open.get(&token.session)?;
-        let mut earlier = self.requested.range(Token { seq: 0, ..token }..token);
-        earlier.find(|(one, asked)| **asked == Some(peer) && session.get(one.seq).is_none()).map(|(one, _)| *one)
+        let is_missing = |one: &Token| session.get(one.seq).is_none();
+        let mut earlier = self.requested.range(Token { seq: 0, ..token }..token).filter(|(one, _)| is_missing(one));
+        if io.budget.is_some() && earlier.clone().any(|(_, asked)| asked.is_none()) {
+            // Entries order a session's appends only within a color.
+            let runs = self.blocked.iter().flat_map(|entry| runs_of(entry));
+            let runs = runs.filter(|run| run.token.session == token.session && run.color == append.color());
+            let mut numbered = runs.flat_map(Assign::each).map(|(one, _)| one).take_while(|one| one.seq < token.seq);
+            let is_pulled = |one: &Token| self.requested.contains_key(one) && !self.forgotten.contains(one);
+            if let Some(one) = numbered.find(|one| is_missing(one) && is_pulled(one)) {
+                return Some(one);
+            }
+        }
+        earlier.find(|(_, other)| asked.is_some() && **other == Some(peer)).map(|(one, _)| *one)
     }
 
     fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
@@ -292,6 +340,7 @@ impl Puller {
     /// Called when the store has accepted an append, whether it was pulled or not.
     pub(crate) fn on_staged(&mut self, token: Token) {
         self.requested.remove(&token);
+        self.forgotten.remove(&token);
     }
 
     /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
@@ -301,6 +350,7 @@ impl Puller {
         }
         let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
         if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
+            self.forgotten.extend(self.requested.contains_key(&token).then_some(token));
             io.send_peer(peer, PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color, from, upto });
         }
     }

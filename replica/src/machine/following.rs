@@ -83,7 +83,10 @@ impl Replica {
     fn on_complete(&mut self, token: Token, peer: ReplicaId) {
         let Some(session) = self.state.sessions.open.get(&token.session) else { return };
         match session.get(token.seq) {
-            None => self.puller.pull(token, peer, &mut self.io),
+            None => {
+                self.puller.end_grace(&self.state, &mut self.io);
+                self.puller.pull(token, peer, &mut self.io);
+            }
             Some(slot) if slot.is_staged() => {
                 self.report_buffered();
                 self.state.report_staged(vec![slot.report(token)], &mut self.io);
@@ -92,13 +95,13 @@ impl Replica {
         }
     }
 
-    /// Called when `peer` has trimmed records that an entry waits for. A replica that is catching up reports again, and
-    /// the leader starts a new copy.
+    /// Called when `peer` lacks records that an entry waits for. If they are trimmed, a replica that is catching up
+    /// reports again, and the leader starts a new copy.
     ///
     /// Otherwise the next member is asked after a delay. If no member has the records, immediate retries would keep all
     /// of them busy until the leader intervenes.
     pub(super) fn on_pull_unavailable(&mut self, peer: ReplicaId) {
-        if !self.role.is_member() && self.puller.last_donor.is_none_or(|donor| donor == peer) {
+        if self.puller.are_trimmed(peer, &self.state, &mut self.io) && !self.role.is_member() {
             self.puller.drop_blocked();
             if let Seal::Following(leader) = self.io.seal {
                 self.send_seal_report(leader);

@@ -116,6 +116,24 @@ fn a_numbered_append_is_pulled_from_the_anchor_if_its_client_is_late() {
 }
 
 #[test]
+fn a_pulled_append_is_not_stored_before_an_earlier_one() {
+    let (mut harness, session) = Harness::fast(Some(Reporting::Eager));
+    (1..=2).for_each(|seq| _ = harness.number(session, seq, "a"));
+    let message = PeerMessage::Pulled(Arc::new(new_append(session, 2, &["a"])));
+    let token = Token { shard: SHARD, session, seq: 1 };
+    assert_eq!(
+        peer_messages(harness.step(Input::Peer { from: ANCHOR, message })),
+        [(ANCHOR, PeerMessage::Pull { token })]
+    );
+    assert!(harness.written.is_empty());
+
+    // One that the peer has forgotten is read by its number, which takes longer.
+    harness.step(Input::Peer { from: ANCHOR, message: PeerMessage::NotHere { token } });
+    harness.step(Input::Peer { from: ANCHOR, message: PeerMessage::Pulled(Arc::new(new_append(session, 2, &["a"]))) });
+    assert!(matches!(harness.written[..], [Persist::Stage(_)]));
+}
+
+#[test]
 fn other_records_under_a_numbered_token_are_replaced() {
     let (mut harness, session) = Harness::fast(Some(QUIET));
     harness.append(session, 1, "local");

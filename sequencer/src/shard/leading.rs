@@ -351,7 +351,7 @@ impl Leading {
             FromParent::Seal { by, .. } => self.answer_seal(cx, by),
             FromParent::Grant { first, count, .. } if first.plus(count).is_none() => cx.ignored.malformed += 1,
             FromParent::Grant { batch, color, first, count, ends } => {
-                if !self.numbering.assign(&mut self.log, &self.tokens, color, batch, Range { first, count }, ends) {
+                if !self.numbering.assign(&mut self.log, &mut self.tokens, color, batch, Range { first, count }, ends) {
                     cx.ignored.out_of_turn += 1;
                 }
             }

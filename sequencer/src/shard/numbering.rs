@@ -62,7 +62,7 @@ impl Numbering {
     pub(super) fn assign(
         &mut self,
         log: &mut ShardLog,
-        tokens: &Tokens,
+        tokens: &mut Tokens,
         color: Color,
         batch: u64,
         granted: Range,
@@ -78,7 +78,7 @@ impl Numbering {
         state.end_epoch(log, ends, granted.first.epoch());
         let mut hole = state.lost_below(granted.first);
         for (token, range) in parts {
-            if tokens.is_open(token.session) {
+            if tokens.note_entry(token) {
                 state.write_hole(log, hole.take());
                 log.assign(Assign::one(token, color, range.first, range.count));
             } else {

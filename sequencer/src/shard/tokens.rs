@@ -117,6 +117,8 @@ struct Pending {
     conflicting: MemberSet,
     /// Whether every needed member, or the anchor, has reported the token.
     complete: bool,
+    /// Whether an entry numbers it.
+    has_entry: bool,
     times_late: u32,
 }
 
@@ -465,17 +467,45 @@ impl Tokens {
         }
     }
 
+    /// The earlier tokens of a late one that wait for their numbers, and that its members may lack too: a member that has
+    /// joined since, or any but the anchor. They are pulled first, or they could be lost while it is numbered (I13).
+    fn complete_before(&self, late: LateToken, color: Color) -> Vec<LateToken> {
+        let pending = self.sessions.get(&late.token.session).into_iter().flat_map(|session| &session.pending);
+        let waiting =
+            pending.filter(|(seq, it)| **seq < late.token.seq && it.color == color && it.complete && !it.has_entry);
+        let to_late = |(&seq, it): (&u64, &Pending)| LateToken {
+            token: Token { seq, ..late.token },
+            holders: it.holders & late.holders,
+            lacking: late.lacking - it.holders - it.conflicting,
+        };
+        let mut earlier: Vec<_> = waiting.map(to_late).filter(|it| !it.lacking.is_empty()).collect();
+        earlier.sort_unstable_by_key(|it| it.token.seq);
+        earlier
+    }
+
+    /// Notes that an entry numbers a token. Returns false if its session is closed.
+    pub(super) fn note_entry(&mut self, token: Token) -> bool {
+        let Some(session) = self.sessions.get_mut(&token.session) else { return false };
+        session.pending.entry(token.seq).and_modify(|pending| pending.has_entry = true);
+        true
+    }
+
     /// Returns the late tokens, and queues each again with the same delay. If there are many, each is returned only
     /// once in [`DELAYS_PER_RETRY`] delays, so that a slow member's backlog does not keep growing.
     pub(super) fn take_late(&mut self, now: Time) -> Vec<LateToken> {
         let mut list = Vec::new();
         let are_few = self.incomplete.len() <= MAX_SCANNED;
+        let mut seen = FxHashSet::default();
         while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
             if let Some(late) = self.awaited(token)
                 && let Some(pending) = self.sessions.get_mut(&token.session).and_then(|s| s.pending.get_mut(&token.seq))
             {
                 pending.times_late = pending.times_late.saturating_add(1);
                 if are_few || pending.times_late == 1 || pending.times_late.is_multiple_of(DELAYS_PER_RETRY) {
+                    let color = pending.color;
+                    if seen.insert((token.session, color)) {
+                        list.extend(self.complete_before(late, color));
+                    }
                     list.push(late);
                 }
                 self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));

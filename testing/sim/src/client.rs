@@ -323,7 +323,8 @@ impl Client {
             let Some(mut other) = draw_append(append.token(), append.color(), world) else { return };
             // With as many records, only their digest tells the two apart.
             if !appends[0].token().seq.is_multiple_of(4) {
-                let records = other.records().iter().cycle().take(append.records().len()).cloned().collect();
+                let more = std::iter::from_fn(|| draw_records(world)).flatten();
+                let records = other.records().iter().cloned().chain(more).take(append.records().len()).collect();
                 other = Append::guarded(other.token(), other.color(), other.guard().cloned(), records)
                     .map_or(other, Arc::new);
             }

@@ -249,6 +249,7 @@ impl World {
         // The connection may be refused, and the replica may be alive all the same.
         if let Peer::Replica(replica) = peer
             && self.kind.versions != Versions::Old
+            && !self.is_short()
             && self.chooser.one_in(2)
         {
             let now = self.now;

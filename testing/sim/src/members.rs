@@ -277,7 +277,8 @@ impl World {
                 Call::RepairRefused => {
                     self.history.ledgers[at].rot.was_full = true;
                     // All damage is reported to it again.
-                    self.machines[at].up_mut().into_iter().for_each(|member| member.damage.told.clear());
+                    let event = self.history.event;
+                    self.machines[at].up_mut().into_iter().for_each(|member| member.damage.on_refused(event));
                 }
                 Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
                 Call::DropStaged(tokens) => self.history.ledgers[at].dropped.extend(tokens),

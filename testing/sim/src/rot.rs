@@ -144,10 +144,19 @@ impl Rot {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// At which events it was told, and wrote a record again.
-    pub(crate) told: BTreeMap<(Color, SeqNum), u64>,
+    told: BTreeMap<(Color, SeqNum), u64>,
     mended: BTreeMap<(Color, SeqNum), u64>,
+    /// At which event its store last had no space for a repair.
+    refused: u64,
     /// At which event its store was opened, or a scrub read from it last.
     pub(crate) read: u64,
+}
+
+impl Found {
+    pub(crate) fn on_refused(&mut self, event: u64) {
+        self.told.clear();
+        self.refused = event;
+    }
 }
 
 impl World {
@@ -189,7 +198,13 @@ impl World {
                 // One that its store may still take for staged has no number there.
                 let numbered = ledger.has_numbered(*token, key) && ledger.rot.is_known(*token, key);
                 let others = replicas.clone().filter(|other| *other != at);
-                let rotten = others.filter(|other| self.history.ledgers[*other].rot.rotten.contains(&key)).count();
+                // What was settled while a member seemed to have lost its log's end may not have reached that member.
+                let lacks = |other: usize| {
+                    let ledger = &self.history.ledgers[other];
+                    let is_behind = self.history.of(at).view.contains(&other) && !ledger.has_numbered(*token, key);
+                    is_behind || ledger.rot.rotten.contains(&key)
+                };
+                let rotten = others.filter(|other| lacks(*other)).count();
                 // Its bytes may lie there a second time, without a number.
                 let once = self.history.sent.get(token).is_none_or(|sent| !sent.is_resent);
                 if long && once && here && numbered && rotten < most {
@@ -256,8 +271,8 @@ impl World {
         if found.told.get(&key).is_some_and(|told| *told > mended) {
             return false;
         }
-        // What was read before that the member passes by.
-        if found.read > mended {
+        // The member ignores damage that was read before its last attempt to repair it.
+        if found.read > mended.max(found.refused) {
             found.told.insert(key, self.history.event);
         }
         true

@@ -11,7 +11,7 @@ use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
 use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
-use crate::net::Endpoint;
+use crate::net::{Endpoint, Stream};
 use crate::world::{Action, World};
 
 impl World {
@@ -26,11 +26,14 @@ impl World {
         matches!(fault, ClaimAgain | LeaderDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
     }
 
-    /// While some replica lacks what it had, the others learn where their leader is before time passes. One that does
-    /// not would report to nobody, and be exchanged as lost.
+    /// While some replica lacks what it had, the others learn where their leader is, and hear from it, before time
+    /// passes. One that does not would report to nobody, and be exchanged as lost.
     pub(crate) fn due_before_time_passes(&self, options: &[(Action, u64)]) -> Option<Action> {
         let mut actions = options.iter().map(|(action, _)| *action);
-        actions.find(|action| matches!(action, Action::Locate(Endpoint::Replica(_), _))).filter(|_| self.is_short())
+        let is_due = |action: &Action| {
+            matches!(action, Action::Locate(Endpoint::Replica(_), _) | Action::Deliver(Stream::Link { .. }))
+        };
+        actions.find(is_due).filter(|_| self.is_short())
     }
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.

@@ -13,6 +13,10 @@ use super::scrape::{PATIENCE, Port};
 const PLAN: Plan<'static> =
     Plan { sequencers: &[("leaf", None)], with_standby: &[], replicas: 3, is_quic: false, etcd: None, settings: "" };
 
+/// Options of `strace`. It runs as a grandchild, so that the process that is started and killed is the replica's.
+const SLOW_SYNCS: [&str; 8] =
+    ["-D", "-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_exit=150000"];
+
 /// Each process, once it is ready, with its port. `strace` is put before the command of replica 2.
 fn start(file: &ClusterFile, strace: &[&str]) -> Vec<(Process, Port)> {
     let one = |name: &String| {
@@ -57,14 +61,27 @@ fn the_replica_with_a_slow_disk_is_named() {
     let Some(folder) = folder(On::Disk) else { return };
     let Some(strace) = tool("strace") else { return skipped("no `strace` on this machine (apt-get install strace)") };
     let file = Plan { settings: "[failover]\nreplica_timeout_ms = 30000\n", ..PLAN }.write(folder.path());
-    // As a grandchild, so that the process that is started, and killed at the end, is the replica's.
-    let slowly = ["-D", "-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_exit=150000"];
-    let mut processes = start(&file, &[&[strace.to_str().unwrap()], &slowly[..]].concat());
+    let mut processes = start(&file, &[&[strace.to_str().unwrap()], &SLOW_SYNCS[..]].concat());
     let line = append_until(&file, "x\n", "is slow");
     assert!(line.contains("replica 2 is slow") && line.contains("shard 1"), "{line}");
     let is_shown = |port: &Port| port.scrape().values("flexlog_replica_slow") == [0.0, 1.0, 0.0];
     let log = shown_by(processes.remove(0), is_shown);
     assert!(log.contains("WARN") && log.contains("replica 2 is slow"), "{log}");
+}
+
+#[test]
+fn with_the_default_timeout_the_replica_with_a_slow_disk_is_dropped() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    let Some(strace) = tool("strace") else { return skipped("no `strace` on this machine (apt-get install strace)") };
+    let file = PLAN.write(folder.path());
+    let processes = start(&file, &[&[strace.to_str().unwrap()], &SLOW_SYNCS[..]].concat());
+    let begun = Instant::now();
+    while !processes[0].0.log().contains("dropping a slow replica from the view") {
+        file.run("replica-1", &["append", "a"], "x\n");
+        assert!(begun.elapsed() < PATIENCE);
+    }
+    append_until(&file, "x\n", "of 1, 3 ");
 }
 
 #[test]

@@ -92,6 +92,18 @@ fn an_append_after_a_gap_at_the_anchor_needs_every_member() {
 }
 
 #[test]
+fn a_late_append_is_pulled_after_those_that_only_the_anchor_has() {
+    let mut rig = Rig::fast();
+    rig.stage_on(1, &[A]);
+    rig.receive(C, Offer::Closed.into());
+    rig.flush();
+    rig.stage_on(2, &[A, B]);
+    rig.now = rig.now.after(100 * MILLISECOND);
+    let pull = |seq| to(C, ToMember::Complete { token: staged(seq).token, from: A });
+    assert_eq!(rig.input(Input::Tick), [pull(1), pull(2)]);
+}
+
+#[test]
 fn a_leader_gives_way_if_every_member_has_lost_a_numbered_append() {
     let mut rig = Rig::fast();
     rig.number_first(&[]);
