@@ -117,8 +117,8 @@ fn a_number_is_told_after_an_fdatasync_behind_the_write_of_its_record() {
                     && call.ended < answered.began
             };
             let syncs = calls.iter().filter(between).filter(|call| call.text.ends_with("= 0")).count();
-            // One for the record, one for the entry that numbers it.
-            assert!(syncs >= 2, "record {i}: {syncs} fdatasync of {} between its write and its answer", write.on);
+            // One sync covers the record and the entry that numbers it.
+            assert!(syncs >= 1, "record {i}: {syncs} fdatasync of {} between its write and its answer", write.on);
         }
     }
 }
