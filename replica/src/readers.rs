@@ -24,7 +24,7 @@ use notes::Notes;
 pub(crate) use query::QueryKind;
 use query::{Queries, Query};
 use stats::Tallies;
-use subscriptions::{DELIVERY_LIMIT, Subscriptions};
+use subscriptions::Subscriptions;
 
 /// The client request that a fetch serves.
 #[derive(Debug)]
@@ -211,7 +211,7 @@ impl ReadHandler<'_> {
             ClientFetch::Record { ref query, number, .. } => (query.color, number.above(), (1, 1)),
             ClientFetch::Subscription { caller, upto, .. } => {
                 let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
-                (subscription.color, upto, DELIVERY_LIMIT)
+                (subscription.color, upto, subscription.fetch_limit())
             }
         };
         self.readers.start_fetch(self.io.fetch(color, tag, gap.end.min(upto)..upto, limit), read);

@@ -14,7 +14,7 @@ use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Records};
 
 /// The maximum number of records, and of bytes, in one delivery.
-pub(super) const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
+const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
 /// A subscriber to a tag gets an empty delivery only after this many numbers without a matching record.
 const PROGRESS_INTERVAL: u64 = 4096;
 
@@ -44,6 +44,13 @@ impl Subscription {
     pub(crate) fn add_credit(&mut self, bytes: u64) {
         let max = limits::MAX_CREDIT_BYTES;
         self.credit = (self.credit + bytes.min(max) as i64).min(max as i64);
+    }
+
+    /// The most records and bytes that the credit allows in one fetch. A record costs at least 32 bytes of credit, so
+    /// the count is limited too, or many small records would far exceed it.
+    pub(super) fn fetch_limit(&self) -> (usize, usize) {
+        let credit = self.credit.max(1) as usize;
+        (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit))
     }
 
     /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
@@ -166,10 +173,7 @@ impl ReadHandler<'_> {
             };
             if let Some(first) = first {
                 subscription.is_fetching = true;
-                let credit = subscription.credit as usize;
-                // A record costs at least 32 bytes of credit. Limit the count too, so that many small records do not
-                // far exceed the credit.
-                let limit = (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit));
+                let limit = subscription.fetch_limit();
                 let fetch = self.io.fetch(subscription.color, subscription.tag.clone(), first..upto, limit);
                 let read = ClientFetch::Subscription { caller, serial: subscription.serial, upto };
                 return self.readers.start_fetch(fetch, read);
