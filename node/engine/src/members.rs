@@ -536,6 +536,16 @@ impl<S: LogStore> Engine<S> {
         !failed.is_empty() && !self.cores.as_ref().is_some_and(has_enough_members)
     }
 
+    /// The end of a color's settled records, if a failed store blocks the shard. The owner's tail would include the
+    /// append whose sync has failed, and readers would wait for it forever. Valid only if all members are local.
+    #[must_use]
+    pub fn tail_while_blocked(&self, color: Color) -> Option<SeqNum> {
+        let is_in_view = |id| self.replicas().all(|it| it.view().is_some_and(|view| view.members.contains(&id)));
+        let is_blocked = self.members.iter().any(|member| member.failed.is_some() && is_in_view(member.id));
+        let current = self.replicas().filter(|it| it.is_led() && it.knows(color));
+        (is_blocked && !color.is_wide()).then(|| current.map(|it| it.stable(color)).max())?
+    }
+
     /// Checks that the medium under each store is still present. Call it periodically, then call [`Engine::run`].
     pub fn check_stores(&mut self) {
         for index in 0..self.members.len() {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::{Color, SeqNum};
+use flexlog_protocol::Color;
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
@@ -19,7 +19,6 @@ use super::access::{ClientAuth, Origin};
 use super::catalog::NotServed;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
-use crate::engine::Engine;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
@@ -234,23 +233,15 @@ impl Server {
             DecodedRequest::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
-            DecodedRequest::Tail { id, color } => match self.tail_while_blocked(&engine, color) {
-                Some(tail) => Answer::Tail { id, tail },
-                None => return engine.decoded_request(client.conn, DecodedRequest::Tail { id, color }),
-            },
+            DecodedRequest::Tail { id, color } if self.peers.is_none() || engine.members().len() > 1 => {
+                match engine.tail_while_blocked(color) {
+                    Some(tail) => Answer::Tail { id, tail },
+                    None => return engine.decoded_request(client.conn, DecodedRequest::Tail { id, color }),
+                }
+            }
             request => return engine.decoded_request(client.conn, request),
         };
         client.outbox.send([answer]);
-    }
-
-    /// The end of a color's settled records, if a failed store blocks a shard that is all in this process. The owner's
-    /// tail would include the append whose sync has failed, and readers would wait for it forever.
-    fn tail_while_blocked(&self, engine: &Engine, color: Color) -> Option<SeqNum> {
-        let is_local = self.peers.is_none() || engine.members().len() > 1;
-        let is_in_view = |id| engine.replicas().all(|it| it.view().is_some_and(|view| view.members.contains(&id)));
-        let is_blocked = engine.members().iter().any(|member| member.failure().is_some() && is_in_view(member.id()));
-        let current = engine.replicas().filter(|it| it.is_led() && it.knows(color));
-        (is_local && is_blocked && !color.is_wide()).then(|| current.map(|it| it.stable(color)).max())?
     }
 
     /// Refuses the appends to colors that are not served here, and dispatches the others.

@@ -1,0 +1,140 @@
+//! Stages the appends that peers send in answer to pulls, in the order of their sessions (I13).
+
+use std::sync::Arc;
+
+use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token};
+
+use super::Puller;
+use crate::io::Io;
+use crate::message::{CopyPurpose, Persist, Records};
+use crate::session::Slot;
+use crate::session_table::SessionTable;
+use crate::state::{State, runs_of};
+
+/// A peer lacks records of an append that an entry waits for.
+pub(crate) struct Unavailable;
+
+impl Puller {
+    pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
+        // If it were staged without its predecessor, it could be numbered first after that peer is lost (I13). The
+        // leader will ask again.
+        match self.overtaken_pull(peer, &append, sessions, io) {
+            Some(token) if self.last_repull.is_some_and(|(last, until)| last == token && io.now < until) => {}
+            Some(token) => {
+                self.last_repull = Some((token, io.now.after(COMPLETION_DELAY_MICROS)));
+                io.send_peer(peer, PeerMessage::Pull { token });
+            }
+            None => self.stage(append, sessions, io),
+        }
+    }
+
+    /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or
+    /// its answer was lost, or the store refused the append. On the fast path numbered appends count too, since their
+    /// entries may be lost with the only member that has them.
+    fn overtaken_pull(&self, peer: ReplicaId, append: &Append, sessions: &SessionTable, io: &Io) -> Option<Token> {
+        let token = append.token();
+        let asked = self.requested.get(&token)?;
+        let session = sessions.open.get(&token.session)?;
+        let is_missing = |one: &Token| session.get(one.seq).is_none();
+        let mut earlier = self.requested.range(Token { seq: 0, ..token }..token).filter(|(one, _)| is_missing(one));
+        if io.budget.is_some() && earlier.clone().any(|(_, asked)| asked.is_none()) {
+            // Entries order a session's appends only within a color.
+            let runs = self.blocked.iter().flat_map(|entry| runs_of(entry));
+            let runs = runs.filter(|run| run.token.session == token.session && run.color == append.color());
+            let mut numbered = runs.flat_map(Assign::each).map(|(one, _)| one).take_while(|one| one.seq < token.seq);
+            let is_pulled = |one: &Token| self.requested.contains_key(one) && !self.forgotten.contains(one);
+            if let Some(one) = numbered.find(|one| is_missing(one) && is_pulled(one)) {
+                return Some(one);
+            }
+        }
+        earlier.find(|(_, other)| asked.is_some() && **other == Some(peer)).map(|(one, _)| *one)
+    }
+
+    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
+        let token = append.token();
+        // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
+        if self.requested.contains_key(&token)
+            && !io.is_stopped()
+            && let Some(session) = sessions.open.get_mut(&token.session).filter(|it| it.get(token.seq).is_none())
+        {
+            let slot = Slot::staging(&append);
+            session.stage(token.seq, slot, append.marks());
+            sessions.usage.add(slot);
+            self.lagging.insert(token.session);
+            io.persist(Persist::Stage(append));
+        }
+    }
+
+    /// Called when the store has accepted an append, whether it was pulled or not.
+    pub(crate) fn on_staged(&mut self, token: Token) {
+        self.requested.remove(&token);
+        self.forgotten.remove(&token);
+    }
+
+    /// A peer forgets a token that its client has abandoned, but may still have the records under their numbers.
+    pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &SessionTable, io: &mut Io) {
+        if let Some(asked) = self.requested.get_mut(&token) {
+            asked.take_if(|asked| *asked == peer);
+        }
+        let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
+        if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
+            self.forgotten.extend(self.requested.contains_key(&token).then_some(token));
+            io.send_peer(peer, PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color, from, upto });
+        }
+    }
+
+    /// Stages the copied records of the append whose numbers end at `covered`, or compares them with the local copy.
+    /// Returns the token if they replace that.
+    pub(crate) fn on_copied(
+        &mut self,
+        (color, covered): (Color, SeqNum),
+        records: Records,
+        condition: Option<Guard>,
+        state: &mut State,
+        io: &mut Io,
+    ) -> Result<Option<Token>, Unavailable> {
+        let nth = |run: &Assign| {
+            let offset = covered.to_raw().checked_sub(run.first.above().to_raw()).filter(|_| run.color == color)?;
+            offset.checked_div(run.records.into())
+        };
+        let Some((token, _, first, upto)) = self.find_missing(&state.sessions, nth) else { return Ok(None) };
+        let is_complete = records.len() as u64 == upto.to_raw() - first.to_raw();
+        let records = records.into_iter().map(|(_, record)| record).collect();
+        let local = state.sessions.slot(token);
+        let Some(append) = Append::guarded(token, color, condition, records).ok().filter(|_| is_complete) else {
+            return if local.is_some() { Ok(None) } else { Err(Unavailable) };
+        };
+        self.verifier.confirm(token);
+        if local.is_some_and(|slot| slot.digest == append.digest()) {
+            self.unblock(state, io);
+            return Ok(None);
+        }
+        state.sessions.drop_conflicting(token, io);
+        self.requested.insert(token, None);
+        self.stage(Arc::new(append), &mut state.sessions, io);
+        Ok(local.map(|_| token))
+    }
+
+    /// Finds a missing or unconfirmed append of a blocked entry, and returns its token, color, first number and
+    /// exclusive end. `nth` gives the append's index in a run.
+    fn find_missing(
+        &self,
+        sessions: &SessionTable,
+        nth: impl Fn(&Assign) -> Option<u64>,
+    ) -> Option<(Token, Color, SeqNum, SeqNum)> {
+        self.blocked.iter().flat_map(|entry| runs_of(entry)).find_map(|run| {
+            let nth = nth(run).filter(|nth| *nth < run.tokens.into())?;
+            let token = Token { seq: run.token.seq + nth, ..run.token };
+            let first = run.first.plus((nth as u32).checked_mul(run.records)?)?;
+            let is_missing = sessions.open.get(&token.session)?.get(token.seq).is_none();
+            (is_missing || self.verifier.is_unconfirmed(token)).then_some((
+                token,
+                run.color,
+                first,
+                first.plus(run.records)?,
+            ))
+        })
+    }
+}
