@@ -296,7 +296,8 @@ impl RepairHandler<'_> {
         let repair = &mut self.repairs.running[at];
         let now = self.io.now;
         let members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
-        // A read by tag can meet a damaged copy although an earlier repair has left an intact one in the same store.
+        // A read by tag scans the SSD files between the area's records with that tag. So it meets a damaged block again
+        // even if the area has repaired copies of its other records, which a read by number finds.
         let mut is_by_tag = |read: &Read| matches!(read, Read::Client(read) if self.readers.tag_of(read).is_some());
         let own = repair.waiting.iter().any(|(_, read)| is_by_tag(read)).then_some(self.io.id);
         let mut sources = members.filter(|id| *id != self.io.id).chain(own);

@@ -154,3 +154,23 @@ fn other_records_under_a_numbered_token_are_replaced() {
     harness.commit_all();
     assert_eq!(harness.read(n(1, 0)), [record(n(1, 0), "numbered")]);
 }
+
+#[test]
+fn a_learner_asks_all_peers_before_it_takes_records_for_trimmed() {
+    let (mut harness, session) = Harness::fast(Some(Reporting::Eager));
+    let donor = ReplicaId(3);
+    harness.commit(Body::NewView(View { members: vec![ANCHOR, donor], ..view(2) }));
+    harness.leader(ToMember::Learn { from: donor, behind: Lsn(harness.lsn) });
+    let pull = PeerMessage::Pull { token: Token { shard: SHARD, session, seq: 1 } };
+    assert_eq!(peer_messages(harness.number(session, 1, "a")), [(donor, pull.clone())]);
+    let mut lacks = |from| {
+        let message = PeerMessage::Copied { copy: 0, color: COLOR, records: vec![], covered: n(1, 1), condition: None };
+        harness.step(Input::Peer { from, message })
+    };
+    assert_eq!(lacks(donor), [Output::ToPeer { to: ANCHOR, message: pull }]);
+    let outputs = lacks(ANCHOR);
+    assert!(
+        matches!(outputs[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(_), .. })]),
+        "{outputs:?}"
+    );
+}

@@ -484,3 +484,28 @@ fn a_read_by_tag_uses_the_repaired_record_without_another_fetch() {
     let sent = PeerMessage::Copied { copy, color: COLOR, records, covered: n(1, 4), condition: None };
     assert_eq!(numbers(&harness.step(from_peer(OTHER, sent))), [n(1, 3)]);
 }
+
+#[test]
+fn a_read_by_tag_finds_the_members_own_repaired_copy() {
+    let (mut harness, _) = view_of_three();
+    let tag = Some(Tag::new("a").unwrap());
+    harness.ask(Request::ReadNext { id: 9, color: COLOR, tag, from: n(1, 0), wait_micros: 0 });
+    let fetch = harness.fetches.pop().unwrap().id;
+    let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch, result: Err(damage(1)) }));
+    harness.step(from_peer(OTHER, damaged_reply(copy)));
+    assert_eq!(copy_request(&harness.step(from_peer(THIRD, damaged_reply(copy)))).1, ME);
+    let outputs = harness.step(from_peer(ME, copied(copy, 1, "p1")));
+    assert!(!outputs.iter().any(|output| matches!(output, Output::Lost(_))), "{outputs:?}");
+    assert_eq!(harness.fetches.pop().unwrap().query.from, n(1, 2), "the read continues after the record");
+}
+
+#[test]
+fn a_subscription_keeps_to_its_credit_after_damage() {
+    let (mut harness, _) = view_of_three();
+    harness.ask(Request::Subscribe { id: 4, color: COLOR, tag: Tag::new("a").ok(), from: n(1, 0), credit: 64 });
+    let Fetch { id, query, .. } = harness.fetches.pop().unwrap();
+    let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch: id, result: Err(damage(1)) }));
+    harness.step(from_peer(OTHER, copied(copy, 1, "p1")));
+    let next = harness.fetches.pop().unwrap().query;
+    assert_eq!([(query.max_records, query.max_bytes), (next.max_records, next.max_bytes)], [(2, 64); 2]);
+}
