@@ -294,8 +294,14 @@ async fn append(
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
         let guard = Some(Guard::One(Condition::Decided(decision)));
-        let append =
-            Submission { color: part.location.color, name: &part.name, records: part.records.clone(), guard, deadline };
+        let append = Submission {
+            color: part.location.color,
+            name: &part.name,
+            records: part.records.clone(),
+            guard,
+            deadline,
+            merged: 0,
+        };
         waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());

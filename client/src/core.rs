@@ -288,14 +288,23 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// As [`Core::submit`], with this guard in place of the job's condition.
     pub fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
-        self.submit_in(self.sessions.of_color(shard, job.color), job, guard);
+        self.submit_in(self.sessions.of_color(shard, job.color), job, guard, 0);
     }
 
-    pub(crate) fn submit_in(&mut self, key: SessionKey, job: Job<A>, guard: Option<Guard>) -> Option<Ticket> {
+    pub(crate) fn submit_in(
+        &mut self,
+        key: SessionKey,
+        job: Job<A>,
+        guard: Option<Guard>,
+        merged: u32,
+    ) -> Option<Ticket> {
         let color = job.color;
         self.submitted += 1;
         let mergeable = (guard.is_none() && may_merge(&job.records)).then(|| (job.deadline, open_cost(&job.records)));
-        self.enqueue(key, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable });
+        self.enqueue(
+            key,
+            Queued { index: 0, order: self.submitted, job, guard, wants_durable: false, mergeable, merged },
+        );
         self.follow_submission(key.shard, color);
         let session = self.sessions.get_mut(key)?;
         session.advance(&mut self.ids, &mut self.routing);
@@ -310,10 +319,11 @@ impl<A, C, S: Clone> Core<A, C, S> {
         color: Color,
         records: &mut Vec<Record>,
         deadline: Time,
+        merged: u32,
     ) -> Option<(Ticket, &mut A, u32)> {
         let session = self.sessions.get_mut(key)?;
         let ticket = Ticket { session: key, index: session.submitted };
-        session.merge(color, records, deadline).map(|(waiter, offset)| (ticket, waiter, offset))
+        session.merge(color, records, deadline, merged).map(|(waiter, offset)| (ticket, waiter, offset))
     }
 
     /// How much of the token window a session's appends occupy.

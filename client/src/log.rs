@@ -193,18 +193,35 @@ impl Log {
         self.submit_with(records, Some(Guard::One(condition)), self.handle().append_deadline()).await
     }
 
+    /// Like [`Log::submit_batch`], but servers count each record as an append.
+    #[doc(hidden)]
+    pub async fn submit_merged(&self, records: Vec<Record>) -> Result<Pending, AppendError> {
+        let merged = records.len().saturating_sub(1) as u32;
+        self.submit_counted(records, None, self.handle().append_deadline(), merged).await
+    }
+
     pub(crate) async fn submit_with(
         &self,
         records: Vec<Record>,
         guard: Option<Guard>,
         deadline: Time,
     ) -> Result<Pending, AppendError> {
+        self.submit_counted(records, guard, deadline, 0).await
+    }
+
+    async fn submit_counted(
+        &self,
+        records: Vec<Record>,
+        guard: Option<Guard>,
+        deadline: Time,
+        merged: u32,
+    ) -> Result<Pending, AppendError> {
         check_bounds(&records)
             .and_then(|()| guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        let append = Submission { color: inner.first.color, name: &inner.name, records, guard, deadline };
+        let append = Submission { color: inner.first.color, name: &inner.name, records, guard, deadline, merged };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
             Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::NotRequested, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),

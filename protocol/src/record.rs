@@ -342,6 +342,7 @@ pub struct Append {
     guard: Option<Guard>,
     records: Vec<Record>,
     digest: u64,
+    merged: u32,
 }
 
 impl Append {
@@ -381,7 +382,19 @@ impl Append {
             guard.conditions().iter().try_for_each(Condition::check)?;
         }
         let digest = digest(color, guard.as_ref(), &records);
-        Ok(Self { token, color, guard, records, digest })
+        Ok(Self { token, color, guard, records, digest, merged: 0 })
+    }
+
+    /// Notes how many later appends the client has merged into this one. Each has a record at least.
+    #[must_use]
+    pub fn with_merged(self, merged: u32) -> Self {
+        Self { merged: merged.min(self.count() - 1), ..self }
+    }
+
+    /// How many later appends the client has merged into this one. Only counters use this, and it is not stored.
+    #[must_use]
+    pub fn merged(&self) -> u32 {
+        self.merged
     }
 
     /// The token that identifies this append.

@@ -346,7 +346,7 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
             let color = Color(answer.color);
             let records = answer.records;
             let digest = answer.digest;
-            session.put(answer.seq, Slot { color, records, digest, bytes: 0, state });
+            session.put(answer.seq, Slot { color, records, digest, bytes: 0, merged: 0, state });
             if let Some((condition, outcome)) = answer.condition.map(decode_condition).transpose()? {
                 session.mark(answer.seq, Marks { condition: Some(condition), tags: Vec::new() });
                 session.set_outcome(answer.seq, Some(outcome));

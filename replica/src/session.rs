@@ -44,6 +44,8 @@ pub(crate) struct Slot {
     pub(crate) records: u32,
     pub(crate) digest: u64,
     pub(crate) bytes: u32,
+    /// See [`Append::merged`].
+    pub(crate) merged: u32,
     pub(crate) state: SlotState,
 }
 
@@ -52,7 +54,8 @@ impl Slot {
         let color = append.color();
         let records = append.count();
         let digest = append.digest();
-        Self { color, records, digest, bytes: append.encoded_len() as u32, state: SlotState::Staging }
+        let bytes = append.encoded_len() as u32;
+        Self { color, records, digest, bytes, merged: append.merged(), state: SlotState::Staging }
     }
 
     pub(crate) fn is_numbered(self) -> bool {
@@ -338,7 +341,7 @@ mod tests {
     use flexlog_protocol::Epoch;
 
     fn slot(state: SlotState) -> Slot {
-        Slot { color: Color(1), records: 1, digest: 7, bytes: 10, state }
+        Slot { color: Color(1), records: 1, digest: 7, bytes: 10, merged: 0, state }
     }
 
     fn assigned() -> Slot {

@@ -126,8 +126,8 @@ impl State {
                 let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
                 self.tags.number(lsn, color, first, &it.marks, guard_check)
             });
-            let digest = staged.map_or(0, |slot| slot.digest);
-            session.put(seq, Slot { color, records, digest, bytes: 0, state: SlotState::Assigned(first, lsn) });
+            let (digest, merged) = staged.map_or((0, 0), |slot| (slot.digest, slot.merged));
+            session.put(seq, Slot { color, records, digest, bytes: 0, merged, state: SlotState::Assigned(first, lsn) });
             if outcome.is_some() {
                 session.set_outcome(seq, outcome);
             }
@@ -148,7 +148,7 @@ impl State {
         let session = self.sessions.open.get_mut(&token.session);
         let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
         // Its size is unknown without reading it, but it must count as a token.
-        let slot = Slot { color, records, digest, bytes: 0, state: SlotState::Staged };
+        let slot = Slot { color, records, digest, bytes: 0, merged: 0, state: SlotState::Staged };
         session.stage(token.seq, slot, take_marks(marks, token));
         self.sessions.usage.add(slot);
         true

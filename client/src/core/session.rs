@@ -235,7 +235,13 @@ impl<A> ShardSession<A> {
 
     /// Adds records to the newest append if it still waits for its token, and both may share one outcome. Returns its
     /// waiter and how many records it had, and leaves `records` empty.
-    pub(super) fn merge(&mut self, color: Color, records: &mut Vec<Record>, deadline: Time) -> Option<(&mut A, u32)> {
+    pub(super) fn merge(
+        &mut self,
+        color: Color,
+        records: &mut Vec<Record>,
+        deadline: Time,
+        merged: u32,
+    ) -> Option<(&mut A, u32)> {
         let last = self.queued.back_mut().filter(|last| last.index == self.submitted && last.job.color == color)?;
         let (bytes, had) = (open_cost(records), last.job.records.len());
         let (first_deadline, merged_bytes) = last.mergeable.as_mut()?;
@@ -245,6 +251,7 @@ impl<A> ShardSession<A> {
             return None;
         }
         *merged_bytes += bytes;
+        last.merged += 1 + merged;
         self.ledger.bytes += bytes;
         last.job.deadline = last.job.deadline.max(deadline);
         last.job.records.append(records);

@@ -65,6 +65,8 @@ pub(super) struct Queued<A> {
     pub wants_durable: bool,
     /// While later appends may be merged into it: its original deadline, and its bytes.
     pub mergeable: Option<(Time, u64)>,
+    /// The number of appends that were merged into it.
+    pub merged: u32,
 }
 
 /// The same answer for a token from some members of a view.
@@ -233,7 +235,7 @@ impl<A> Window<A> {
     /// Gives an append the next token.
     pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let Queued { index, order, job, guard, wants_durable, .. } = queued;
+        let Queued { index, order, job, guard, wants_durable, merged, .. } = queued;
         let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
         let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
@@ -244,7 +246,7 @@ impl<A> Window<A> {
         self.open += 1;
         *self.open_by_color.entry(job.color).or_default() += 1;
         self.slots.push_back(Some(Box::new(Open {
-            append: Arc::new(append),
+            append: Arc::new(append.with_merged(merged)),
             index,
             order,
             waiter: Some(job.waiter),
@@ -566,8 +568,8 @@ impl<A> Window<A> {
         let wants_durable = matches!(open.durability, Durability::Awaited { .. });
         let (color, records) = (open.append.color(), open.append.records().to_vec());
         let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
-        let guard = open.append.guard().cloned();
-        Some(Queued { index: open.index, order: open.order, job, guard, wants_durable, mergeable: None })
+        let (guard, merged) = (open.append.guard().cloned(), open.append.merged());
+        Some(Queued { index: open.index, order: open.order, job, guard, wants_durable, mergeable: None, merged })
     }
 
     fn raise_low_mark(&mut self) {

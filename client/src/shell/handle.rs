@@ -26,6 +26,8 @@ pub(crate) struct Submission<'a> {
     pub records: Vec<Record>,
     pub guard: Option<Guard>,
     pub deadline: Time,
+    /// The number of further appends that the caller has merged into it.
+    pub merged: u32,
 }
 
 /// An accepted append.
@@ -213,7 +215,7 @@ impl Handle {
         &self,
         shards: &[ShardId],
         turn: usize,
-        Submission { color, name, mut records, guard, deadline }: Submission<'_>,
+        Submission { color, name, mut records, guard, deadline, merged }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
         // Set the timestamp once, so that it is the same on every replica and in every retry.
         let now = UnixNanos::from(SystemTime::now());
@@ -238,7 +240,8 @@ impl Handle {
             let session = from.iter().chain(before).find_map(with_room)?;
             let (mut records, guard, user) = append.take()?;
             if guard.is_none()
-                && let Some((shared, waiter, offset)) = state.core.merge_in(session, color, &mut records, deadline)
+                && let Some((shared, waiter, offset)) =
+                    state.core.merge_in(session, color, &mut records, deadline, merged)
             {
                 // The connections and the timer were notified for the first of the merged appends.
                 waiter.merged.push((user, offset));
@@ -247,7 +250,8 @@ impl Handle {
                 return Some(true);
             }
             let waiter = AppendWaiter::new(user, session.shard, color);
-            ticket = state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard);
+            ticket =
+                state.core.submit_in(session, Job { color, records, condition: None, deadline, waiter }, guard, merged);
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
             Some(true)

@@ -62,9 +62,8 @@ impl<S: LogStore> Engine<S> {
                 old.members.extend_from_slice(&new.members);
                 return;
             }
-            if new.members.first() == self.members.first().map(|member| &member.id) {
-                // Records, since clients merge appends.
-                self.appends += new.runs.iter().map(|run| u64::from(run.count())).sum::<u64>();
+            if let Some(member) = self.members.first().filter(|member| new.members.first() == Some(&member.id)) {
+                self.appends += new.runs.iter().map(|run| member.replica.appends_in(run)).sum::<u64>();
             }
         }
         pending.bytes += cost(&answer);

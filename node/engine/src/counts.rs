@@ -2,7 +2,7 @@
 
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Body, ReplicaId, Time};
-use flexlog_replica::Persist;
+use flexlog_replica::{Persist, Replica};
 
 use crate::Engine;
 
@@ -23,7 +23,7 @@ pub struct Written {
 }
 
 impl Written {
-    pub(crate) fn add(&mut self, write: &Persist) {
+    pub(crate) fn add(&mut self, write: &Persist, replica: &Replica) {
         match write {
             Persist::Stage(append) => {
                 self.bytes += append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
@@ -31,7 +31,7 @@ impl Written {
             Persist::Entry(entry) => {
                 let Body::Assign(runs) = &entry.body else { return };
                 for run in runs {
-                    self.appends += u64::from(run.tokens);
+                    self.appends += replica.appends_in(run);
                     self.records += u64::from(run.count());
                 }
             }

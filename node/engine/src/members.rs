@@ -412,7 +412,7 @@ impl<S: LogStore> Engine<S> {
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };
         if is_counted && result.is_ok() && !member.replica.is_learning() {
-            self.written.add(&write);
+            self.written.add(&write, &member.replica);
         }
         match (result, &write) {
             // If an append or a copy fitted, a checkpoint may fit too.

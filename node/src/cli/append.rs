@@ -315,7 +315,7 @@ async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Nu
             }
             let lines: Vec<_> = group.iter().map(|item| (item.line, item.bytes)).collect();
             lines.iter().for_each(|_| numbers.progress.sent());
-            match log.submit_batch(group.into_iter().map(|item| item.record).collect()).await {
+            match log.submit_merged(group.into_iter().map(|item| item.record).collect()).await {
                 Ok(pending) => {
                     numbers.pending.push_back(Sent { pending, color, records: lines.len() });
                     numbers.in_flight.extend(lines);

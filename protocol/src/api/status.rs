@@ -18,7 +18,7 @@ pub struct Status {
     pub connections: u64,
     /// Colors of the cluster.
     pub colors: u64,
-    /// Appends that were numbered here since the start. Each record counts as one.
+    /// Appends that were numbered here since the start.
     pub appends: u64,
     /// The shards that the process leads or has members of.
     pub shards: Vec<ShardStatus>,

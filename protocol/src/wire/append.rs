@@ -114,7 +114,8 @@ fn condition_len(condition: &Guard) -> usize {
 fn append_len(append: &Append) -> usize {
     let records: usize = append.records().iter().map(|record| scan::field_bytes_len(record_len(record))).sum();
     let condition = append.guard().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
-    scan::field_varint_len(append.token().seq) + scan::field_varint_len(append.color().0) + records + condition
+    let numbers = [append.token().seq, append.color().0, append.merged().into()];
+    numbers.map(scan::field_varint_len).iter().sum::<usize>() + records + condition
 }
 
 fn put_append(append: &Append, out: &mut BytesMut) {
@@ -136,6 +137,7 @@ fn put_append(append: &Append, out: &mut BytesMut) {
         }
         scan::put_field_varint(out, 3, kind);
     }
+    scan::put_field_varint(out, 5, append.merged().into());
 }
 
 /// A part of an `Append` message: a subset of the appends, under the same header fields.
@@ -244,7 +246,7 @@ fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {
 
 fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Result<Append, WireError> {
     let mut fields = Fields::new(message);
-    let (mut seq, mut color, mut guard) = (0, 0, None);
+    let (mut seq, mut color, mut guard, mut merged) = (0, 0, None, 0);
     let mut records = Vec::new();
     while let Some((field, value)) = fields.next()? {
         match field {
@@ -261,11 +263,12 @@ fn decode_append(frame: &Bytes, message: &[u8], shard: ShardId, session: Session
                 records.push(record(frame, value.bytes()?)?);
             }
             4 => guard = Some(condition(frame, value.bytes()?)?),
+            5 => merged = value.u32()?,
             _ => {}
         }
     }
     ensure((1..=MAX_SEQ).contains(&seq), "an append's seq must be from 1 to 2^63 - 1")?;
-    Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?)
+    Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?.with_merged(merged))
 }
 
 fn session(message: &[u8]) -> Result<SessionId, WireError> {

@@ -230,6 +230,9 @@ pub struct OneAppend {
     pub records: ::prost::alloc::vec::Vec<Record>,
     #[prost(message, optional, tag = "4")]
     pub condition: ::core::option::Option<Condition>,
+    /// how many later appends the client has merged into this one; only for counters
+    #[prost(uint32, tag = "5")]
+    pub merged: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lookup {

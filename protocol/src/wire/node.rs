@@ -223,7 +223,7 @@ impl Wire<proto::Pulled> for Append {
         let Token { shard, session, seq } = self.token();
         let records = self.records().iter().map(Wire::to_wire).collect();
         let condition = self.guard().map(Wire::to_wire);
-        let append = proto::OneAppend { seq, color: self.color().0, records, condition };
+        let append = proto::OneAppend { seq, color: self.color().0, records, condition, merged: self.merged() };
         proto::Pulled { shard: shard.0, session: session.to_wire(), append: Some(append) }
     }
 
@@ -232,7 +232,7 @@ impl Wire<proto::Pulled> for Append {
         let token = Token { shard: Wire::from_wire(shard)?, session: Wire::from_wire(session)?, seq: append.seq };
         check_token(&token)?;
         let (color, guard) = (Wire::from_wire(append.color)?, Wire::from_wire(append.condition)?);
-        Ok(Self::guarded(token, color, guard, Wire::from_wire(append.records)?)?)
+        Ok(Self::guarded(token, color, guard, Wire::from_wire(append.records)?)?.with_merged(append.merged))
     }
 }
 

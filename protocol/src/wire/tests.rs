@@ -530,7 +530,7 @@ fn hostile_requests_are_refused_with_a_reason() {
     };
     let record =
         proto::Record { payload: "x".into(), crc: Record::new("x").unwrap().crc(), ..proto::Record::default() };
-    let one = |seq| proto::OneAppend { seq, color: 1, records: vec![record.clone()], condition: None };
+    let one = |seq| proto::OneAppend { seq, color: 1, records: vec![record.clone()], ..Default::default() };
     let session = Some(proto::Session { epoch: 1, lsn: 1 });
     let good = proto::Append { shard: 0, session, low: 1, members: vec![1], appends: vec![one(1)] };
     assert!(decoded::<Request>(encode(good.clone())).is_ok());

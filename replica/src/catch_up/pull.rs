@@ -54,6 +54,9 @@ pub(crate) struct Puller {
     pub(crate) verifier: Verifier,
 }
 
+/// A peer lacks records of an append that an entry waits for.
+pub(crate) struct Unavailable;
+
 impl Puller {
     pub(crate) fn is_blocked(&self) -> bool {
         !self.blocked.is_empty()

@@ -3,7 +3,7 @@
 
 use flexlog_protocol::fast_path::{Notice, Reporting};
 use flexlog_protocol::media::Room;
-use flexlog_protocol::{Time, Token};
+use flexlog_protocol::{Assign, Time, Token};
 
 use super::Replica;
 use crate::budget::Budget;
@@ -43,6 +43,13 @@ impl Replica {
     #[must_use]
     pub fn is_numbered(&self, token: Token) -> bool {
         self.io.budget.is_some() && self.role.is_member() && self.puller.awaits(token)
+    }
+
+    /// The appends that clients have submitted for a numbered run, merged ones included.
+    #[must_use]
+    pub fn appends_in(&self, run: &Assign) -> u64 {
+        let merged = || run.each().filter_map(|(token, _)| Some(u64::from(self.state.sessions.slot(token)?.merged)));
+        u64::from(run.tokens) + if run.records > 1 { merged().sum() } else { 0 }
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice) {

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::Color;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::Color;
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;

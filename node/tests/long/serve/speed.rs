@@ -1,5 +1,6 @@
 //! What makes appends and failovers fast: one sync for each append, and early failure detection.
 
+use flexlog_client::Record;
 use flexlog_testkit::history::PATIENCE;
 use flexlog_testkit::nodes::{Nodes, Plan, Workload};
 use flexlog_testkit::{exclusive_turn, http, turn};
@@ -49,4 +50,25 @@ fn with_default_timeouts_any_node_may_be_killed_or_frozen() {
     workload.finish();
     assert!(nodes.all().any(|node| nodes.log(node).contains("continues without a replica that does not respond")));
     nodes.stop_and_compare_stores();
+}
+
+#[test]
+fn merged_appends_are_counted_one_by_one_and_a_batch_once() {
+    let _turn = turn();
+    let nodes = Plan::new(3).start(&["--shards", "1"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let log = nodes.client(PATIENCE).await.color("orders").await.unwrap();
+        let record = Record::new("x").unwrap();
+        let mut pending = Vec::new();
+        for _ in 0..100 {
+            pending.push(log.submit(record.clone()).await.unwrap());
+            pending.push(log.submit_batch(vec![record.clone(); 2]).await.unwrap());
+        }
+        for append in pending {
+            append.await.unwrap();
+        }
+    });
+    // A replica that was not in the view yet has copied the records instead.
+    let most = |name| metric(&nodes, name).into_iter().max();
+    assert_eq!((most("flexlog_appends_total"), most("flexlog_appended_records_total")), (Some(200), Some(300)));
 }

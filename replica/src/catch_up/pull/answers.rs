@@ -6,15 +6,12 @@ use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token};
 
-use super::Puller;
+use super::{Puller, Unavailable};
 use crate::io::Io;
 use crate::message::{CopyPurpose, Persist, Records};
 use crate::session::Slot;
 use crate::session_table::SessionTable;
 use crate::state::{State, runs_of};
-
-/// A peer lacks records of an append that an entry waits for.
-pub(crate) struct Unavailable;
 
 impl Puller {
     pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
