@@ -2,9 +2,11 @@
 
 import { type CallArguments, type CallId, type Target, checkTarget } from "./definitions.js";
 import { type Duration, toSeconds } from "./duration.js";
-import { Failure, messageOf } from "./errors.js";
-import { type Returned, encode, encodeText, findInexact, markInexact } from "./json.js";
-import { checkOptions } from "./options.js";
+import { Failure } from "./errors.js";
+import { type Returned, encode, encodeText, findInexact } from "./json.js";
+import { NoResponse, exchange, parseAddress, withoutTrailingSlash } from "./shared/http.js";
+import { markInexact } from "./shared/inexact.js";
+import { checkOptions } from "./shared/options.js";
 
 export interface ClientOptions {
   /** The worker's address, such as `http://127.0.0.1:8080`. */
@@ -118,7 +120,7 @@ export class Client {
   constructor(options: ClientOptions) {
     checkOptions(options, ["url", "token"], "a Client");
     const { url, token } = options;
-    this.#url = new URL(url.includes("://") ? url : `http://${url}`).href.replace(/\/+$/, "");
+    this.#url = withoutTrailingSlash(parseAddress(url));
     if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
   }
 
@@ -167,23 +169,16 @@ export class Client {
 
   async #request({ method, path, headers, body, signal }: WorkerRequest): Promise<unknown> {
     const isRepeatable = method === "GET" || headers?.["idempotency-key"] !== undefined;
-    const init = { method, body, signal, headers: { ...this.#headers, ...headers }, redirect: "manual" } as const;
+    const request = { url: this.#url + path, method, body, signal, headers: { ...this.#headers, ...headers } };
     for (;;) {
-      let response: Response;
-      let text: string;
-      try {
-        response = await fetch(this.#url + path, init);
-        text = await response.text();
-      } catch (error) {
-        signal?.throwIfAborted();
-        // Node's fetch gives up after five minutes without a response.
-        const hasTimedOut = (error as { cause?: { code?: string } }).cause?.code === "UND_ERR_HEADERS_TIMEOUT";
-        if (hasTimedOut && isRepeatable) continue;
-        const advice = isRepeatable ? "Send the request again" : "The request may have taken effect";
-        const message = `no response from the worker at ${this.#url}: ${messageOf(error)}. ${advice}`;
-        throw new WorkerError(message, undefined, { cause: error });
-      }
-      return decodeResponse(response.status, text, this.#url);
+      const reply = await exchange(request);
+      if (!(reply instanceof NoResponse)) return decodeResponse(reply.status, reply.text, this.#url);
+      signal?.throwIfAborted();
+      if (reply.kind === "slow" && isRepeatable) continue;
+      const advice =
+        isRepeatable || !reply.mayHaveArrived ? "Send the request again" : "The request may have taken effect";
+      const message = `no response from the worker at ${this.#url}: ${reply.reason}. ${advice}`;
+      throw new WorkerError(message, undefined, { cause: reply.cause });
     }
   }
 }

@@ -6,7 +6,7 @@ import type { Attempt, Effect } from "./effect.js";
 import type { Execution } from "./execution.js";
 import { type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
-import { checkOptions } from "./options.js";
+import { checkOptions } from "./shared/options.js";
 
 export interface CallOptions {
   /** Starts the callee only after this time. */

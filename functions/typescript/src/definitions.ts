@@ -3,7 +3,7 @@
 import type { Context, KeyedContext } from "./context.js";
 import { type Duration, toSeconds } from "./duration.js";
 import { encodeText } from "./json.js";
-import { checkOptions } from "./options.js";
+import { checkOptions } from "./shared/options.js";
 
 /** Keys a member that exists only for the type checker. */
 declare const types: unique symbol;

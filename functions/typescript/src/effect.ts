@@ -1,8 +1,9 @@
 // One attempt of an effect.
 
-import { RetryAfter, asFailure, messageOf } from "./errors.js";
+import { RetryAfter, asFailure } from "./errors.js";
 import { encode } from "./json.js";
 import { type AttemptOrder, encodeMessage, findExcess } from "./protocol.js";
+import { messageOf } from "./shared/causes.js";
 
 /** The argument of an effect. */
 export interface Attempt {

@@ -3,9 +3,10 @@
 import { Catalog } from "./catalog.js";
 import type { Definition } from "./definitions.js";
 import { Exchange, type Output } from "./exchange.js";
-import { checkOptions } from "./options.js";
-import { type Mac, createMac, environmentVariable } from "./platform.js";
+import { type Mac, createMac } from "./platform.js";
 import { CONTENT_TYPE } from "./protocol.js";
+import { environmentVariable } from "./shared/environment.js";
+import { checkOptions } from "./shared/options.js";
 import { type LineVerifier, skipMacs, verifyHeader } from "./signature.js";
 import { containRejections } from "./turns.js";
 

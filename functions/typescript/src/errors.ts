@@ -1,5 +1,6 @@
 import { type Duration, toSeconds } from "./duration.js";
-import { checkOptions } from "./options.js";
+import { messageOf } from "./shared/causes.js";
+import { checkOptions } from "./shared/options.js";
 
 const FAILURE_OPTIONS = ["kind", "cause"];
 const RETRY_AFTER_OPTIONS = ["cause"];
@@ -50,26 +51,6 @@ const MAX_MESSAGE_CHARACTERS = 16_384;
 export function printable(text: string): string {
   const bounded = text.length > MAX_MESSAGE_CHARACTERS ? `${text.slice(0, MAX_MESSAGE_CHARACTERS)}…` : text;
   return bounded.toWellFormed();
-}
-
-function causesOf(error: Error): Error[] {
-  const causes: unknown[] = error instanceof AggregateError ? error.errors : [error.cause];
-  return causes.flatMap((cause) => {
-    if (cause instanceof AggregateError) return cause.errors.filter((each) => each instanceof Error);
-    return cause instanceof Error ? [cause] : [];
-  });
-}
-
-/** The message of anything that was thrown, with those of its causes: `fetch` only says "fetch failed" itself. */
-export function messageOf(error: unknown): string {
-  try {
-    if (!(error instanceof Error)) return typeof error === "object" ? JSON.stringify(error) : String(error);
-    const message = String(error.message || error.name);
-    const causes = causesOf(error).map((cause) => cause.message || cause.name);
-    return causes.length > 0 ? `${message}: ${causes.join("; ")}` : message;
-  } catch {
-    return "an error that cannot be printed";
-  }
 }
 
 /** The folder of this package's modules as stacks spell it, unless they are bundled with the user's code. */

@@ -4,10 +4,12 @@
 
 import type { Catalog } from "./catalog.js";
 import { RunningAttempt, finalFailure, runAttempt } from "./effect.js";
-import { asFailure, describeBug, messageOf } from "./errors.js";
+import { asFailure, describeBug } from "./errors.js";
 import { Execution } from "./execution.js";
-import { LineSplitter } from "./lines.js";
-import { type AttemptOrder, type Message, ProtocolError, decodeLine, encodeMessage } from "./protocol.js";
+import type { AttemptOrder, Message } from "./protocol.js";
+import { MAX_REQUEST_LINE_BYTES, ProtocolError, decodeLine, encodeMessage } from "./protocol.js";
+import { messageOf } from "./shared/causes.js";
+import { LineSplitter } from "./shared/lines.js";
 import type { LineVerifier } from "./signature.js";
 import { defer, runTurn } from "./turns.js";
 
@@ -29,7 +31,7 @@ export class Exchange {
   readonly #verify: LineVerifier;
   readonly #output: Output;
 
-  readonly #splitter = new LineSplitter();
+  readonly #splitter = new LineSplitter(MAX_REQUEST_LINE_BYTES, (reason) => new ProtocolError(reason));
   #lines: string[] = [];
   #backlogBytes = 0;
   #hasInputEnded = false;

@@ -6,11 +6,12 @@
 import { CallContext } from "./context.js";
 import type { Implementation } from "./definitions.js";
 import type { Effect } from "./effect.js";
-import { Failure, asFailure, describeBug, messageOf } from "./errors.js";
+import { Failure, asFailure, describeBug } from "./errors.js";
 import { encode } from "./json.js";
 import { type Owner, Pending } from "./operation.js";
 import { type Answer, type AttemptOrder, type Start, ProtocolError, encodeMessage, findExcess } from "./protocol.js";
 import { Random, fnv1a, hex32 } from "./random.js";
+import { messageOf } from "./shared/causes.js";
 
 const OUTSIDE_TURN =
   "the function acted outside its turn. Either an effect uses ctx or awaits an operation: move that out of ctx.run(). " +

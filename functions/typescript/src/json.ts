@@ -1,5 +1,7 @@
 // JSON without silent changes, in both directions.
 
+import { INEXACT } from "./shared/inexact.js";
+
 const MAX_DEPTH = 1000;
 
 /** The type of a result after it has passed through JSON, where `undefined` becomes `null`. */
@@ -89,29 +91,7 @@ export function mayHaveFlaw(json: string): boolean {
   return json.length > 2 * MAX_DEPTH || /\\ud[89a-f]/i.test(json);
 }
 
-const LONG_NUMBER = /(?:^|[:,[])\s*-?(?:\d{16}|[\d.]+[eE]\+?\d{3})/;
-const INEXACT = "\u0000flexlog.inexact";
-
-function isExact(literal: string): boolean {
-  const number = Number(literal);
-  if (!Number.isFinite(number)) return false;
-  if (Number.isSafeInteger(number) || /[.eE]/.test(literal)) return true;
-  return String(number) === literal || BigInt(number) === BigInt(literal);
-}
-
-/** Replaces each number that JavaScript would change, such as a 64-bit id, with a marker for {@link findInexact}. */
-export function markInexact(json: string): string {
-  if (!LONG_NUMBER.test(json)) return json;
-  let isInString = false;
-  // Strings are tracked by their quotes, because a pattern for a whole string overflows the stack on a long one.
-  return json.replace(/\\.|"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g, (token) => {
-    if (token === '"') isInString = !isInString;
-    if (isInString || token === '"' || token.startsWith("\\") || isExact(token)) return token;
-    return JSON.stringify({ [INEXACT]: token });
-  });
-}
-
-/** Says why a value cannot be used, if {@link markInexact} has marked a number in it. */
+/** Says why a value cannot be used, if `markInexact` has marked a number in it. */
 export function findInexact(value: unknown): string | undefined {
   const pending = [value];
   while (pending.length > 0) {

@@ -1,14 +1,11 @@
-// MACs and variables in each JavaScript runtime. Nothing here imports a module of Node.js, which workerd may lack.
+// MACs in each JavaScript runtime. Nothing here imports a module of Node.js, which workerd may lack.
 
 import type * as NodeCrypto from "node:crypto";
 
+import { builtinModule } from "./shared/environment.js";
+
 /** Computes the HMAC-SHA256 of two concatenated texts, in hexadecimal digits. */
 export type Mac = (prefix: string, text: string) => string | Promise<string>;
-
-/** The globals that only some runtimes have. */
-const optional = globalThis as {
-  process?: { env?: Record<string, string | undefined>; getBuiltinModule?: (name: string) => unknown };
-};
 
 function nativeMac(crypto: Pick<typeof NodeCrypto, "createHmac">, key: string): Mac {
   const bytes = new TextEncoder().encode(key);
@@ -29,15 +26,6 @@ function webMac(key: string): Mac {
 
 /** Prefers node:crypto, which is synchronous and faster. */
 export function createMac(key: string): Mac {
-  const native = optional.process?.getBuiltinModule?.("node:crypto") as typeof NodeCrypto | undefined;
+  const native = builtinModule("node:crypto") as typeof NodeCrypto | undefined;
   return native ? nativeMac(native, key) : webMac(key);
-}
-
-export function environmentVariable(name: string): string | undefined {
-  try {
-    return optional.process?.env?.[name];
-  } catch {
-    // Deno throws without --allow-env.
-    return undefined;
-  }
 }

@@ -1,7 +1,9 @@
 // The messages of the handler protocol, version 2 (docs/reference/handler-protocol.md).
 
-import { type FailureKind, messageOf, printable } from "./errors.js";
-import { describeFlaw, findInexact, markInexact, mayHaveFlaw } from "./json.js";
+import { type FailureKind, printable } from "./errors.js";
+import { describeFlaw, findInexact, mayHaveFlaw } from "./json.js";
+import { messageOf } from "./shared/causes.js";
+import { markInexact } from "./shared/inexact.js";
 
 export const CONTENT_TYPE = "application/vnd.flexlog.functions.v2";
 export const SDK = "typescript/0.1.1";

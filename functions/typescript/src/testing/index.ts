@@ -6,7 +6,7 @@ import { checkTarget } from "../definitions.js";
 import { type Duration, toMilliseconds, toSeconds } from "../duration.js";
 import { Failure } from "../errors.js";
 import { type Returned, encode } from "../json.js";
-import { checkOptions } from "../options.js";
+import { checkOptions } from "../shared/options.js";
 import type { Result } from "./journal.js";
 import { findLarge } from "./limits.js";
 import { type Call, Runtime } from "./runtime.js";

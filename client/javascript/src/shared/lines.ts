@@ -1,12 +1,18 @@
-import { MAX_REQUEST_LINE_BYTES, ProtocolError } from "./protocol.js";
-
 const NEWLINE = 10;
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** Splits a request's body into lines. A chunk may end anywhere, also within a character. */
+/** Splits a body into lines. A chunk may end anywhere, also within a character. */
 export class LineSplitter {
+  readonly #maxBytes: number;
+  readonly #refusal: (reason: string) => Error;
   #parts: Uint8Array[] = [];
   #bytes = 0;
+
+  /** `refusal` makes the error for a line that is too long or is not UTF-8. */
+  constructor(maxBytes: number, refusal: (reason: string) => Error) {
+    this.#maxBytes = maxBytes;
+    this.#refusal = refusal;
+  }
 
   get hasPartialLine(): boolean {
     return this.#bytes > 0;
@@ -25,7 +31,7 @@ export class LineSplitter {
 
   #add(part: Uint8Array): void {
     this.#bytes += part.length;
-    if (this.#bytes > MAX_REQUEST_LINE_BYTES) throw new ProtocolError("a line has more than 16 MiB");
+    if (this.#bytes > this.#maxBytes) throw this.#refusal(`a line has more than ${this.#maxBytes >> 20} MiB`);
     this.#parts.push(part);
   }
 
@@ -44,7 +50,7 @@ export class LineSplitter {
     try {
       return decoder.decode(line);
     } catch {
-      throw new ProtocolError("a line is not UTF-8");
+      throw this.#refusal("a line is not UTF-8");
     }
   }
 }
