@@ -1,0 +1,61 @@
+// Ending work by a signal or a timer.
+
+/** A signal that also aborts with its parent. Unlike with `AbortSignal.any`, the parent can let go of it. */
+export class Cancellation {
+  readonly #controller = new AbortController();
+  readonly #parent: AbortSignal | undefined;
+  readonly #onAbort = () => this.cancel(this.#parent?.reason);
+
+  constructor(parent: AbortSignal | undefined) {
+    this.#parent = parent;
+    if (parent?.aborted) this.#onAbort();
+    else parent?.addEventListener("abort", this.#onAbort);
+  }
+
+  get signal(): AbortSignal {
+    return this.#controller.signal;
+  }
+
+  cancel(reason?: unknown): void {
+    this.release();
+    this.#controller.abort(reason);
+  }
+
+  /** Detaches it from its parent. */
+  release(): void {
+    this.#parent?.removeEventListener("abort", this.#onAbort);
+  }
+
+  /** Awaits work that obeys {@link signal}, and cancels it after `ms`. */
+  async limit<T>(ms: number, work: Promise<T>): Promise<T> {
+    const timer = setTimeout(() => this.cancel(new Error(`timed out after ${ms} ms`)), ms);
+    try {
+      return await work;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+}
+
+/** Waits for an event, or throws the signal's reason. `subscribe` returns a function that undoes it. */
+export function waitFor(signal: AbortSignal, subscribe: (wake: () => void) => () => void): Promise<void> {
+  return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
+    const onAbort = () => {
+      unsubscribe();
+      reject(signal.reason);
+    };
+    const unsubscribe = subscribe(() => {
+      signal.removeEventListener("abort", onAbort);
+      resolve();
+    });
+    signal.addEventListener("abort", onAbort);
+  });
+}
+
+export function pause(ms: number, signal: AbortSignal): Promise<void> {
+  return waitFor(signal, (wake) => {
+    const timer = setTimeout(wake, ms);
+    return () => clearTimeout(timer);
+  });
+}

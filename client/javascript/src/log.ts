@@ -1,0 +1,189 @@
+// One color.
+
+import { type Bytes, type Data, optionalTag, toBytes, toTags } from "./bytes.js";
+import type { Color, CreateOptions, RetentionOptions, Stats } from "./colors.js";
+import { decodeColor, decodeStats, encodeSettings } from "./colors.js";
+import type { Connection } from "./connection.js";
+import { type FollowOptions, Follower } from "./follow.js";
+import { type RequestOptions, checkMembers, checkText, entriesOf, headerValue } from "./input.js";
+import type { Json } from "./json.js";
+import { Pager, type RecordsOptions, decodePage } from "./pages.js";
+import { READ_OPTIONS, type Source } from "./reading.js";
+import { type Batch, LogRecord, decodeNumbers, encodeBatch } from "./records.js";
+import type { ApiRequest } from "./request.js";
+import { SeqNum, optionalSeqNum, toSeqNum } from "./seq-num.js";
+
+type LastNumber = SeqNum | string | null | undefined;
+
+/** For each tag its last number; null or undefined if it has no record. Binary tags need a `Map`. */
+export type LastNumbers = Readonly<Record<string, LastNumber>> | ReadonlyMap<Data, LastNumber>;
+
+export interface AppendOptions extends RequestOptions {
+  /** The sub-streams that each record belongs to. */
+  tags?: readonly Data[] | undefined;
+  /** Appends only if each of these tags has this last number. */
+  ifLast?: LastNumbers | undefined;
+  /** Appends only if the first record gets this number. */
+  ifTail?: SeqNum | string | undefined;
+  /** A repetition with this key appends nothing and returns the same numbers, so the client retries a lost answer. */
+  idempotencyKey?: string | undefined;
+  /** A W3C trace context to keep with the records. */
+  traceparent?: string | undefined;
+}
+
+export interface TagOptions extends RequestOptions {
+  tag?: Data | undefined;
+}
+
+const APPEND_OPTIONS = ["tags", "ifLast", "ifTail", "idempotencyKey", "traceparent", "signal"] as const;
+const RETENTION_OPTIONS = ["maxAgeSeconds", "maxBytes", "signal"] as const;
+
+function pathOf(name: string): string {
+  // URLs cannot hold the names `.` and `..`, so the API spells them with a space.
+  if (/^$|^\.\.? $/.test(checkText(name, "the name of a color"))) {
+    throw new TypeError(`a color cannot be named '${name}': choose another name`);
+  }
+  return `/v1/colors/${encodeURIComponent(name === "." || name === ".." ? `${name} ` : name)}`;
+}
+
+function tagConditions(ifLast: LastNumbers = {}): Record<string, Bytes[]> {
+  const conditions = { if_none: [] as Bytes[], if_last: [] as Bytes[] };
+  for (const [tag, last] of entriesOf(ifLast, "the option 'ifLast'")) {
+    const bytes = toBytes(tag, "a tag");
+    if (last == null) conditions.if_none.push(bytes);
+    else conditions.if_last.push(new Uint8Array([...bytes, ...toBytes(`=${toSeqNum(last)}`, "a number")]));
+  }
+  return conditions;
+}
+
+/** Pages that are not served by HTTPS lack `crypto.randomUUID`. */
+function randomKey(): string {
+  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/** A color: a totally ordered log. `Client.color` returns one. */
+export class Log {
+  readonly name: string;
+  readonly #source: Source;
+  readonly #isIdempotent: boolean;
+
+  /** @internal */
+  constructor(connection: Connection, name: string, isIdempotent: boolean) {
+    this.name = name;
+    this.#source = { connection, name, path: pathOf(name) };
+    this.#isIdempotent = isIdempotent;
+  }
+
+  /**
+   * Appends a record of up to 1 MiB, and returns its number once it is on all replicas.
+   *
+   * @throws `OutcomeUnknown` if the record may be in the log. After any other error it is not.
+   */
+  async append(data: Data, options: AppendOptions = {}): Promise<SeqNum> {
+    const request = { ...this.#appendRequest("/records", options), body: toBytes(data, "a payload") };
+    return this.#call(request, (json) => SeqNum.parse(json.number));
+  }
+
+  /** Appends up to 4096 records, of 4 MiB together, with consecutive numbers: all of them, or none. */
+  async appendBatch(batch: Batch, options: AppendOptions = {}): Promise<SeqNum[]> {
+    const request = this.#appendRequest("/batch", options);
+    const records = encodeBatch(batch);
+    if (records.length === 0) return [];
+    return this.#call({ ...request, body: JSON.stringify({ records }) }, decodeNumbers);
+  }
+
+  #appendRequest(path: string, options: AppendOptions): ApiRequest {
+    checkMembers(options, APPEND_OPTIONS, "an append");
+    const { tags, ifLast, ifTail, idempotencyKey, traceparent, signal } = options;
+    const query = { tag: toTags(tags), if_tail: optionalSeqNum(ifTail), ...tagConditions(ifLast) };
+    const key = headerValue(idempotencyKey, "'idempotencyKey'") ?? (this.#isIdempotent ? randomKey() : undefined);
+    const headers = { "idempotency-key": key, traceparent: headerValue(traceparent, "'traceparent'") };
+    return { method: "POST", path, query, headers, isUnsafeToRepeat: key === undefined, signal };
+  }
+
+  /** The record with this number. Throws `NoSuchRecord` or `Trimmed` if there is none. */
+  async read(number: SeqNum | string, options: RequestOptions = {}): Promise<LogRecord> {
+    checkMembers(options, ["signal"], "read");
+    const path = `/records/${toSeqNum(number)}`;
+    const request = { method: "GET", path, query: { format: "json" }, signal: options.signal } as const;
+    return this.#call(request, (json) => new LogRecord(json));
+  }
+
+  /** The last record of the color, or of a tag. */
+  async last(options: TagOptions = {}): Promise<LogRecord | undefined> {
+    checkMembers(options, ["tag", "signal"], "last");
+    const query = { last: 1, tag: optionalTag(options.tag) };
+    const page = await this.#call({ method: "GET", path: "/records", query, signal: options.signal }, decodePage);
+    return page.records[0];
+  }
+
+  /** The color's next number: above that of every append that has returned. */
+  async tail(options: RequestOptions = {}): Promise<SeqNum> {
+    checkMembers(options, ["signal"], "tail");
+    return this.#call({ method: "GET", path: "/tail", signal: options.signal }, (json) => SeqNum.parse(json.tail));
+  }
+
+  /** The records that are there when the iteration begins, in order. */
+  records(options: RecordsOptions = {}): AsyncGenerator<LogRecord, void> {
+    checkMembers(options, [...READ_OPTIONS, "to"], "records");
+    return new Pager(this.#source, { ...options }).records();
+  }
+
+  /**
+   * Like {@link records}, and then each new record as it arrives, until the client is closed.
+   *
+   * It connects when the iteration begins. Once it has reached a node it survives any outage, and resumes after its
+   * last record: none is missed or repeated.
+   */
+  follow(options: FollowOptions = {}): AsyncGenerator<LogRecord, void> {
+    checkMembers(options, [...READ_OPTIONS, "last", "wait"], "follow");
+    return new Follower(this.#source, { ...options }).records();
+  }
+
+  /** Removes the records up to and including this number; with `tag`, under that tag only. */
+  async trim(upto: SeqNum | string, options: TagOptions = {}): Promise<void> {
+    checkMembers(options, ["tag", "signal"], "trim");
+    const query = { upto: toSeqNum(upto), tag: optionalTag(options.tag) };
+    await this.#call({ method: "POST", path: "/trim", query, signal: options.signal }, (json) => {
+      SeqNum.parse(json.trimmed);
+    });
+  }
+
+  /** Where the color is, how long its records are kept, and its stats. */
+  async info(options: RequestOptions = {}): Promise<Color> {
+    checkMembers(options, ["signal"], "info");
+    return this.#call({ method: "GET", path: "", signal: options.signal }, decodeColor);
+  }
+
+  /** How many records and bytes it holds, and which are the first and the last. */
+  async stats(options: RequestOptions = {}): Promise<Stats> {
+    checkMembers(options, ["signal"], "stats");
+    return this.#call({ method: "GET", path: "", signal: options.signal }, (json) => decodeStats(json.stats));
+  }
+
+  /** Creates the color, unless it exists as asked. */
+  async create(options: CreateOptions = {}): Promise<Color> {
+    checkMembers(options, ["owner", "width", ...RETENTION_OPTIONS], "create");
+    return this.#call({ method: "PUT", path: "", body: encodeSettings(options), signal: options.signal }, decodeColor);
+  }
+
+  /** Changes how long records are kept. Null removes a bound, and one that is not given stays. */
+  async setRetention(options: RetentionOptions): Promise<Color> {
+    checkMembers(options, RETENTION_OPTIONS, "setRetention");
+    const body = encodeSettings(options);
+    return this.#call({ method: "PATCH", path: "", body, signal: options.signal }, decodeColor);
+  }
+
+  /** Deletes the color and its records. */
+  async delete(options: RequestOptions = {}): Promise<void> {
+    checkMembers(options, ["signal"], "delete");
+    // A second attempt could delete a new color of this name.
+    await this.#call({ method: "DELETE", path: "", isUnsafeToRepeat: true, signal: options.signal }, () => undefined);
+  }
+
+  /** Sends a request whose path is relative to the color's. */
+  #call<T>(request: ApiRequest, decode: (json: Json) => T): Promise<T> {
+    const { connection, path } = this.#source;
+    return connection.call({ ...request, path: path + request.path }, decode);
+  }
+}

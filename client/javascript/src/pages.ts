@@ -1,0 +1,94 @@
+// Reads a range of a color, page by page.
+
+import { InvalidRequest, failure } from "./errors.js";
+import type { Json } from "./json.js";
+import { type ReadOptions, type Source, checkNothingMissed, firstQuery } from "./reading.js";
+import { LogRecord } from "./records.js";
+import { type ApiRequest, ClusterCheck } from "./request.js";
+import { SeqNum, decodeSeqNum, optionalSeqNum } from "./seq-num.js";
+
+const PAGE_RECORDS = 1000;
+
+export interface RecordsOptions extends ReadOptions {
+  /** The last number. */
+  to?: SeqNum | string | undefined;
+}
+
+interface Page {
+  records: LogRecord[];
+  /** Where the next page begins, if there is one. */
+  next: SeqNum | undefined;
+  trimmed: SeqNum | undefined;
+}
+
+export function decodePage(json: Json): Page {
+  return {
+    records: json.records.map((record: Json) => new LogRecord(record)),
+    next: json.more ? decodeSeqNum(json.next) : undefined,
+    trimmed: decodeSeqNum(json.trimmed),
+  };
+}
+
+export class Pager {
+  readonly #source: Source;
+  readonly #options: RecordsOptions;
+  readonly #cluster = new ClusterCheck();
+  readonly #query: ReturnType<typeof firstQuery> & { to: SeqNum | undefined; limit: number };
+
+  constructor(source: Source, options: RecordsOptions) {
+    this.#source = source;
+    this.#options = options;
+    this.#query = { ...firstQuery(options), to: optionalSeqNum(options.to), limit: PAGE_RECORDS };
+  }
+
+  async *records(): AsyncGenerator<LogRecord, void> {
+    let query = this.#query;
+    let end: SeqNum | undefined;
+    let colorId: string | undefined;
+    let previous: SeqNum | undefined;
+    for (;;) {
+      const { records, next, trimmed } = await this.#get("/records", query, decodePage);
+      if (trimmed && !this.#options.skipTrimmed) checkNothingMissed(this.#source, query.from, trimmed);
+      if (next && end === undefined) {
+        end = await this.#get("/tail", {}, (json) => SeqNum.parse(json.tail));
+        colorId = await this.#colorId();
+      }
+      if (previous && colorId && !records[0]?.number.equals(previous.next())) {
+        await this.#checkNotReplaced(colorId, previous);
+      }
+      for (const record of records) {
+        if (end && record.number >= end) return;
+        this.#options.signal?.throwIfAborted();
+        previous = record.number;
+        yield record;
+      }
+      if (next === undefined) return;
+      query = { ...query, from: next, since: undefined };
+    }
+  }
+
+  /** Throws if the gap after the record `previous` hides deleted records. */
+  async #checkNotReplaced(colorId: string, previous: SeqNum): Promise<void> {
+    const { records, trimmed } = await this.#get("/records", { from: previous, to: previous, limit: 1 }, decodePage);
+    // Neither sign is enough: a trim of its tag also removes the record, and a move also changes the id.
+    if (records.length > 0 || trimmed || (await this.#colorId()) === colorId) return;
+    const detail = `'${this.#source.name}' was deleted and created again while it was read`;
+    throw failure("no_such_color", detail, "Read the new color from its start");
+  }
+
+  async #colorId(): Promise<string | undefined> {
+    try {
+      return await this.#get("", {}, (json): string => json.id);
+    } catch (error) {
+      // Replicas of the first release have no stats, which this route includes.
+      if (error instanceof InvalidRequest && error.code === "unsupported") return undefined;
+      throw error;
+    }
+  }
+
+  #get<T>(route: string, query: ApiRequest["query"], decode: (json: Json) => T): Promise<T> {
+    const { connection, path } = this.#source;
+    const { signal } = this.#options;
+    return connection.call({ method: "GET", path: path + route, query, cluster: this.#cluster, signal }, decode);
+  }
+}

@@ -1,0 +1,81 @@
+// Records and batches, and their JSON.
+
+import { type Bytes, type Data, type JsonBytes, decodeBytes, isData, toBase64, toBytes, toTags } from "./bytes.js";
+import { checkMembers, listOf, typeOf } from "./input.js";
+import { type Json, parseJson } from "./json.js";
+import { SeqNum } from "./seq-num.js";
+
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+/** A record of a batch that has tags or a trace context of its own. */
+export interface NewRecord {
+  data: Data;
+  tags?: readonly Data[] | undefined;
+  traceparent?: string | undefined;
+}
+
+/** A `LogRecord` is appended with its payload, tags and trace context. */
+export type Batch = Iterable<Data | NewRecord | LogRecord> & object;
+
+/** A record of the log. */
+export class LogRecord {
+  readonly number: SeqNum;
+  readonly data: Bytes;
+  /** Each is a string if it is printable text, and otherwise bytes. */
+  readonly tags: readonly (string | Bytes)[];
+  /** When it was appended, if that is known. */
+  readonly time: Date | undefined;
+  /** The W3C trace context of its append. */
+  readonly traceparent: string | undefined;
+
+  /** @internal */
+  constructor(json: Json) {
+    this.number = SeqNum.parse(json.number);
+    this.data = decodeBytes(json.data);
+    this.tags = json.tags.map((tag: JsonBytes) => (typeof tag === "string" ? tag : decodeBytes(tag)));
+    this.time = decodeTime(json.time);
+    this.traceparent = json.traceparent;
+  }
+
+  /** The payload as UTF-8. Throws a `TypeError` for other bytes. */
+  get text(): string {
+    try {
+      return decoder.decode(this.data);
+    } catch (cause) {
+      throw new TypeError(`the payload of record ${this.number} is not UTF-8: use its bytes in 'data'`, { cause });
+    }
+  }
+
+  /** The payload as JSON. An integer that a number cannot hold, such as a 64-bit id, becomes a bigint. */
+  json(): unknown {
+    return parseJson(this.text);
+  }
+}
+
+export function decodeTime(text: string | null): Date | undefined {
+  return text === null ? undefined : new Date(text);
+}
+
+function encodeRecord(record: Data | NewRecord | LogRecord): object {
+  if (isData(record)) return encodeRecord({ data: record });
+  if (typeOf(record) !== "Object" || !("data" in record)) {
+    const expected = "a string, as from JSON.stringify, bytes, or { data, tags }";
+    throw new TypeError(`a record of the batch is of type ${typeOf(record)} and has no 'data': pass ${expected}`);
+  }
+  if (!(record instanceof LogRecord)) checkMembers(record, ["data", "tags", "traceparent"], "a record");
+  return {
+    data: { base64: toBase64(toBytes(record.data, "a payload")) },
+    tags: toTags(record.tags).map((tag) => ({ base64: toBase64(tag) })),
+    traceparent: record.traceparent,
+  };
+}
+
+export function encodeBatch(batch: Batch): object[] {
+  return listOf(batch, "a batch").map(encodeRecord);
+}
+
+/** The numbers of an appended batch. */
+export function decodeNumbers({ first, count }: Json): SeqNum[] {
+  const { epoch, counter } = SeqNum.parse(first);
+  return Array.from({ length: count }, (_, index) => new SeqNum(epoch, counter + index));
+}

@@ -1,0 +1,94 @@
+// What only Node.js has: token files, certificates, and a connection for each request.
+
+import assert from "node:assert/strict";
+import { rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+
+import { Client } from "flexlog";
+
+import { take, texts } from "./cases/kit.js";
+import { Node, flexlog, skipWithoutNode as skip } from "./support/nodes.js";
+import { folder, run } from "./support/processes.js";
+
+function setVariable(t: TestContext, name: string, value: string): void {
+  process.env[name] = value;
+  t.after(() => delete process.env[name]);
+}
+
+async function up(t: TestContext, ...args: string[]): Promise<Node> {
+  const node = await Node.up(...args);
+  t.after(() => node.kill());
+  return node;
+}
+
+test("the token comes from the environment, or from a file that editors write and rotate", { skip }, async (t) => {
+  const node = await up(t);
+  await node.enableRights();
+  const [old, fresh] = [await node.token("shop", "append", "a"), await node.token("shop", "append", "a")];
+  setVariable(t, "FLEXLOG_URL", node.url);
+  setVariable(t, "FLEXLOG_TOKEN", old);
+  assert.equal(String(await new Client().color("a").append("variable")), "1.0");
+
+  const file = join(folder(), "token");
+  setVariable(t, "FLEXLOG_TOKEN", "wrong");
+  setVariable(t, "FLEXLOG_TOKEN_FILE", file);
+  assert.throws(() => new Client(), /cannot use the token file .*ENOENT/);
+  writeFileSync(file, "one\r\ntwo");
+  assert.throws(() => new Client(), /2 lines with a value/);
+  for (const text of [`# café\r\n\r\n ${old} \r\n`, `\ufeff# café\n${old}`]) {
+    for (const bytes of [Buffer.from(text), Buffer.from(text, "utf16le"), Buffer.from(text, "utf16le").swap16()]) {
+      writeFileSync(file, bytes);
+      await new Client().color("a").append("file");
+    }
+  }
+
+  const warnings: string[] = [];
+  const log = new Client({ logger: { warn: (text) => warnings.push(text) } }).color("a");
+  rmSync(file);
+  await log.append("missing");
+  await log.append("still missing");
+  writeFileSync(file, "");
+  await log.append("empty");
+  writeFileSync(file, fresh);
+  await node.command("token", "revoke", old);
+  assert.equal(String(await log.append("rotated")), "1.10");
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0]!, /the previous token stays in use/);
+});
+
+test("HTTPS is trusted by its CA alone", { skip }, async (t) => {
+  const certificates = folder();
+  await flexlog("cert", "init", "--dir", certificates);
+  await flexlog("cert", "issue", "web", "--dir", certificates);
+  const url = (await up(t, "--http-cert", join(certificates, "web.pem"))).url.replace("http:", "https:");
+  const untrusted = { code: "tls", name: "FlexLogError", message: /NODE_EXTRA_CA_CERTS/ };
+  await assert.rejects(new Client({ url }).color("a").append("never"), untrusted);
+
+  setVariable(t, "NODE_EXTRA_CA_CERTS", join(certificates, "ca.pem"));
+  const program = `import { Client } from "flexlog";
+    console.log(await new Client({ url: "${url}" }).color("a").append("tea"));`;
+  assert.equal(await run(process.execPath, ["--input-type=module", "--eval", program]), "1.0");
+});
+
+test("more calls at once than a node has connections all succeed", { skip }, async (t) => {
+  const log = new Client({ url: (await up(t)).url }).color("a");
+  const all = Array.from({ length: 1500 }, (_, index) => String(index));
+  await Promise.all(all.map((text) => log.append(text)));
+  assert.deepEqual((await texts(log.records())).toSorted(), all.toSorted());
+});
+
+test("readers notice another cluster that has passed their position", { skip }, async (t) => {
+  const node = await up(t);
+  const log = new Client({ url: node.url, idempotent: true, logger: { warn() {} } }).color("a");
+  await log.appendBatch(Array(1001).fill("old"));
+  const readers = [log.records(), log.follow({ last: 1 })];
+  for (const reader of readers) assert.deepEqual(await texts(reader, 1), ["old"]);
+  await node.kill();
+  node.data = folder();
+  await node.start();
+  await log.appendBatch(Array(1002).fill("new"));
+  for (const reader of readers) {
+    await assert.rejects(take(reader), { name: "InvalidRequest", message: /belongs to cluster/ });
+  }
+});

@@ -1,0 +1,1 @@
+../../../../cache/web/tests/support/processes.js

@@ -1,0 +1,1 @@
+../../../../functions/typescript/tests/support/workerd.ts
