@@ -3,7 +3,7 @@
 import { parseAddresses } from "./address.js";
 import { type Color, decodeColor } from "./colors.js";
 import { Connection, type Logger } from "./connection.js";
-import { type RequestOptions, checkMembers, checkText, entriesOf, headerValue } from "./input.js";
+import { type RequestOptions, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { Log } from "./log.js";
 import { type Batch, decodeNumbers, encodeBatch } from "./records.js";
@@ -129,7 +129,7 @@ export class Client {
     const request: ApiRequest = {
       method: "POST",
       path: "/v1/atomic",
-      headers: { traceparent: headerValue(options.traceparent, "'traceparent'") },
+      headers: { traceparent: checkTraceparent(options.traceparent) },
       body: JSON.stringify({ parts }),
       isUnsafeToRepeat: true,
       signal: options.signal,

@@ -24,7 +24,8 @@ export class FlexLogError extends Error {
 
   constructor(problem: Problem, cause?: unknown) {
     const { detail, next_step: step } = problem;
-    const message = `${detail.replace(/\.$/, "")}. ${step.charAt(0).toUpperCase()}${step.slice(1)}`;
+    const sentence = detail.trimEnd().replace(/(?<![.?])$/, ".");
+    const message = `${sentence} ${step.charAt(0).toUpperCase()}${step.slice(1)}`;
     super(message, cause === undefined ? undefined : { cause });
     this.problem = problem;
     this.code = problem.code;

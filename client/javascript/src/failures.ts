@@ -28,9 +28,10 @@ export function unanswered(url: string, request: ApiRequest, lost: NoResponse): 
   }
   const origin = IS_BROWSER ? " with --http-origin for this page" : "";
   const isUnknown = lost.mayHaveArrived && request.method !== "GET";
+  const otherPort = "does not speak HTTP: it may be the node's port for the command and the Rust client";
   const problem = {
     code: "unavailable",
-    detail: `${url} does not answer: ${lost.reason}`,
+    detail: lost.kind === "not_http" ? `${url} ${otherPort}` : `${url} does not answer: ${lost.reason}`,
     next_step: `Check that the node is running${origin}, and that this is the address that it prints after \`http\``,
     retryable: !isUnknown,
     outcome_unknown: isUnknown,

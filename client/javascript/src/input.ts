@@ -43,8 +43,15 @@ export function checkText(text: string, what: string): string {
   return text;
 }
 
-/** The value of a header, which `fetch` would otherwise trim, or refuse like a network failure. */
-export function headerValue(value: string | undefined, what: string): string | undefined {
-  if (value === undefined || /^[!-~](?:[ -~]*[!-~])?$/.test(checkText(value, what))) return value;
-  throw new TypeError(`${what} is ${JSON.stringify(value)}: use printable ASCII, without spaces at its ends`);
+/** `fetch` would trim other keys, or refuse them like a network failure. */
+export function checkKey(key: string | undefined): string | undefined {
+  if (key === undefined || /^[!-~](?:[ -~]*[!-~])?$/.test(checkText(key, "'idempotencyKey'"))) return key;
+  throw new TypeError(`'idempotencyKey' is ${JSON.stringify(key)}: use printable ASCII, without spaces at its ends`);
+}
+
+/** A node would ignore an invalid one, as the standard demands. */
+export function checkTraceparent(value: string | undefined): string | undefined {
+  const format = /^(?!ff)[\da-f]{2}-(?!0{32})[\da-f]{32}-(?!0{16})[\da-f]{16}-[\da-f]{2}$/;
+  if (value === undefined || format.test(checkText(value, "'traceparent'"))) return value;
+  throw new TypeError(`'traceparent' is ${JSON.stringify(value)}: pass a W3C trace context, 00-TRACE-SPAN-FLAGS`);
 }

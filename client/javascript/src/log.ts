@@ -5,7 +5,7 @@ import type { Color, CreateOptions, RetentionOptions, Stats } from "./colors.js"
 import { decodeColor, decodeStats, encodeSettings } from "./colors.js";
 import type { Connection } from "./connection.js";
 import { type FollowOptions, Follower } from "./follow.js";
-import { type RequestOptions, checkMembers, checkText, entriesOf, headerValue } from "./input.js";
+import { type RequestOptions, checkKey, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { Pager, type RecordsOptions, decodePage } from "./pages.js";
 import { READ_OPTIONS, type Source } from "./reading.js";
@@ -96,8 +96,8 @@ export class Log {
     checkMembers(options, APPEND_OPTIONS, "an append");
     const { tags, ifLast, ifTail, idempotencyKey, traceparent, signal } = options;
     const query = { tag: toTags(tags), if_tail: optionalSeqNum(ifTail), ...tagConditions(ifLast) };
-    const key = headerValue(idempotencyKey, "'idempotencyKey'") ?? (this.#isIdempotent ? randomKey() : undefined);
-    const headers = { "idempotency-key": key, traceparent: headerValue(traceparent, "'traceparent'") };
+    const key = checkKey(idempotencyKey) ?? (this.#isIdempotent ? randomKey() : undefined);
+    const headers = { "idempotency-key": key, traceparent: checkTraceparent(traceparent) };
     return { method: "POST", path, query, headers, isUnsafeToRepeat: key === undefined, signal };
   }
 

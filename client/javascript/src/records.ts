@@ -1,7 +1,7 @@
 // Records and batches, and their JSON.
 
 import { type Bytes, type Data, type JsonBytes, decodeBytes, isData, toBase64, toBytes, toTags } from "./bytes.js";
-import { checkMembers, listOf, typeOf } from "./input.js";
+import { checkMembers, checkTraceparent, listOf, typeOf } from "./input.js";
 import { type Json, parseJson } from "./json.js";
 import { SeqNum } from "./seq-num.js";
 
@@ -66,7 +66,7 @@ function encodeRecord(record: Data | NewRecord | LogRecord): object {
   return {
     data: { base64: toBase64(toBytes(record.data, "a payload")) },
     tags: toTags(record.tags).map((tag) => ({ base64: toBase64(tag) })),
-    traceparent: record.traceparent,
+    traceparent: checkTraceparent(record.traceparent),
   };
 }
 

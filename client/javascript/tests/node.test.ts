@@ -71,6 +71,11 @@ test("HTTPS is trusted by its CA alone", { skip }, async (t) => {
   assert.equal(await run(process.execPath, ["--input-type=module", "--eval", program]), "1.0");
 });
 
+test("the node's other port is told apart", { skip }, async (t) => {
+  const client = new Client({ url: (await up(t)).address, retryForMs: 0 });
+  await assert.rejects(client.status(), /does not speak HTTP.*prints after `http`/);
+});
+
 test("more calls at once than a node has connections all succeed", { skip }, async (t) => {
   const log = new Client({ url: (await up(t)).url }).color("a");
   const all = Array.from({ length: 1500 }, (_, index) => String(index));

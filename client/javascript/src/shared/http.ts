@@ -27,23 +27,26 @@ export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 /**
  * - `unreachable`, `tls`: no connection was made, so the request was not sent.
  * - `slow`: Node.js gave up after five minutes without a response.
+ * - `not_http`: the peer has answered in another protocol.
  * - `broken`: anything else. Only Node.js reports causes, so elsewhere every failure is of this kind.
  */
-type Kind = "unreachable" | "tls" | "slow" | "broken";
+type Kind = "unreachable" | "tls" | "slow" | "not_http" | "broken";
 
 const HANDSHAKE_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
 
 /** The cause of a failed `fetch` in Node.js. A host with several addresses has `errors`, one for each. */
 interface SystemError {
+  name?: unknown;
   code?: unknown;
   syscall?: unknown;
   errors?: SystemError[];
 }
 
 function kindOf(cause: SystemError | undefined): Kind {
-  const { code, syscall } = cause?.errors?.at(-1) ?? cause ?? {};
+  const { name, code, syscall } = cause?.errors?.at(-1) ?? cause ?? {};
   if (syscall === "connect" || syscall === "getaddrinfo" || code === "UND_ERR_CONNECT_TIMEOUT") return "unreachable";
   if (code === "UND_ERR_HEADERS_TIMEOUT") return "slow";
+  if (name === "HTTPParserError") return "not_http";
   return HANDSHAKE_FAILURE.test(String(code)) ? "tls" : "broken";
 }
 

@@ -22,6 +22,7 @@ export const INPUT: Cases = {
       [() => loose.append("a", { signal: new AbortController() }), /not an AbortSignal/],
       [() => log.append("a", { idempotencyKey: "" }), /'idempotencyKey' is ""/],
       [() => log.append("a", { idempotencyKey: "a\r\nb: c" }), /printable ASCII/],
+      [() => log.append("a", { traceparent: "00-1" }), /pass a W3C trace context/],
       [() => loose.appendBatch("abc"), /batch must be a list/],
       [() => loose.appendBatch(Uint8Array.of(1)), /batch must be a list/],
       [() => loose.appendBatch(["a", { id: 1 }]), /has no 'data'/],

@@ -67,8 +67,13 @@ export class Node {
     this.#process = undefined;
   }
 
+  /** The port for the command, which does not speak HTTP. */
+  get address(): string {
+    return this.#process!.address;
+  }
+
   command(...args: string[]): Promise<string> {
-    return flexlog(...args, "--cluster", this.#process!.address, ...this.#asAdmin);
+    return flexlog(...args, "--cluster", this.address, ...this.#asAdmin);
   }
 
   async enableRights(): Promise<void> {
