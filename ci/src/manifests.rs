@@ -76,6 +76,7 @@ const RULES: &[Rule] = &[
     Rule { member: "replica", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
     Rule { member: "engine", may_use: &["protocol", "tree-config", "sequencer", "replica"], runtime: Runtime::Never },
     Rule { member: "client", may_use: &["protocol", "tree-config"], runtime: Runtime::Yes },
+    Rule { member: "c", may_use: &["client"], runtime: Runtime::Yes },
     Rule { member: "admin", may_use: &["protocol", "tree-config", "objects", "client"], runtime: Runtime::Yes },
     Rule { member: "service", may_use: &["protocol", "text", "client"], runtime: Runtime::Yes },
     Rule { member: "http", may_use: &["protocol", "tree-config", "client", "service"], runtime: Runtime::Yes },

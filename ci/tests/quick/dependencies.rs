@@ -9,6 +9,9 @@ use tempfile::TempDir;
 
 /// The only files with `unsafe` code. Each is small, and says of each block why it is sound.
 const UNSAFE_CODE: &[&str] = &[
+    "client/c/src/exports.rs",
+    "client/c/src/pointers.rs",
+    "client/c/src/process.rs",
     "edge/fn/src/host.rs",
     "edge/node/src/wasm/compiler.rs",
     "protocol/src/checksum.rs",

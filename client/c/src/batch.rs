@@ -1,0 +1,57 @@
+//! [`Batch`]: the records and conditions of one append.
+
+use flexlog_client::{Bytes, Condition, Record, SeqNum, Tag};
+
+use crate::error::Error;
+
+/// The records and conditions of one append. One thread at a time may change it.
+#[derive(Default)]
+pub struct Batch {
+    drafts: Vec<Draft>,
+    conditions: Vec<Condition>,
+    /// The first error of a change. The append reports it, so that the caller checks only one result.
+    error: Option<Error>,
+}
+
+/// A record that may still get tags.
+struct Draft {
+    payload: Bytes,
+    tags: Vec<Tag>,
+}
+
+impl Batch {
+    pub(crate) fn fail(&mut self, error: Error) {
+        self.error.get_or_insert(error);
+    }
+
+    pub(crate) fn add(&mut self, payload: Bytes) {
+        self.drafts.push(Draft { payload, tags: Vec::new() });
+    }
+
+    pub(crate) fn tag(&mut self, tag: Tag) -> Result<(), Error> {
+        let no_record = || Error::invalid("the batch has no record to tag: call flexlog_batch_add first");
+        self.drafts.last_mut().ok_or_else(no_record)?.tags.push(tag);
+        Ok(())
+    }
+
+    /// No record has the number 0, so it stands for a tag without records.
+    pub(crate) fn require_last(&mut self, tag: Tag, last: SeqNum) {
+        self.conditions.push(Condition::Tag { tag, last: (last != SeqNum::MIN).then_some(last) });
+    }
+
+    pub(crate) fn require_tail(&mut self, tail: SeqNum) {
+        self.conditions.push(Condition::Tail(tail));
+    }
+
+    /// The records, which share the batch's bytes.
+    pub(crate) fn records(&self) -> Result<Vec<Record>, Error> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        self.drafts.iter().map(|draft| Ok(Record::with_tags(draft.payload.clone(), draft.tags.clone())?)).collect()
+    }
+
+    pub(crate) fn conditions(&self) -> &[Condition] {
+        &self.conditions
+    }
+}

@@ -1,0 +1,76 @@
+//! [`Client`], and the requests that do not belong to one color.
+
+use std::sync::Arc;
+
+use crate::batch::Batch;
+use crate::call::Call;
+use crate::error::Error;
+use crate::log::Log;
+use crate::options::{self, Setting};
+use crate::outcome::{Content, Outcome};
+use crate::result::Status;
+use crate::runtime::Runtime;
+
+/// A client of a cluster, with a thread of its own. Threads may share it.
+pub struct Client {
+    inner: flexlog_client::Client,
+    runtime: Arc<Runtime>,
+}
+
+impl Client {
+    pub(crate) fn connect(addresses: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
+        let connecting = options::client_builder(settings)?.connect(addresses.to_owned());
+        let runtime = Runtime::start().map_err(|error| {
+            let message = format!("cannot start the client's thread: {error}: raise the limits on threads and files");
+            Error::new(Status::Failed, message)
+        })?;
+        let connected = runtime.spawn(async { Ok(connecting.await?) });
+        let shared = Arc::clone(&runtime);
+        let work = async {
+            let client = Self { inner: connected.await?, runtime: shared };
+            Ok(Outcome::content(Content::Client(Box::new(client))))
+        };
+        Ok(Call::inline(&runtime, Box::pin(work)))
+    }
+
+    /// Blocks until the appends in flight have finished or timed out.
+    pub(crate) fn close(self) {
+        let inner = self.inner;
+        let closing = async {
+            inner.close().await;
+            Ok(Outcome::bare(Status::Ok))
+        };
+        Call::spawned(&self.runtime, closing).wait(None);
+    }
+
+    pub(crate) fn color(&self, name: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
+        let creates = options::creates_color(settings)?;
+        let client = self.inner.clone();
+        let name = name.to_owned();
+        let found = self.runtime.spawn(async move {
+            Ok(if creates { client.color(&name).await? } else { client.existing_color(&name).await? })
+        });
+        let runtime = Arc::clone(&self.runtime);
+        let work = async { Ok(Outcome::content(Content::Log(Box::new(Log::new(found.await?, runtime))))) };
+        Ok(Call::inline(&self.runtime, Box::pin(work)))
+    }
+
+    pub(crate) fn append_atomic(&self, parts: &[(&Log, &Batch)]) -> Result<Call, Error> {
+        let mut logs = Vec::new();
+        let mut records = Vec::new();
+        for (log, batch) in parts {
+            records.push(batch.records()?);
+            logs.push(log.inner().clone());
+            if !batch.conditions().is_empty() {
+                let color = log.inner().name();
+                let message = format!("the atomic append's part for color '{color}' has a condition: remove it");
+                return Err(Error::invalid(message));
+            }
+        }
+        let client = self.inner.clone();
+        Ok(Call::spawned(&self.runtime, async move {
+            let ranges = client.append_atomic(logs.iter().zip(records)).await?;
+            Ok(Outcome::content(Content::Numbers(ranges.iter().map(|range| range.start.to_raw()).collect())))
+        }))
+    }
+}

@@ -1,0 +1,146 @@
+//! [`Log`], and the requests of one color.
+
+use std::sync::Arc;
+
+use flexlog_client::{AppendError, Bytes, Condition, Event, Pending, Record, SeqNum, Subscription, Tag};
+
+use crate::batch::Batch;
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::{Content, Outcome, Step};
+use crate::result::Status;
+use crate::runtime::Runtime;
+
+/// A client's handle to a color. Threads may share it.
+pub struct Log {
+    inner: flexlog_client::Log,
+    runtime: Arc<Runtime>,
+}
+
+impl Log {
+    pub(crate) fn new(inner: flexlog_client::Log, runtime: Arc<Runtime>) -> Self {
+        Self { inner, runtime }
+    }
+
+    pub(crate) fn inner(&self) -> &flexlog_client::Log {
+        &self.inner
+    }
+
+    fn spawn<F>(&self, request: impl FnOnce(flexlog_client::Log) -> F) -> Call
+    where
+        F: Future<Output = Result<Outcome, Error>> + Send + 'static,
+    {
+        Call::spawned(&self.runtime, request(self.inner.clone()))
+    }
+
+    pub(crate) fn append(&self, records: Vec<Record>, conditions: &[Condition]) -> Call {
+        if conditions.len() > 1 {
+            // The client may first connect to the replicas to check their versions.
+            let conditions = conditions.to_vec();
+            return self.spawn(|log| async move {
+                Ok(Outcome::number(log.append_batch_if(records, &conditions).await?.start))
+            });
+        }
+        let submitted = submit(self.inner.clone(), records, conditions.first().cloned());
+        Call::inline(&self.runtime, Box::pin(async { Ok(Outcome::number(submitted.await?.await?)) }))
+    }
+
+    pub(crate) fn submit(&self, batch: &Batch) -> Result<Call, Error> {
+        if batch.conditions().len() > 1 {
+            return Err(Error::invalid("a pipelined append has several conditions: give it one, or append the batch"));
+        }
+        let submitted = submit(self.inner.clone(), batch.records()?, batch.conditions().first().cloned());
+        let work = async {
+            let pending = submitted.await?;
+            Ok(Outcome::bare(Status::Submitted).followed_by(Box::pin(async { Ok(Outcome::number(pending.await?)) })))
+        };
+        Ok(Call::inline(&self.runtime, Box::pin(work)))
+    }
+
+    pub(crate) fn read(&self, number: SeqNum) -> Call {
+        self.spawn(|log| async move { Ok(Outcome::of_read(number, log.read(number).await?)) })
+    }
+
+    pub(crate) fn read_next(&self, tag: Option<Tag>, from: SeqNum) -> Call {
+        self.spawn(|log| async move {
+            match tag {
+                Some(tag) => Ok(log.tag(tag).read_next(from).await?.into()),
+                None => Ok(log.read_next(from).await?.into()),
+            }
+        })
+    }
+
+    pub(crate) fn read_prev(&self, tag: Option<Tag>, upto: SeqNum) -> Call {
+        self.spawn(|log| async move {
+            match tag {
+                Some(tag) => Ok(log.tag(tag).read_prev(upto).await?.into()),
+                None => Ok(log.read_prev(upto).await?.into()),
+            }
+        })
+    }
+
+    pub(crate) fn tail(&self) -> Call {
+        self.spawn(|log| async move { Ok(Outcome::number(log.tail().await?)) })
+    }
+
+    pub(crate) fn subscribe(&self, tag: Option<Tag>, from: SeqNum) -> Call {
+        let subscription = match tag {
+            Some(tag) => self.inner.tag(tag).subscribe(from),
+            None => self.inner.subscribe(from),
+        };
+        Call::inline(&self.runtime, next_event(Box::new(subscription)))
+    }
+
+    pub(crate) fn trim(&self, upto: SeqNum) -> Call {
+        self.spawn(|log| async move { Ok(Outcome::number(log.trim(upto).await?)) })
+    }
+
+    pub(crate) fn trim_tag(&self, tag: Tag, upto: SeqNum, forget: bool) -> Call {
+        self.spawn(|log| async move {
+            let tagged = log.tag(tag);
+            if forget {
+                tagged.forget(upto).await?;
+            } else {
+                tagged.trim(upto).await?;
+            }
+            Ok(Outcome::bare(Status::Ok))
+        })
+    }
+
+    pub(crate) fn aux(&self, number: SeqNum) -> Call {
+        self.spawn(|log| async move {
+            let value = log.aux(number).await?;
+            Ok(value.map_or_else(|| Outcome::bare(Status::NotFound), |value| Outcome::content(Content::Value(value))))
+        })
+    }
+
+    pub(crate) fn set_aux(&self, number: SeqNum, value: Bytes) -> Call {
+        self.spawn(|log| async move {
+            log.set_aux(number, value).await?;
+            Ok(Outcome::bare(Status::Ok))
+        })
+    }
+}
+
+async fn submit(
+    log: flexlog_client::Log,
+    records: Vec<Record>,
+    condition: Option<Condition>,
+) -> Result<Pending, AppendError> {
+    match condition {
+        Some(condition) => log.submit_if(records, condition).await,
+        None => log.submit_batch(records).await,
+    }
+}
+
+fn next_event(mut subscription: Box<Subscription>) -> Step {
+    Box::pin(async {
+        let ended = || Error::new(Status::Closed, "the subscription has ended: subscribe again");
+        let outcome = match subscription.next().await.ok_or_else(ended)?? {
+            Event::Record { number, record } => Outcome::record(number, record),
+            Event::Trimmed { point } => Outcome::new(Status::Trimmed, point),
+            Event::Progress { upto } => Outcome::new(Status::Progress, upto),
+        };
+        Ok(outcome.followed_by(next_event(subscription)))
+    })
+}

@@ -1,0 +1,72 @@
+//! The named options of `flexlog_connect` and `flexlog_color`.
+
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::time::Duration;
+
+use flexlog_client::{Authority, ClientBuilder, Credentials};
+
+use crate::error::Error;
+
+/// An option as the caller gave it.
+pub(crate) struct Setting<'a> {
+    pub name: &'a str,
+    pub value: &'a str,
+}
+
+impl Setting<'_> {
+    fn duration(&self) -> Result<Duration, Error> {
+        let millis: NonZeroU32 = self.value.parse().map_err(|_| self.invalid("milliseconds from 1 to 4294967295"))?;
+        Ok(Duration::from_millis(millis.get().into()))
+    }
+
+    fn invalid(&self, expected: &str) -> Error {
+        Error::invalid(format_args!(
+            "invalid value '{}' of the option '{}': expected {expected}",
+            self.value, self.name
+        ))
+    }
+
+    fn unknown(&self, expected: &str) -> Error {
+        Error::invalid(format_args!("unknown option '{}': expected {expected}", self.name))
+    }
+}
+
+/// Applies the options of a client, and reads its certificates.
+pub(crate) fn client_builder(settings: &[Setting<'_>]) -> Result<ClientBuilder, Error> {
+    let mut builder = ClientBuilder::default();
+    let (mut ca, mut cert, mut key) = (None, None, None);
+    for setting in settings {
+        match setting.name {
+            "token" => builder = builder.token(setting.value),
+            "ca" => ca = Some(Path::new(setting.value)),
+            "cert" => cert = Some(Path::new(setting.value)),
+            "key" => key = Some(Path::new(setting.value)),
+            "connect_timeout_ms" => builder = builder.connect_timeout(setting.duration()?),
+            "request_timeout_ms" => builder = builder.request_timeout(setting.duration()?),
+            "append_timeout_ms" => builder = builder.append_timeout(setting.duration()?),
+            _ => {
+                let names = "token, ca, cert, key, connect_timeout_ms, request_timeout_ms or append_timeout_ms";
+                return Err(setting.unknown(names));
+            }
+        }
+    }
+    match (ca, cert, key) {
+        (None, None, None) => Ok(builder),
+        (Some(ca), None, None) => Ok(builder.tls(Authority::load(ca)?)),
+        (Some(ca), Some(cert), Some(key)) => Ok(builder.certificate(Credentials::from_files(cert, key, ca)?)),
+        _ => Err(Error::invalid("the client certificate is incomplete: set all of the options cert, key and ca")),
+    }
+}
+
+/// Whether a missing color is to be created.
+pub(crate) fn creates_color(settings: &[Setting<'_>]) -> Result<bool, Error> {
+    let mut creates = true;
+    for setting in settings {
+        match setting.name {
+            "create" => creates = setting.value.parse().map_err(|_| setting.invalid("true or false"))?,
+            _ => return Err(setting.unknown("create")),
+        }
+    }
+    Ok(creates)
+}
