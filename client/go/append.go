@@ -1,0 +1,123 @@
+package flexlog
+
+// #include <flexlog.h>
+import "C"
+
+import (
+	"context"
+	"runtime"
+	"sync"
+	"unsafe"
+)
+
+// newBatch copies the records into the C library. The caller frees the batch.
+func newBatch(records []Record, conditions []Condition) *C.flexlog_batch {
+	batch := C.flexlog_batch_new()
+	for _, record := range records {
+		C.flexlog_batch_add(batch, unsafe.Pointer(unsafe.SliceData(record.Data)), C.size_t(len(record.Data)))
+		for _, tag := range record.Tags {
+			C.flexlog_batch_tag(batch, tagData(tag), C.size_t(len(tag)))
+		}
+	}
+	for _, condition := range conditions {
+		number := C.uint64_t(condition.number)
+		if condition.hasTag {
+			C.flexlog_batch_if_last(batch, tagData(condition.tag), C.size_t(len(condition.tag)), number)
+		} else {
+			C.flexlog_batch_if_tail(batch, number)
+		}
+	}
+	return batch
+}
+
+// Append appends one record, and returns its number once it is on all replicas.
+func (l *Log) Append(ctx context.Context, data []byte, tags ...string) (SeqNum, error) {
+	return l.AppendBatch(ctx, []Record{{Data: data, Tags: tags}})
+}
+
+// AppendBatch appends all records with consecutive numbers if all conditions hold, and otherwise none. It returns the
+// first number.
+func (l *Log) AppendBatch(ctx context.Context, records []Record, conditions ...Condition) (SeqNum, error) {
+	batch := newBatch(records, conditions)
+	defer C.flexlog_batch_free(batch)
+	appended, err := l.color.do(ctx, l.color.appending, writes, func(log *C.flexlog_log) *C.flexlog_call {
+		return C.flexlog_append_batch(log, batch)
+	})
+	return appended.record.Number, err
+}
+
+// Submit is like [Log.AppendBatch] with at most one condition, but waits only under backpressure. A color on one shard
+// stores the batches in the order in which Submit returned. After an error, this batch was not sent.
+func (l *Log) Submit(ctx context.Context, records []Record, conditions ...Condition) (*Pending, error) {
+	batch := newBatch(records, conditions)
+	defer C.flexlog_batch_free(batch)
+	call, err := l.color.start(ctx, l.color.appending, reads, func(log *C.flexlog_log) *C.flexlog_call {
+		return C.flexlog_submit(log, batch)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := call.next(ctx); err != nil {
+		call.free()
+		return nil, err
+	}
+	call.effect = writes
+	pending := &Pending{call: call}
+	runtime.SetFinalizer(pending, func(pending *Pending) { pending.call.free() })
+	return pending, nil
+}
+
+// Pending is an append in flight. Wait for each: until a failure is seen, later appends to its color may fail too.
+type Pending struct {
+	call *call
+	// once stores the outcome, before the call is freed.
+	once   sync.Once
+	number SeqNum
+	err    error
+}
+
+// Wait returns the append's first number. If the context ends first, the append continues, and Wait may be called
+// again.
+func (p *Pending) Wait(ctx context.Context) (SeqNum, error) {
+	appended, err := p.call.next(ctx)
+	if appended.status == C.FLEXLOG_PENDING {
+		return 0, err
+	}
+	p.once.Do(func() {
+		p.number, p.err = appended.record.Number, err
+		p.call.free()
+		runtime.SetFinalizer(p, nil)
+	})
+	return p.number, p.err
+}
+
+// A Part is what an atomic append adds to one color.
+type Part struct {
+	Log     *Log
+	Records []Record
+}
+
+// AppendAtomic appends all parts or none, and returns the first number of each. Each color must be on one shard.
+func (c *Client) AppendAtomic(ctx context.Context, parts ...Part) ([]SeqNum, error) {
+	logs := make([]*C.flexlog_log, len(parts))
+	batches := make([]*C.flexlog_batch, len(parts))
+	for i, part := range parts {
+		if part.Log == nil || part.Log.color.client != c {
+			return nil, newError(ErrInvalid, "part %d of the atomic append has no log of this client: use its Color", i)
+		}
+		logs[i] = part.Log.color.handle
+		batches[i] = newBatch(part.Records, nil)
+		defer C.flexlog_batch_free(batches[i])
+	}
+	call, err := c.start(ctx, "append to several colors", writes, func() *C.flexlog_call {
+		count := C.size_t(len(parts))
+		return C.flexlog_append_atomic(c.handle, unsafe.SliceData(logs), unsafe.SliceData(batches), count)
+	})
+	runtime.KeepAlive(parts)
+	if err != nil {
+		return nil, err
+	}
+	call.parts = len(parts)
+	appended, err := call.finish(ctx)
+	return appended.numbers, err
+}

@@ -1,0 +1,154 @@
+package flexlog
+
+// #include <flexlog.h>
+//
+// extern void flexlogWake(uintptr_t waker);
+//
+// // Go must not hold a cgo.Handle as a pointer, so the casts are made here.
+// static inline void wake(void *waker) { flexlogWake((uintptr_t)waker); }
+// static inline const flexlog_result *poll_and_wake(flexlog_call *call, uintptr_t waker) {
+//     return flexlog_poll(call, wake, (void *)waker);
+// }
+import "C"
+
+import (
+	"context"
+	"runtime/cgo"
+	"sync"
+	"time"
+	"unsafe"
+)
+
+// An effect says whether an abandoned request may still change something.
+type effect bool
+
+const (
+	reads  effect = false
+	writes effect = true
+)
+
+// A call is a request in the C library. Its goroutine polls it, and sleeps on a channel that the library signals.
+type call struct {
+	what   string
+	effect effect
+	woken  signal
+	// mutex guards the fields below.
+	mutex sync.Mutex
+	// handle is nil once the call is freed.
+	handle *C.flexlog_call
+	// waker refers to woken. It is 0 until the call first has to wait.
+	waker cgo.Handle
+	// parts is the length of the result's numbers.
+	parts int
+}
+
+// A result is a copy of a flexlog_result.
+type result struct {
+	status C.flexlog_status
+	// record has the number and the data of any result.
+	record  Record
+	numbers []SeqNum
+	client  *C.flexlog_client
+	log     *C.flexlog_log
+}
+
+// A signal holds at most one wake.
+type signal chan struct{}
+
+func (s signal) send() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+//export flexlogWake
+func flexlogWake(waker C.uintptr_t) {
+	cgo.Handle(waker).Value().(signal).send()
+}
+
+func newCall(handle *C.flexlog_call, what string, effect effect) *call {
+	return &call{what: what, effect: effect, woken: make(signal, 1), handle: handle}
+}
+
+// finish waits for the next result, and frees the call.
+func (c *call) finish(ctx context.Context) (result, error) {
+	defer c.free()
+	return c.next(ctx)
+}
+
+// next waits for the next result. A result that is ready takes precedence over the end of the context, after
+// which the status is still pending.
+func (c *call) next(ctx context.Context) (result, error) {
+	for {
+		polled, err := c.poll()
+		if polled.status != C.FLEXLOG_PENDING {
+			// Another goroutine may wait for this call too.
+			c.woken.send()
+			return polled, err
+		}
+		select {
+		case <-c.woken:
+		case <-ctx.Done():
+			return polled, interrupted(c.what, ctx.Err(), c.effect)
+		}
+	}
+}
+
+func (c *call) poll() (result, error) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.handle == nil {
+		return result{}, newError(ErrClosed, "cannot %s, as the subscription is closed: subscribe again", c.what)
+	}
+	if c.waker == 0 {
+		if polled := C.flexlog_poll(c.handle, nil, nil); polled.status != C.FLEXLOG_PENDING {
+			return c.decode(polled)
+		}
+		c.waker = cgo.NewHandle(c.woken)
+	}
+	return c.decode(C.poll_and_wake(c.handle, C.uintptr_t(c.waker)))
+}
+
+func (c *call) decode(polled *C.flexlog_result) (result, error) {
+	if polled.status < 0 {
+		return result{}, &Error{
+			Kind:           kindOf(polled.status),
+			Message:        C.GoString(polled.message),
+			Retryable:      bool(polled.retryable),
+			OutcomeUnknown: bool(polled.outcome_unknown),
+			Number:         SeqNum(polled.number),
+		}
+	}
+	decoded := result{status: polled.status, client: polled.client, log: polled.log}
+	decoded.record.Number = SeqNum(polled.number)
+	if polled.data != nil {
+		decoded.record.Data = C.GoBytes(unsafe.Pointer(polled.data), C.int(polled.size))
+	}
+	for _, tag := range unsafe.Slice(polled.tags, polled.tag_count) {
+		decoded.record.Tags = append(decoded.record.Tags, C.GoStringN(tag.data, C.int(tag.size)))
+	}
+	if polled.time_ns != 0 {
+		decoded.record.Time = time.Unix(int64(polled.time_ns/1e9), int64(polled.time_ns%1e9))
+	}
+	if polled.numbers != nil {
+		decoded.numbers = append(decoded.numbers, unsafe.Slice((*SeqNum)(polled.numbers), c.parts)...)
+	}
+	return decoded, nil
+}
+
+// free may be called more than once, and while another goroutine waits.
+func (c *call) free() {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.handle == nil {
+		return
+	}
+	// The library calls no waker after this.
+	C.flexlog_call_free(c.handle)
+	c.handle = nil
+	if c.waker != 0 {
+		c.waker.Delete()
+	}
+	c.woken.send()
+}

@@ -1,0 +1,201 @@
+package flexlog_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"flexlog"
+	"flexlog/internal/testnode"
+)
+
+var ctx = context.Background()
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func equal[T any](t *testing.T, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+// fails requires an error of this kind.
+func fails(t *testing.T, kind error, err error) *flexlog.Error {
+	t.Helper()
+	var failure *flexlog.Error
+	if !errors.Is(err, kind) || !errors.As(err, &failure) || failure.Message == "" {
+		t.Fatalf("got %#v, want an error of the kind '%v'", err, kind)
+	}
+	return failure
+}
+
+func records(payloads ...string) []flexlog.Record {
+	var all []flexlog.Record
+	for _, payload := range payloads {
+		all = append(all, flexlog.Record{Data: []byte(payload)})
+	}
+	return all
+}
+
+func start(t *testing.T) (*flexlog.Client, *flexlog.Log) {
+	return testnode.New(t).Start().Connect(nil)
+}
+
+func TestNumbersPrintAndParse(t *testing.T) {
+	equal(t, must(flexlog.ParseSeqNum("3.17")), 3<<32|17)
+	equal(t, must(flexlog.ParseSeqNum(flexlog.MaxSeqNum.String())), flexlog.MaxSeqNum)
+	for _, text := range []string{"", "3", "3.", "1.2.3", "+1.2", "1.4294967296"} {
+		fails(t, flexlog.ErrInvalid, errorOf(flexlog.ParseSeqNum(text)))
+	}
+}
+
+func TestRecordsComeBackAsAppended(t *testing.T) {
+	_, log := start(t)
+	for _, sent := range []flexlog.Record{
+		{Data: []byte{}},
+		{Data: []byte("a\x00\xff"), Tags: []string{"", "\x00\xff"}},
+		{Data: bytes.Repeat([]byte("x"), 1<<20)},
+	} {
+		before := time.Now()
+		sent.Number = must(log.Append(ctx, sent.Data, sent.Tags...))
+		read := must(log.Read(ctx, sent.Number))
+		equal(t, read.Time.Before(before) || read.Time.After(time.Now()), false)
+		sent.Time = read.Time
+		equal(t, read, sent)
+	}
+	equal(t, must(log.Tag("").ReadNext(ctx, 0)).Number.String(), "1.1")
+}
+
+func TestReadsSayWhyThereIsNoRecord(t *testing.T) {
+	_, log := start(t)
+	first := must(log.Append(ctx, []byte("a"), "ann"))
+	second := must(log.Append(ctx, []byte("b"), "bob"))
+	tail := must(log.Tail(ctx))
+	equal(t, must(log.Tag("bob").ReadNext(ctx, 0)).Number, second)
+	equal(t, must(log.Tag("ann").ReadPrev(ctx, flexlog.MaxSeqNum)).Number, first)
+	equal(t, fails(t, flexlog.ErrNotFound, errorOf(log.Read(ctx, tail))).Number, tail)
+	fails(t, flexlog.ErrNotFound, errorOf(log.Tag("bob").ReadPrev(ctx, first)))
+
+	check(log.TrimTag(ctx, "bob", second))
+	fails(t, flexlog.ErrHole, errorOf(log.Read(ctx, second)))
+	equal(t, must(log.Trim(ctx, first)), first)
+	equal(t, fails(t, flexlog.ErrTrimmed, errorOf(log.ReadNext(ctx, 0))).Number, first)
+	fails(t, flexlog.ErrInvalid, errorOf(log.Trim(ctx, tail)))
+}
+
+func TestConditions(t *testing.T) {
+	_, log := start(t)
+	tagged := []flexlog.Record{{Tags: []string{"ann"}}}
+	first := must(log.AppendBatch(ctx, tagged, flexlog.IfLast("ann", 0)))
+	lost := fails(t, flexlog.ErrConditionFailed, errorOf(log.AppendBatch(ctx, tagged, flexlog.IfLast("ann", 0))))
+	equal(t, lost.Number, first)
+	equal(t, lost.OutcomeUnknown, false)
+
+	held := flexlog.IfLast("ann", first)
+	fails(t, flexlog.ErrConditionFailed, errorOf(log.AppendBatch(ctx, tagged, held, flexlog.IfTail(first))))
+	last := must(log.AppendBatch(ctx, tagged, held, flexlog.IfTail(must(log.Tail(ctx)))))
+	fails(t, flexlog.ErrConditionFailed, errorOf(must(log.Submit(ctx, tagged, held)).Wait(ctx)))
+	fails(t, flexlog.ErrInvalid, errorOf(log.Submit(ctx, tagged, held, held)))
+
+	check(log.TrimTag(ctx, "ann", last))
+	fails(t, flexlog.ErrConditionFailed, errorOf(log.AppendBatch(ctx, tagged, flexlog.IfLast("ann", 0))))
+	check(log.ForgetTag(ctx, "ann", last))
+	must(log.AppendBatch(ctx, tagged, flexlog.IfLast("ann", 0)))
+}
+
+func TestAtomicAppends(t *testing.T) {
+	node := testnode.New(t).Start()
+	client, orders := node.Connect(nil)
+	stock := must(client.Color(ctx, "stock"))
+	must(stock.AppendBatch(ctx, records("a", "b", "c")))
+	order := flexlog.Part{Log: orders, Records: records("lamp")}
+	numbers := must(client.AppendAtomic(ctx, order, flexlog.Part{Log: stock, Records: records("-1", "-2")}))
+	equal(t, string(must(orders.Read(ctx, numbers[0])).Data), "lamp")
+	equal(t, string(must(stock.Read(ctx, numbers[1]+1)).Data), "-2")
+
+	other, _ := node.Connect(nil)
+	fails(t, flexlog.ErrInvalid, errorOf(other.AppendAtomic(ctx, order)))
+	fails(t, flexlog.ErrInvalid, errorOf(client.AppendAtomic(ctx)))
+	fails(t, flexlog.ErrInvalid, errorOf(client.AppendAtomic(ctx, order, flexlog.Part{Log: stock})))
+	equal(t, must(orders.ReadPrev(ctx, flexlog.MaxSeqNum)).Number, numbers[0])
+}
+
+func TestPipelinedAppendsKeepTheirOrder(t *testing.T) {
+	_, log := start(t)
+	var all []*flexlog.Pending
+	for i := 0; i < 10_000; i++ {
+		all = append(all, must(log.Submit(ctx, records(strconv.Itoa(i)))))
+	}
+	subscription := must(log.Subscribe(0))
+	defer subscription.Close()
+	for i, pending := range all {
+		record := must(subscription.Next(ctx))
+		equal(t, string(record.Data), strconv.Itoa(i))
+		equal(t, must(pending.Wait(ctx)), record.Number)
+		equal(t, must(pending.Wait(ctx)), record.Number)
+	}
+}
+
+func TestSubscriptionsReportTrimsAndContinue(t *testing.T) {
+	_, log := start(t)
+	first := must(log.Append(ctx, nil, "ann"))
+	must(log.Append(ctx, nil, "bob"))
+	last := must(log.Append(ctx, nil, "ann"))
+	must(log.Trim(ctx, first))
+	subscription := must(log.Tag("ann").Subscribe(0))
+	defer subscription.Close()
+	equal(t, fails(t, flexlog.ErrTrimmed, errorOf(subscription.Next(ctx))).Number, first)
+	equal(t, must(subscription.Next(ctx)).Number, last)
+	equal(t, subscription.Position(), last+1)
+}
+
+func TestAuxiliaryValues(t *testing.T) {
+	_, log := start(t)
+	number := must(log.Append(ctx, nil))
+	fails(t, flexlog.ErrNotFound, errorOf(log.Aux(ctx, number)))
+	check(log.SetAux(ctx, number, []byte("view")))
+	equal(t, string(must(log.Aux(ctx, number))), "view")
+	fails(t, flexlog.ErrFailed, log.SetAux(ctx, number, make([]byte, 1<<20)))
+}
+
+func TestInvalidInputAppendsNothing(t *testing.T) {
+	client, log := start(t)
+	tail := must(log.Tail(ctx))
+	var tags []string
+	for i := 0; i < 1000; i++ {
+		tags = append(tags, fmt.Sprint(i))
+	}
+	for _, err := range []error{
+		errorOf(log.Append(ctx, make([]byte, 16<<20))),
+		errorOf(log.Append(ctx, nil, tags...)),
+		errorOf(log.Append(ctx, nil, strings.Repeat("x", 1000))),
+		errorOf(log.AppendBatch(ctx, nil)),
+		errorOf(log.Submit(ctx, nil)),
+		errorOf(client.Color(ctx, "")),
+		errorOf(client.Color(ctx, "orders\x00more")),
+		errorOf(client.Color(ctx, "\xff")),
+		errorOf(flexlog.Connect(ctx, "127.0.0.1:0", &flexlog.Options{AppendTimeout: -1})),
+	} {
+		equal(t, fails(t, flexlog.ErrInvalid, err).OutcomeUnknown, false)
+	}
+	fails(t, flexlog.ErrNoSuchColor, errorOf(client.ExistingColor(ctx, "missing")))
+	equal(t, must(log.Tail(ctx)), tail)
+}
