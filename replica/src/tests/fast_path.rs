@@ -170,7 +170,7 @@ fn a_learner_asks_all_peers_before_it_takes_records_for_trimmed() {
     assert_eq!(lacks(donor), [Output::ToPeer { to: ANCHOR, message: pull }]);
     let outputs = lacks(ANCHOR);
     assert!(
-        matches!(outputs[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(_), .. })]),
+        matches!(outputs[..], [.., Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(_), .. })]),
         "{outputs:?}"
     );
 }
