@@ -96,8 +96,8 @@ func Connect(ctx context.Context, addresses string, options *Options) (*Client, 
 	return &Client{handle: connected.client, logs: map[*C.flexlog_log]struct{}{}}, nil
 }
 
-// Close waits until the appends in flight have finished or timed out, and disconnects. Subscriptions and later requests
-// fail with [ErrClosed]. It always returns nil.
+// Close waits until the appends in flight have finished or timed out, and disconnects. Appends that still wait under
+// backpressure are not sent. They fail with [ErrClosed], as do subscriptions and later requests. It always returns nil.
 func (c *Client) Close() error {
 	c.mutex.Lock()
 	handle, logs := c.handle, c.logs

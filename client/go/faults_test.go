@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"runtime/pprof"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -114,6 +115,54 @@ func TestCloseFinishesAppendsAndEndsEverythingElse(t *testing.T) {
 	}
 	must(pending.Wait(ctx))
 	fails(t, flexlog.ErrClosed, errorOf(log.Subscribe(0)))
+}
+
+// started is a context that reports when its request first waits.
+type started struct {
+	context.Context
+	report func()
+}
+
+func (s started) Done() <-chan struct{} {
+	s.report()
+	return s.Context.Done()
+}
+
+func TestCloseDropsTheAppendsThatWaitForTheWindow(t *testing.T) {
+	node := testnode.New(t).Start()
+	client, log := node.Connect(nil)
+	never := flexlog.IfLast("never", 0)
+	// The first append with several conditions needs an answer of the node before it waits for the window.
+	must(log.AppendBatch(ctx, records("first"), never, never))
+	node.Freeze()
+	large := []flexlog.Record{{Data: make([]byte, 1<<20)}}
+	untilFull, cancel := context.WithCancel(ctx)
+	defer cancel()
+	filling := started{untilFull, cancel}
+	var last *flexlog.Pending
+	for pending, err := log.Submit(filling, large); err == nil; pending, err = log.Submit(filling, large) {
+		last = pending
+	}
+	appends := []func(context.Context) error{
+		func(ctx context.Context) error { return errorOf(log.Submit(ctx, large)) },
+		func(ctx context.Context) error { return errorOf(log.AppendBatch(ctx, large)) },
+		func(ctx context.Context) error { return errorOf(log.AppendBatch(ctx, large, never, never)) },
+	}
+	results := make(chan error)
+	for _, run := range appends {
+		waits := make(chan struct{})
+		waiting := started{ctx, sync.OnceFunc(func() { close(waits) })}
+		go func(run func(context.Context) error) { results <- run(waiting) }(run)
+		<-waits
+	}
+	go func() { results <- client.Close() }()
+	for range appends {
+		equal(t, fails(t, flexlog.ErrClosed, <-results).OutcomeUnknown, false)
+	}
+	node.Thaw()
+	check(<-results)
+	_, other := node.Connect(nil)
+	equal(t, must(other.Tail(ctx)), must(last.Wait(ctx))+1)
 }
 
 func TestWaitingGoroutinesNeedNoThreads(t *testing.T) {

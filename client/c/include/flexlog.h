@@ -162,9 +162,10 @@ void flexlog_call_free(struct flexlog_call *call);
 //   append_timeout_ms   for an append, including retries and backpressure; 30000 by default
 struct flexlog_call *flexlog_connect(const char *addresses, const char *const *options);
 
-// Waits until the appends in flight have finished or timed out, disconnects, and frees the client. Its logs and calls
-// must still be freed, and new requests and subscriptions fail with `FLEXLOG_CLOSED`. Its thread ends with the last
-// of these handles.
+// Waits until the appends in flight have finished or timed out, disconnects, and frees the client. Appends that still
+// wait under backpressure are not sent. They fail with `FLEXLOG_CLOSED`, as do subscriptions and new requests.
+//
+// The client's logs and calls must still be freed. Its thread ends with the last of these handles.
 void flexlog_close(struct flexlog_client *client);
 
 // Looks up the color `name`. The result has `log`. `options` has the form of those of `flexlog_connect`:

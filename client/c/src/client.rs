@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::batch::Batch;
 use crate::call::Call;
+use crate::closing::Closing;
 use crate::error::Error;
 use crate::log::Log;
 use crate::options::{self, Setting};
@@ -14,6 +15,7 @@ use crate::runtime::Runtime;
 /// A client of a cluster, with a thread of its own. Threads may share it.
 pub struct Client {
     inner: flexlog_client::Client,
+    closing: Closing,
     runtime: Arc<Runtime>,
 }
 
@@ -27,7 +29,7 @@ impl Client {
         let connected = runtime.spawn(async { Ok(connecting.await?) });
         let shared = Arc::clone(&runtime);
         let work = async {
-            let client = Self { inner: connected.await?, runtime: shared };
+            let client = Self { inner: connected.await?, closing: Closing::default(), runtime: shared };
             Ok(Outcome::content(Content::Client(Box::new(client))))
         };
         Ok(Call::inline(&runtime, Box::pin(work)))
@@ -35,6 +37,7 @@ impl Client {
 
     /// Blocks until the appends in flight have finished or timed out.
     pub(crate) fn close(self) {
+        self.closing.begin();
         let inner = self.inner;
         let closing = async {
             inner.close().await;
@@ -48,10 +51,15 @@ impl Client {
         let client = self.inner.clone();
         let name = name.to_owned();
         let found = self.runtime.spawn(async move {
-            Ok(if creates { client.color(&name).await? } else { client.existing_color(&name).await? })
+            if creates {
+                Ok(client.color(&name).await?)
+            } else {
+                client.existing_color(&name).await.map_err(|error| Error::from(error).without_effect())
+            }
         });
+        let closing = self.closing.clone();
         let runtime = Arc::clone(&self.runtime);
-        let work = async { Ok(Outcome::content(Content::Log(Box::new(Log::new(found.await?, runtime))))) };
+        let work = async { Ok(Outcome::content(Content::Log(Box::new(Log::new(found.await?, closing, runtime))))) };
         Ok(Call::inline(&self.runtime, Box::pin(work)))
     }
 
@@ -68,8 +76,10 @@ impl Client {
             }
         }
         let client = self.inner.clone();
+        let closing = self.closing.clone();
         Ok(Call::spawned(&self.runtime, async move {
-            let ranges = client.append_atomic(logs.iter().zip(records)).await?;
+            let appended = client.append_atomic(logs.iter().zip(records)).await;
+            let ranges = appended.map_err(|error| closing.append_error(error))?;
             Ok(Outcome::content(Content::Numbers(ranges.iter().map(|range| range.start.to_raw()).collect())))
         }))
     }

@@ -33,6 +33,21 @@ impl Error {
         Self::invalid(format_args!("the argument '{argument}' is NULL: check the result of the call that made it"))
     }
 
+    /// Replaces the Rust client's message, which speaks of its runtime.
+    pub(crate) fn closed(is_outcome_unknown: bool) -> Self {
+        let message = if is_outcome_unknown {
+            "the client was closed before the answer, so the request may take effect: connect again, and check"
+        } else {
+            "the client is closed, and the request has changed nothing: connect again"
+        };
+        Self { is_outcome_unknown, ..Self::new(Status::Closed, message) }
+    }
+
+    /// The same error, of a request that is known to have changed nothing.
+    pub(crate) fn without_effect(self) -> Self {
+        if self.status == Status::Closed { Self::closed(false) } else { Self { is_outcome_unknown: false, ..self } }
+    }
+
     pub(crate) fn forked() -> Self {
         let message = "libflexlog cannot run in the child of a process that had a client: connect only after the fork, \
                        or close and free every handle before it";
@@ -82,6 +97,9 @@ macro_rules! from_client_error {
                 let (status, number) = match &error {
                     $($pattern => ($status, None $(.or($number))?),)+
                 };
+                if status == Status::Closed {
+                    return Self::closed(error.is_outcome_unknown());
+                }
                 Self {
                     status: error.access_refusal().map_or(status, access_status),
                     message: error.to_string(),

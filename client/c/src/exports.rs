@@ -27,7 +27,11 @@ fn required<'a, T>(argument: &str, handle: Option<&'a T>) -> Result<&'a T, Error
 }
 
 fn on_log(log: Option<&Log>, request: impl FnOnce(&Log) -> Result<Call, Error>) -> Box<Call> {
-    Call::start(|| request(required("log", log)?))
+    Call::start(|| {
+        let log = required("log", log)?;
+        log.check_open()?;
+        request(log)
+    })
 }
 
 /// A NULL batch is reported by the append that gets it.
@@ -99,9 +103,10 @@ pub unsafe extern "C" fn flexlog_connect(addresses: *const c_char, options: *con
     Call::start(|| unsafe { Client::connect(pointers::text("addresses", addresses)?, &pointers::settings(options)?) })
 }
 
-/// Waits until the appends in flight have finished or timed out, disconnects, and frees the client. Its logs and calls
-/// must still be freed, and new requests and subscriptions fail with `FLEXLOG_CLOSED`. Its thread ends with the last
-/// of these handles.
+/// Waits until the appends in flight have finished or timed out, disconnects, and frees the client. Appends that still
+/// wait under backpressure are not sent. They fail with `FLEXLOG_CLOSED`, as do subscriptions and new requests.
+///
+/// The client's logs and calls must still be freed. Its thread ends with the last of these handles.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_close(client: Option<Box<Client>>) {
     release(client, Client::close);

@@ -7,6 +7,7 @@
 //! exports     the C functions; cbindgen makes include/flexlog.h from them and from `result`
 //! pointers    C's pointers as slices and strings
 //! client, log, batch, options     the requests, in safe Rust: each builds a future of an `Outcome`
+//! closing     which requests a close has kept from being sent
 //! call        polls that future on the caller's thread, and wakes the caller
 //! outcome, error, result          what a request yields, and how C sees it
 //! runtime, process                the thread of a client; fork, signals and panics
@@ -21,6 +22,7 @@ compile_error!("libflexlog turns panics into errors: build it with a profile tha
 mod batch;
 mod call;
 mod client;
+mod closing;
 mod error;
 mod exports;
 mod log;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use flexlog_client::{AppendError, Bytes, Condition, Event, Pending, Record, SeqNum, Subscription, Tag};
+use flexlog_client::{Bytes, Condition, Event, Pending, Record, SeqNum, Subscription, Tag};
 
 use crate::batch::Batch;
 use crate::call::Call;
+use crate::closing::Closing;
 use crate::error::Error;
 use crate::outcome::{Content, Outcome, Step};
 use crate::result::Status;
@@ -14,12 +15,17 @@ use crate::runtime::Runtime;
 /// A client's handle to a color. Threads may share it.
 pub struct Log {
     inner: flexlog_client::Log,
+    closing: Closing,
     runtime: Arc<Runtime>,
 }
 
 impl Log {
-    pub(crate) fn new(inner: flexlog_client::Log, runtime: Arc<Runtime>) -> Self {
-        Self { inner, runtime }
+    pub(crate) fn new(inner: flexlog_client::Log, closing: Closing, runtime: Arc<Runtime>) -> Self {
+        Self { inner, closing, runtime }
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), Error> {
+        self.closing.check_open()
     }
 
     pub(crate) fn inner(&self) -> &flexlog_client::Log {
@@ -37,8 +43,10 @@ impl Log {
         if conditions.len() > 1 {
             // The client may first connect to the replicas to check their versions.
             let conditions = conditions.to_vec();
+            let closing = self.closing.clone();
             return self.spawn(|log| async move {
-                Ok(Outcome::number(log.append_batch_if(records, &conditions).await?.start))
+                let appended = log.append_batch_if(records, &conditions).await;
+                Ok(Outcome::number(appended.map_err(|error| closing.append_error(error))?.start))
             });
         }
         let submitted = submit(self.inner.clone(), records, conditions.first().cloned());
@@ -109,7 +117,7 @@ impl Log {
 
     pub(crate) fn aux(&self, number: SeqNum) -> Call {
         self.spawn(|log| async move {
-            let value = log.aux(number).await?;
+            let value = log.aux(number).await.map_err(|error| Error::from(error).without_effect())?;
             Ok(value.map_or_else(|| Outcome::bare(Status::NotFound), |value| Outcome::content(Content::Value(value))))
         })
     }
@@ -122,15 +130,17 @@ impl Log {
     }
 }
 
+/// Waits for space in the window. After an error nothing was sent.
 async fn submit(
     log: flexlog_client::Log,
     records: Vec<Record>,
     condition: Option<Condition>,
-) -> Result<Pending, AppendError> {
-    match condition {
+) -> Result<Pending, Error> {
+    let submitted = match condition {
         Some(condition) => log.submit_if(records, condition).await,
         None => log.submit_batch(records).await,
-    }
+    };
+    submitted.map_err(|error| Error::from(error).without_effect())
 }
 
 fn next_event(mut subscription: Box<Subscription>) -> Step {

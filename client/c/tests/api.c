@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 #define CHECK(condition) check((condition), __LINE__, #condition)
-// Waits for a call's result, which must have this status, and frees the call. Its buffers are then invalid.
+// Waits for a call's result, which must have this status and a known outcome, and frees the call with its buffers.
 #define EXPECT(status, call) expect((status), "", (call), __LINE__)
 // The same for an error whose message has these words.
 #define REFUSED(status, words, call) expect((status), (words), (call), __LINE__)
@@ -38,6 +38,7 @@ static flexlog_result expect(flexlog_status status, const char *words, flexlog_c
         fprintf(stderr, "got the status %d: %s\n", result.status, result.message);
         check(false, line, "another result was expected");
     }
+    check(!result.outcome_unknown, line, "the outcome is known");
     flexlog_call_free(call);
     return result;
 }
@@ -147,7 +148,10 @@ static void handles_are_freed_in_any_order(void) {
     flexlog_call *append = flexlog_append(log, "kept", 4);
     flexlog_close(client);
 
-    REFUSED(FLEXLOG_CLOSED, "connect again", flexlog_append(log, "late", 4));
+    REFUSED(FLEXLOG_CLOSED, "changed nothing", flexlog_append(log, "late", 4));
+    EXPECT(FLEXLOG_CLOSED, flexlog_trim(log, 1));
+    EXPECT(FLEXLOG_CLOSED, flexlog_trim_tag(log, "ann", 3, 1, false));
+    EXPECT(FLEXLOG_CLOSED, flexlog_set_aux(log, 1, "late", 4));
     REFUSED(FLEXLOG_CLOSED, "connect again", flexlog_tail(log));
     flexlog_log_free(log);
     CHECK(next_event(subscription, FLEXLOG_FOREVER)->status == FLEXLOG_CLOSED);
