@@ -20,7 +20,7 @@ var (
 	// ErrConditionFailed means that nothing was appended, as a condition was false. The error's Number is the tag's
 	// last number or the tail that it met, or 0 if none is known.
 	ErrConditionFailed = errors.New("condition failed")
-	// ErrInvalid means that an argument is invalid or exceeds a limit.
+	// ErrInvalid means that an argument is invalid or exceeds a limit, or that the request is not supported.
 	ErrInvalid = errors.New("invalid argument")
 	// ErrNoSuchColor means that the color does not exist, or was deleted.
 	ErrNoSuchColor = errors.New("no such color")
@@ -28,7 +28,7 @@ var (
 	ErrUnauthenticated = errors.New("not authenticated")
 	// ErrDenied means that the principal lacks a role.
 	ErrDenied = errors.New("permission denied")
-	// ErrOverLimit means that a limit of the principal or of the color is exceeded.
+	// ErrOverLimit means that a limit of the principal, the color, the connection or the cluster is exceeded.
 	ErrOverLimit = errors.New("over the limit")
 	// ErrFull means that the shard is out of storage, of tag slots, or of space for false conditions.
 	ErrFull = errors.New("full")

@@ -173,7 +173,7 @@ func TestAuxiliaryValues(t *testing.T) {
 	fails(t, flexlog.ErrNotFound, errorOf(log.Aux(ctx, number)))
 	check(log.SetAux(ctx, number, []byte("view")))
 	equal(t, string(must(log.Aux(ctx, number))), "view")
-	fails(t, flexlog.ErrFailed, log.SetAux(ctx, number, make([]byte, 1<<20)))
+	fails(t, flexlog.ErrInvalid, log.SetAux(ctx, number, make([]byte, 4097)))
 }
 
 func TestInvalidInputAppendsNothing(t *testing.T) {
@@ -192,9 +192,14 @@ func TestInvalidInputAppendsNothing(t *testing.T) {
 		errorOf(client.Color(ctx, "")),
 		errorOf(client.Color(ctx, "orders\x00more")),
 		errorOf(client.Color(ctx, "\xff")),
-		errorOf(flexlog.Connect(ctx, "127.0.0.1:0", &flexlog.Options{AppendTimeout: -1})),
+		errorOf(flexlog.Connect(ctx, "127.0.0.1:1", &flexlog.Options{AppendTimeout: -1})),
+		errorOf(flexlog.Connect(ctx, "127.0.0.1:99999", nil)),
+		errorOf(flexlog.Connect(ctx, "http://127.0.0.1:1", nil)),
+		errorOf(log.AppendBatch(ctx, records("a"), make([]flexlog.Condition, 33)...)),
+		errorOf(must(log.Subscribe(tail + 9<<32)).Next(ctx)),
 	} {
-		equal(t, fails(t, flexlog.ErrInvalid, err).OutcomeUnknown, false)
+		failure := fails(t, flexlog.ErrInvalid, err)
+		equal(t, failure.OutcomeUnknown || failure.Retryable, false)
 	}
 	fails(t, flexlog.ErrNoSuchColor, errorOf(client.ExistingColor(ctx, "missing")))
 	equal(t, must(log.Tail(ctx)), tail)

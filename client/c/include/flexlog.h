@@ -45,7 +45,7 @@ enum flexlog_status
     FLEXLOG_PROGRESS = 6,
     // An error without a status of its own.
     FLEXLOG_FAILED = -1,
-    // An argument is invalid or exceeds a limit.
+    // An argument is invalid or exceeds a limit, or the color or a node does not support the request.
     FLEXLOG_INVALID = -2,
     // A condition was false. `number` is the tag's last number or the tail that it met, or 0 if none is known.
     FLEXLOG_CONDITION_FAILED = -3,
@@ -55,7 +55,7 @@ enum flexlog_status
     FLEXLOG_UNAUTHENTICATED = -5,
     // The principal lacks a role.
     FLEXLOG_DENIED = -6,
-    // A limit of the principal or of the color is exceeded.
+    // A limit of the principal, the color, the connection or the cluster is exceeded.
     FLEXLOG_OVER_LIMIT = -7,
     // The shard is out of storage, of tag slots, or of space for false conditions.
     FLEXLOG_FULL = -8,
@@ -238,7 +238,7 @@ struct flexlog_call *flexlog_subscribe(const struct flexlog_log *log, const void
 struct flexlog_call *flexlog_trim(const struct flexlog_log *log, uint64_t upto);
 
 // Trims one tag up to and including `upto`. A record is removed once all its tags are trimmed. With `forget`, the
-// tag's last number is forgotten too, unless the tag has a later record.
+// tag's last number is forgotten too, unless the tag has a later record. A NULL tag is invalid.
 struct flexlog_call *flexlog_trim_tag(const struct flexlog_log *log,
                                       const void *tag,
                                       size_t tag_size,

@@ -21,6 +21,7 @@ pub struct Client {
 
 impl Client {
     pub(crate) fn connect(addresses: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
+        options::check_addresses(addresses)?;
         let connecting = options::client_builder(settings)?.connect(addresses.to_owned());
         let runtime = Runtime::start().map_err(|error| {
             let message = format!("cannot start the client's thread: {error}: raise the limits on threads and files");

@@ -63,8 +63,10 @@ impl Error {
 fn failure_status(why: &Failure) -> Status {
     match why {
         Failure::NoSuchColor(_) => Status::NoSuchColor,
-        Failure::BadName { .. } | Failure::TrimBeyondTail { .. } => Status::Invalid,
-        Failure::NotReady(_) => Status::Unavailable,
+        Failure::BadName { .. } | Failure::TrimBeyondTail { .. } | Failure::Unsupported(_) => Status::Invalid,
+        _ if why.is_unknown_position() => Status::Invalid,
+        Failure::TooMany(_) | Failure::TooManyColors(_) => Status::OverLimit,
+        Failure::NotReady(_) | Failure::TooManySessions => Status::Unavailable,
         _ => Status::Failed,
     }
 }
@@ -72,6 +74,7 @@ fn failure_status(why: &Failure) -> Status {
 fn refusal_status(why: AppendRefusal) -> Status {
     match why {
         AppendRefusal::NoSuchColor => Status::NoSuchColor,
+        AppendRefusal::Unsupported => Status::Invalid,
         AppendRefusal::Full | AppendRefusal::TagsFull | AppendRefusal::HolesFull => Status::Full,
         AppendRefusal::Busy | AppendRefusal::NotReady => Status::Unavailable,
         _ => Status::Failed,

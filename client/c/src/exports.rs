@@ -293,7 +293,7 @@ pub extern "C" fn flexlog_trim(log: Option<&Log>, upto: u64) -> Box<Call> {
 }
 
 /// Trims one tag up to and including `upto`. A record is removed once all its tags are trimmed. With `forget`, the
-/// tag's last number is forgotten too, unless the tag has a later record.
+/// tag's last number is forgotten too, unless the tag has a later record. A NULL tag is invalid.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn flexlog_trim_tag(
     log: Option<&Log>,

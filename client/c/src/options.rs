@@ -1,6 +1,7 @@
-//! The named options of `flexlog_connect` and `flexlog_color`.
+//! The addresses and named options of `flexlog_connect` and `flexlog_color`.
 
-use std::num::NonZeroU32;
+use std::net::SocketAddr;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 use std::time::Duration;
 
@@ -29,6 +30,28 @@ impl Setting<'_> {
 
     fn unknown(&self, expected: &str) -> Error {
         Error::invalid(format_args!("unknown option '{}': expected {expected}", self.name))
+    }
+}
+
+/// Refuses addresses that can never be reached. The Rust client would report them as unreachable for now.
+pub(crate) fn check_addresses(addresses: &str) -> Result<(), Error> {
+    let Some(address) = addresses.split(',').map(str::trim).find(|address| !is_address(address)) else { return Ok(()) };
+    Err(Error::invalid(format_args!(
+        "invalid address '{address}': expected HOST, HOST:PORT or [IPV6]:PORT, with a port from 1 to 65535 and \
+         without a scheme"
+    )))
+}
+
+fn is_address(address: &str) -> bool {
+    // After a slash comes the name of one of the node's servers.
+    let node = address.split_once('/').map_or(address, |(node, _)| node);
+    if let Ok(socket) = node.parse::<SocketAddr>() {
+        return socket.port() != 0;
+    }
+    let is_name = |host: &str| !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    match node.split_once(':') {
+        Some((host, port)) => is_name(host) && port.parse::<NonZeroU16>().is_ok(),
+        None => is_name(node),
     }
 }
 
@@ -69,4 +92,19 @@ pub(crate) fn creates_color(settings: &[Setting<'_>]) -> Result<bool, Error> {
         }
     }
     Ok(creates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_that_can_be_dialed_pass() {
+        for valid in ["db1", "db-1.example:7480", "10.0.0.7:1/replica-4", "[::1]:65535", "a:1, b_2"] {
+            assert!(check_addresses(valid).is_ok(), "{valid}");
+        }
+        for invalid in ["", "a,", ":1", "a:", "a:0", "10.0.0.7:0", "a:65536", "a b", "::1", "[::1]", "http://a:1"] {
+            assert!(check_addresses(invalid).is_err(), "{invalid}");
+        }
+    }
 }

@@ -37,11 +37,14 @@ pub(crate) unsafe fn bytes(argument: &str, start: *const c_void, size: usize) ->
     unsafe { array(argument, start.cast(), size) }.map(Bytes::copy_from_slice)
 }
 
-/// Copies a tag.
+/// Copies a tag. NULL is refused: reads take it for the whole color, so it must not mean the empty tag here.
 ///
 /// # Safety
 /// As [`array()`].
 pub(crate) unsafe fn tag(start: *const c_void, size: usize) -> Result<Tag, Error> {
+    if start.is_null() {
+        return Err(Error::invalid("the argument 'tag' is NULL: pass a tag, or \"\" for the empty one"));
+    }
     // SAFETY: the caller's promise.
     Ok(Tag::new(unsafe { bytes("tag", start, size) }?)?)
 }

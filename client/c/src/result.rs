@@ -31,7 +31,7 @@ pub enum Status {
     Progress = 6,
     /// An error without a status of its own.
     Failed = -1,
-    /// An argument is invalid or exceeds a limit.
+    /// An argument is invalid or exceeds a limit, or the color or a node does not support the request.
     Invalid = -2,
     /// A condition was false. `number` is the tag's last number or the tail that it met, or 0 if none is known.
     ConditionFailed = -3,
@@ -41,7 +41,7 @@ pub enum Status {
     Unauthenticated = -5,
     /// The principal lacks a role.
     Denied = -6,
-    /// A limit of the principal or of the color is exceeded.
+    /// A limit of the principal, the color, the connection or the cluster is exceeded.
     OverLimit = -7,
     /// The shard is out of storage, of tag slots, or of space for false conditions.
     Full = -8,

@@ -81,6 +81,7 @@ static void null_and_negative_arguments_are_errors(void) {
     REFUSED(FLEXLOG_INVALID, "'data'", flexlog_append(log, NULL, 1));
     REFUSED(FLEXLOG_INVALID, "negative", flexlog_append(log, "a", (size_t)-1));
     REFUSED(FLEXLOG_INVALID, "'tag'", flexlog_subscribe(log, NULL, 1, 0));
+    REFUSED(FLEXLOG_INVALID, "'tag'", flexlog_trim_tag(log, NULL, 0, 1, false));
     REFUSED(FLEXLOG_INVALID, "'batch'", flexlog_submit(log, NULL));
     REFUSED(FLEXLOG_INVALID, "'batches'", flexlog_append_atomic(client, &log, NULL, 1));
     REFUSED(FLEXLOG_INVALID, "'batches[i]'", flexlog_append_atomic(client, &log, (flexlog_batch *[]){NULL}, 1));
@@ -99,6 +100,12 @@ static void null_and_negative_arguments_are_errors(void) {
     flexlog_batch_tag(batch, "ann", 3);
     flexlog_batch_add(batch, "a", 1);
     REFUSED(FLEXLOG_INVALID, "no record to tag", flexlog_append_batch(log, batch));
+    flexlog_batch_free(batch);
+
+    batch = flexlog_batch_new();
+    flexlog_batch_add(batch, "a", 1);
+    flexlog_batch_if_last(batch, NULL, 0, 0);
+    REFUSED(FLEXLOG_INVALID, "'tag'", flexlog_append_batch(log, batch));
     flexlog_batch_free(batch);
 
     EXPECT(FLEXLOG_NOT_FOUND, flexlog_read_next(log, NULL, 0, 0));
