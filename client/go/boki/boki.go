@@ -9,8 +9,15 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"time"
 
 	"flexlog"
+)
+
+// The pause of a blocking read that polls doubles from the first to the second.
+const (
+	minPollInterval = 10 * time.Millisecond
+	maxPollInterval = 500 * time.Millisecond
 )
 
 // LogEntry has the fields of Boki's type of that name.
@@ -67,7 +74,7 @@ func (b *Book[E]) SharedLogReadNext(ctx context.Context, tag uint64, seqNum uint
 }
 
 // SharedLogReadNextBlock is like SharedLogReadNext, but waits for the entry. As in Boki, it returns nil without an
-// error when the context ends.
+// error when the context ends. It waits on a subscription, or polls while the connection has none to spare.
 func (b *Book[E]) SharedLogReadNextBlock(ctx context.Context, tag uint64, seqNum uint64) (*E, error) {
 	record, err := awaitRecord(ctx, b.stream(tag), flexlog.SeqNum(seqNum))
 	entry, err := b.entry(ctx, record, err)
@@ -78,15 +85,31 @@ func (b *Book[E]) SharedLogReadNextBlock(ctx context.Context, tag uint64, seqNum
 }
 
 func awaitRecord(ctx context.Context, stream flexlog.Stream, from flexlog.SeqNum) (flexlog.Record, error) {
-	record, err := stream.ReadNext(ctx, from)
-	var missing *flexlog.Error
-	if !errors.As(err, &missing) || missing.Kind != flexlog.ErrNotFound {
-		return record, err
+	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
+		record, err := stream.ReadNext(ctx, from)
+		var missing *flexlog.Error
+		if !errors.As(err, &missing) || missing.Kind != flexlog.ErrNotFound {
+			return record, err
+		}
+		record, err = follow(ctx, stream, from, missing.Number)
+		if !errors.Is(err, flexlog.ErrOverLimit) {
+			return record, err
+		}
+		// A queue for subscriptions could deadlock: the reads that hold them may depend on this one.
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return record, ctx.Err()
+		}
 	}
+}
+
+// follow subscribes to the stream until it delivers a record at or after from.
+func follow(ctx context.Context, stream flexlog.Stream, from, tail flexlog.SeqNum) (flexlog.Record, error) {
 	// A subscription cannot start in a future epoch, so it starts at the tail at the latest.
-	subscription, err := stream.Subscribe(min(from, missing.Number))
+	subscription, err := stream.Subscribe(min(from, tail))
 	if err != nil {
-		return record, err
+		return flexlog.Record{}, err
 	}
 	defer subscription.Close()
 	for {

@@ -56,6 +56,21 @@ func (f fixture) expect(want *entry) func(*entry, error) {
 	}
 }
 
+// readInBackground starts a blocking read, and returns a function that waits for its result.
+func (f fixture) readInBackground(tag, from uint64) func() (*entry, error) {
+	var got *entry
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		got, err = f.SharedLogReadNextBlock(ctx, tag, from)
+		done <- err
+	}()
+	return func() (*entry, error) {
+		err := <-done
+		return got, err
+	}
+}
+
 func TestReadsFollowTagsAndTakeAnyNumber(t *testing.T) {
 	f := start(t)
 	f.expect(nil)(f.SharedLogCheckTail(ctx, 0))
@@ -81,11 +96,7 @@ func TestABlockingReadWaitsForItsEntryOrItsContext(t *testing.T) {
 	f := start(t)
 	first := f.append(1)
 	f.expect(first)(f.SharedLogReadNextBlock(ctx, 1, 0))
-	results := make(chan func(*entry))
-	go func() {
-		got, err := f.SharedLogReadNextBlock(ctx, 1, first.SeqNum+2)
-		results <- func(want *entry) { f.expect(want)(got, err) }
-	}()
+	result := f.readInBackground(1, first.SeqNum+2)
 	for _, from := range []uint64{first.SeqNum + 1, 0xffff << 48} {
 		brief, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 		f.expect(nil)(f.SharedLogReadNextBlock(brief, 1, from))
@@ -93,8 +104,28 @@ func TestABlockingReadWaitsForItsEntryOrItsContext(t *testing.T) {
 	}
 	f.append(1)
 	f.append(2)
-	wanted := f.append(1)
-	(<-results)(wanted)
+	f.expect(f.append(1))(result())
+}
+
+func TestABlockingReadWaitsWhileEverySubscriptionIsTaken(t *testing.T) {
+	f := start(t)
+	f.append()
+	for count := 0; ; count++ {
+		subscription, err := f.log.Subscribe(0)
+		f.expect(nil)(nil, err)
+		defer subscription.Close()
+		if _, err := subscription.Next(ctx); err != nil {
+			if count != 256 || !errors.Is(err, flexlog.ErrOverLimit) {
+				t.Fatalf("got %#v after %d subscriptions", err, count)
+			}
+			break
+		}
+	}
+	result := f.readInBackground(1, 0)
+	brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	f.expect(nil)(f.SharedLogReadNextBlock(brief, 1, 0))
+	f.expect(f.append(1))(result())
 }
 
 func TestTheTagZeroAndTrimmedRecordsAreErrors(t *testing.T) {
