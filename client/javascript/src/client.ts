@@ -23,7 +23,9 @@ export interface ClientOptions {
   token?: string | TokenSource | undefined;
   /** How long one attempt waits for the node. By default 60,000. */
   timeoutMs?: number | undefined;
-  /** After this time a call makes no further attempt. By default 30,000. It may be `Infinity`. */
+  /**
+   * After this time a call tries only the addresses that it has not tried yet. By default 30,000. It may be `Infinity`.
+   */
   retryForMs?: number | undefined;
   /**
    * Gives a random `idempotencyKey` to each append that has none. By default only in browsers, which may send a request

@@ -34,12 +34,19 @@ export interface Settings {
 /** An answer, and the means to stop its stream. */
 export interface OpenAnswer extends Answer {
   cancellation: Cancellation;
+  /** Which of the client's addresses has answered. */
+  addressIndex: number;
 }
 
 /** The milliseconds to wait after so many retries: exponential, with jitter so that clients do not return together. */
 export function backoff(retries: number, error: FlexLogError): number {
   const longest = Math.min(50 * 2 ** retries, 2000);
   return (longest * (1 + Math.random())) / 2 + 1000 * (error.problem.retry_after ?? 0);
+}
+
+/** Whether another node might have served the request. */
+export function isNodeFailure(error: FlexLogError): boolean {
+  return error.code === "unavailable" || error.code === "timeout";
 }
 
 function closed(): FlexLogError {
@@ -87,6 +94,11 @@ export class Connection {
     this.#calls.delete(call);
   }
 
+  /** Sends later requests to the address after this one, unless another request has moved on already. */
+  leave(addressIndex: number): void {
+    if (this.#addressIndex === addressIndex) this.#addressIndex = (addressIndex + 1) % this.#settings.addresses.length;
+  }
+
   /** Sends a request, and decodes the JSON of its answer. */
   async call<T>(request: ApiRequest, decode: (json: Json) => T): Promise<T> {
     const call = this.begin(request.signal);
@@ -101,12 +113,13 @@ export class Connection {
   /** Makes the attempts of a call. Its error covers them all: it is `OutcomeUnknown` if any may have taken effect. */
   async send(request: ApiRequest, signal: AbortSignal): Promise<OpenAnswer> {
     const deadline = performance.now() + this.#settings.retryForMs;
+    const untried = new Set(this.#settings.addresses.keys());
     let isInDoubt = false;
     let hasRenewedToken = false;
     try {
       for (let retries = 0; ; retries++) {
         const token = await this.#settings.token();
-        const outcome = await this.#limiter.run(signal, () => this.#attempt(request, token, signal));
+        const outcome = await this.#limiter.run(signal, () => this.#attempt(request, token, untried, signal));
         if (!(outcome instanceof FlexLogError)) return outcome;
         isInDoubt ||= outcome instanceof OutcomeUnknown;
         signal.throwIfAborted();
@@ -115,8 +128,12 @@ export class Connection {
           if ((await this.#settings.token()) !== token) continue;
         }
         const mayRepeat = outcome instanceof OutcomeUnknown ? !request.isUnsafeToRepeat : outcome.retryable;
-        const delay = backoff(retries, outcome);
-        if (!mayRepeat || performance.now() + delay > deadline) throw outcome;
+        const wanted = backoff(retries, outcome);
+        const isLate = performance.now() + wanted > deadline;
+        // One frozen node can use up all the time, so each address still gets an attempt.
+        const mayFailOver = isNodeFailure(outcome) && untried.size > 0;
+        if (!mayRepeat || (isLate && !mayFailOver)) throw outcome;
+        const delay = isLate ? 0 : wanted;
         const { method, path } = request;
         this.logger.debug?.(`retrying ${method} ${path} in ${Math.round(delay)} ms: ${outcome.problem.detail}`);
         await pause(delay, signal);
@@ -127,24 +144,37 @@ export class Connection {
     }
   }
 
-  /** Tries the current node, and moves on to the next if it does not serve. */
-  async #attempt(request: ApiRequest, token: string, signal: AbortSignal): Promise<OpenAnswer | FlexLogError> {
+  /** The current address, unless it has failed this call already and another has not. */
+  #chooseAddress(untried: Set<number>): number {
+    const candidates = [...untried];
+    return candidates.find((index) => index >= this.#addressIndex) ?? candidates[0] ?? this.#addressIndex;
+  }
+
+  /** Tries one node. If it does not serve, removes it from `untried` and moves on to the next. */
+  async #attempt(
+    request: ApiRequest,
+    token: string,
+    untried: Set<number>,
+    signal: AbortSignal,
+  ): Promise<OpenAnswer | FlexLogError> {
     signal.throwIfAborted();
     const { addresses, timeoutMs, fetch } = this.#settings;
-    const index = this.#addressIndex;
+    const index = this.#chooseAddress(untried);
     const started = performance.now();
     const cancellation = new Cancellation(signal);
     try {
       const attempt = { request, address: addresses[index]!, token, signal: cancellation.signal, fetch };
-      return { ...(await cancellation.limit(timeoutMs, runAttempt(attempt))), cancellation };
+      return { ...(await cancellation.limit(timeoutMs, runAttempt(attempt))), cancellation, addressIndex: index };
     } catch (error) {
       cancellation.cancel();
       if (!(error instanceof FlexLogError)) throw error;
       // A caller with a shorter timeout than the client's would otherwise never leave a frozen node.
       const isSlow = performance.now() - started >= SLOW_MS;
-      const hasFailed = signal.aborted ? isSlow : error.code === "unavailable" || error.code === "timeout";
-      // Another request may have moved on already.
-      if (hasFailed && this.#addressIndex === index) this.#addressIndex = (index + 1) % addresses.length;
+      const hasFailed = signal.aborted ? isSlow : isNodeFailure(error);
+      if (hasFailed) {
+        untried.delete(index);
+        this.leave(index);
+      }
       return error;
     }
   }

@@ -1,7 +1,7 @@
 // Follows a color over successive streams, each of which resumes where the previous one ended.
 
 import { pause } from "./cancellation.js";
-import { type OpenAnswer, backoff } from "./connection.js";
+import { type OpenAnswer, backoff, isNodeFailure } from "./connection.js";
 import { FlexLogError, Unauthenticated, errorOf } from "./errors.js";
 import { type ServerEvent, eventsOf } from "./events.js";
 import { notFlexLog, parseProblem } from "./failures.js";
@@ -102,6 +102,7 @@ export class Follower {
         // The stream's token was revoked. The next request has the current one, and its refusal would be final.
         const mayHaveNewToken = answer !== undefined && error instanceof Unauthenticated;
         if (!error.retryable && !mayHaveNewToken) throw error;
+        if (answer !== undefined && isNodeFailure(error)) connection.leave(answer.addressIndex);
         connection.logger.warn(`following '${name}' was interrupted, and is retried: ${error.problem.detail}`);
         await pause(backoff(this.#retries++, error), signal);
       }

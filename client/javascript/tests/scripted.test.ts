@@ -106,6 +106,31 @@ test("a frozen node is left after the client's timeout, or the caller's", async 
   for (const { requests } of [own, callers]) assert.equal(requests[1]?.url, OTHER + PATH);
 });
 
+test("each address gets one attempt after the time for retries", async () => {
+  const url = [NODE, OTHER, "http://127.0.0.1:3"];
+  const options = { url, timeoutMs: 20, retryForMs: 0 };
+  await scripted([silent, reply(503, null, { "retry-after": "3600" }), appended], options).log.append("tea", {
+    idempotencyKey: "k",
+  });
+
+  // Concurrent calls move the current address under each other.
+  const { client, requests } = scripted([silent, reply(503)], options);
+  await Promise.all(["a", "b"].map((name) => assert.rejects(client.color(name).tail(), { name: "Unavailable" })));
+  for (const path of ["/v1/colors/a/tail", "/v1/colors/b/tail"]) {
+    const tried = requests.map((request) => request.url).filter((target) => target.endsWith(path));
+    assert.deepEqual(
+      tried.toSorted(),
+      url.map((node) => node + path),
+    );
+  }
+
+  for (const step of [silent, reply(429)]) {
+    const unrepeated = scripted([step], options);
+    await assert.rejects(unrepeated.log.append("tea"));
+    assert.equal(unrepeated.requests.length, 1);
+  }
+});
+
 test("an abort or a close leaves a write in doubt only if it was sent", async () => {
   const { client, log, requests } = scripted([silent]);
   await assert.rejects(log.append("tea", { signal: AbortSignal.abort() }), { name: "AbortError" });
@@ -170,9 +195,10 @@ test("a trim below the progress of a quiet tag is no loss", async () => {
   await assert.rejects(take(records), { name: "Trimmed", message: /Continue from 1.12/ });
 });
 
-test("a follower replaces a stream that has fallen silent", async (t) => {
+test("a follower replaces a stream that has fallen silent, at the next address", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
-  const { log, warnings } = scripted([stream(new ReadableStream()), stream(event("1.0"))]);
+  const steps = [stream(new ReadableStream()), stream(event("1.0"))];
+  const { log, requests, warnings } = scripted(steps, { url: [NODE, OTHER] });
   const received = texts(log.follow(), 1);
   for (const ms of [44_999, 1, 50]) {
     await nextTurn();
@@ -181,4 +207,5 @@ test("a follower replaces a stream that has fallen silent", async (t) => {
   }
   assert.deepEqual(await received, ["é1.0"]);
   assert.match(warnings[0]!, /timed out after 45000 ms/);
+  assert(requests[1]?.url.startsWith(OTHER));
 });
