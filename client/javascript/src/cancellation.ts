@@ -59,3 +59,13 @@ export function pause(ms: number, signal: AbortSignal): Promise<void> {
     return () => clearTimeout(timer);
   });
 }
+
+/** Awaits work that knows no signal, or throws the signal's reason. */
+export async function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  const settled = Promise.allSettled([work]);
+  await waitFor(signal, (wake) => {
+    void settled.then(wake);
+    return () => {};
+  });
+  return work;
+}

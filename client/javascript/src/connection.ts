@@ -2,7 +2,7 @@
 
 import type { Address } from "./address.js";
 import { type Answer, runAttempt } from "./attempt.js";
-import { Cancellation, pause } from "./cancellation.js";
+import { Cancellation, abortable, pause } from "./cancellation.js";
 import { ConditionFailed, FlexLogError, OutcomeUnknown, Unauthenticated, failure } from "./errors.js";
 import { inDoubt, notFlexLog } from "./failures.js";
 import type { Json } from "./json.js";
@@ -118,14 +118,14 @@ export class Connection {
     let hasRenewedToken = false;
     try {
       for (let retries = 0; ; retries++) {
-        const token = await this.#settings.token();
+        const token = await this.#token(signal);
         const outcome = await this.#limiter.run(signal, () => this.#attempt(request, token, untried, signal));
         if (!(outcome instanceof FlexLogError)) return outcome;
         isInDoubt ||= outcome instanceof OutcomeUnknown;
         signal.throwIfAborted();
         if (outcome instanceof Unauthenticated && !hasRenewedToken) {
           hasRenewedToken = true;
-          if ((await this.#settings.token()) !== token) continue;
+          if ((await this.#token(signal)) !== token) continue;
         }
         const mayRepeat = outcome instanceof OutcomeUnknown ? !request.isUnsafeToRepeat : outcome.retryable;
         const wanted = backoff(retries, outcome);
@@ -141,6 +141,23 @@ export class Connection {
     } catch (error) {
       // The node checks conditions after the key, so a false one proves that no earlier attempt has succeeded.
       throw isInDoubt && !(error instanceof ConditionFailed) ? inDoubt(request, error) : error;
+    }
+  }
+
+  /** The current token. The caller's function may never return. */
+  async #token(signal: AbortSignal): Promise<string> {
+    const { token: source, timeoutMs } = this.#settings;
+    const token = source();
+    if (typeof token === "string") return token;
+    const cancellation = new Cancellation(signal);
+    try {
+      return await cancellation.limit(timeoutMs, abortable(token, cancellation.signal));
+    } catch (error) {
+      if (signal.aborted || !cancellation.signal.aborted) throw error;
+      const detail = `the function of the option 'token' has not returned within ${timeoutMs} ms`;
+      throw failure("timeout", detail, "Check the service that it asks, or raise timeoutMs", { retryable: true });
+    } finally {
+      cancellation.release();
     }
   }
 

@@ -148,9 +148,30 @@ test("an abort or a close leaves a write in doubt only if it was sent", async ()
   assert.equal(requests.length, 3);
 });
 
+test("a token function that hangs obeys the timeout, a signal and a close", async () => {
+  const hang = () => new Promise<string>(() => {});
+  const timedOut = { name: "Unavailable", retryable: true, message: /'token' has not returned within 20 ms/ };
+  await assert.rejects(scripted([appended], { token: hang, timeoutMs: 20 }).log.append("tea"), timedOut);
+  const tokens = ["revoked"];
+  const renewing = scripted([reply(401)], { token: () => tokens.pop() ?? hang(), timeoutMs: 20 });
+  await assert.rejects(renewing.log.tail(), timedOut);
+
+  const { client, log, requests } = scripted([appended], { token: hang });
+  const controller = new AbortController();
+  const aborted = log.append("tea", { signal: controller.signal });
+  controller.abort();
+  await assert.rejects(aborted, { name: "AbortError" });
+  const followed = take(log.follow());
+  const closed = log.append("tea");
+  client.close();
+  await assert.rejects(closed, { name: "FlexLogError", code: "closed" });
+  assert.deepEqual(await followed, []);
+  assert.equal(requests.length, 0);
+});
+
 test("calls leave no listeners on their signal", async () => {
   const { signal } = new AbortController();
-  const { log } = scripted([reply(429), appended, stream(event("1.0"))]);
+  const { log } = scripted([reply(429), appended, stream(event("1.0"))], { token: async () => "t" });
   await log.append("tea", { signal });
   for await (const _ of log.follow({ signal })) break;
   assert.deepEqual(getEventListeners(signal, "abort"), []);
