@@ -7,6 +7,9 @@ export class Cancellation {
   readonly #onAbort = () => this.cancel(this.#parent?.reason);
 
   constructor(parent: AbortSignal | undefined) {
+    if (parent !== undefined && typeof parent?.addEventListener !== "function") {
+      throw new TypeError("the option 'signal' is not an AbortSignal: pass the signal of an AbortController");
+    }
     this.#parent = parent;
     if (parent?.aborted) this.#onAbort();
     else parent?.addEventListener("abort", this.#onAbort);
@@ -68,4 +71,35 @@ export async function abortable<T>(work: Promise<T>, signal: AbortSignal): Promi
     return () => {};
   });
   return work;
+}
+
+/** A generator whose `return` and `throw` end a pending `next`. Those of a plain one would queue up after it. */
+export function interruptible<T>(
+  parent: AbortSignal | undefined,
+  generate: (signal: AbortSignal) => AsyncGenerator<T, void>,
+): AsyncGenerator<T, void> {
+  let cancellation: Cancellation | undefined;
+  let isInterrupted = false;
+  async function* run(): AsyncGenerator<T, void> {
+    cancellation = new Cancellation(parent);
+    try {
+      yield* generate(cancellation.signal);
+    } catch (error) {
+      if (!isInterrupted) throw error;
+    } finally {
+      cancellation.release();
+    }
+  }
+  const generator = run();
+  const finish = generator.return.bind(generator);
+  generator.return = (value) => {
+    isInterrupted = true;
+    cancellation?.cancel();
+    return finish(value);
+  };
+  generator.throw = async (error) => {
+    await generator.return();
+    throw error;
+  };
+  return generator;
 }

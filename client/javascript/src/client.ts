@@ -1,6 +1,7 @@
 // A cluster.
 
 import { parseAddresses } from "./address.js";
+import { interruptible } from "./cancellation.js";
 import { type Color, decodeColor } from "./colors.js";
 import { Connection, type Logger } from "./connection.js";
 import { type RequestOptions, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
@@ -98,9 +99,13 @@ export class Client {
   }
 
   /** All colors, in the order of their names. */
-  async *colors(options: ColorsOptions = {}): AsyncGenerator<Color, void> {
+  colors(options: ColorsOptions = {}): AsyncGenerator<Color, void> {
     checkMembers(options, ["stats", "signal"], "colors");
-    const { stats, signal } = options;
+    const { stats = false } = options;
+    return interruptible(options.signal, (signal) => this.#colors(stats, signal));
+  }
+
+  async *#colors(stats: boolean, signal: AbortSignal): AsyncGenerator<Color, void> {
     const query = stats ? { limit: 100, stats: true } : { limit: 1000 };
     const request: ApiRequest = { method: "GET", path: "/v1/colors", query, cluster: new ClusterCheck(), signal };
     for (;;) {

@@ -81,9 +81,6 @@ export class Connection {
   /** Starts a call that `signal` and {@link close} cancel. It must be passed to {@link end}. */
   begin(signal: AbortSignal | undefined): Cancellation {
     if (this.#isClosed) throw closed();
-    if (signal !== undefined && typeof signal?.addEventListener !== "function") {
-      throw new TypeError("the option 'signal' is not an AbortSignal: pass the signal of an AbortController");
-    }
     const call = new Cancellation(signal);
     this.#calls.add(call);
     return call;

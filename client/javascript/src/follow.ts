@@ -70,9 +70,9 @@ export class Follower {
     this.#wanted = start.from;
   }
 
-  async *records(): AsyncGenerator<LogRecord, void> {
+  async *records(signal: AbortSignal): AsyncGenerator<LogRecord, void> {
     const { connection } = this.#source;
-    const call = connection.begin(this.#options.signal);
+    const call = connection.begin(signal);
     try {
       yield* this.#resume(call.signal);
     } catch (error) {

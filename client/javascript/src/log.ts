@@ -1,6 +1,7 @@
 // One color.
 
 import { type Bytes, type Data, optionalTag, toBytes, toTags } from "./bytes.js";
+import { interruptible } from "./cancellation.js";
 import type { Color, CreateOptions, RetentionOptions, Stats } from "./colors.js";
 import { decodeColor, decodeStats, encodeSettings } from "./colors.js";
 import type { Connection } from "./connection.js";
@@ -126,7 +127,8 @@ export class Log {
   /** The records that are there when the iteration begins, in order. */
   records(options: RecordsOptions = {}): AsyncGenerator<LogRecord, void> {
     checkMembers(options, [...READ_OPTIONS, "to"], "records");
-    return new Pager(this.#source, { ...options }).records();
+    const pager = new Pager(this.#source, { ...options });
+    return interruptible(options.signal, (signal) => pager.records(signal));
   }
 
   /**
@@ -137,7 +139,8 @@ export class Log {
    */
   follow(options: FollowOptions = {}): AsyncGenerator<LogRecord, void> {
     checkMembers(options, [...READ_OPTIONS, "last", "wait"], "follow");
-    return new Follower(this.#source, { ...options }).records();
+    const follower = new Follower(this.#source, { ...options });
+    return interruptible(options.signal, (signal) => follower.records(signal));
   }
 
   /** Removes the records up to and including this number; with `tag`, under that tag only. */

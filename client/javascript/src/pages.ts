@@ -34,6 +34,7 @@ export class Pager {
   readonly #options: RecordsOptions;
   readonly #cluster = new ClusterCheck();
   readonly #query: ReturnType<typeof firstQuery> & { to: SeqNum | undefined; limit: number };
+  #signal: AbortSignal | undefined;
 
   constructor(source: Source, options: RecordsOptions) {
     this.#source = source;
@@ -41,7 +42,8 @@ export class Pager {
     this.#query = { ...firstQuery(options), to: optionalSeqNum(options.to), limit: PAGE_RECORDS };
   }
 
-  async *records(): AsyncGenerator<LogRecord, void> {
+  async *records(signal: AbortSignal): AsyncGenerator<LogRecord, void> {
+    this.#signal = signal;
     let query = this.#query;
     let end: SeqNum | undefined;
     let colorId: string | undefined;
@@ -58,7 +60,7 @@ export class Pager {
       }
       for (const record of records) {
         if (end && record.number >= end) return;
-        this.#options.signal?.throwIfAborted();
+        signal.throwIfAborted();
         previous = record.number;
         yield record;
       }
@@ -88,7 +90,7 @@ export class Pager {
 
   #get<T>(route: string, query: ApiRequest["query"], decode: (json: Json) => T): Promise<T> {
     const { connection, path } = this.#source;
-    const { signal } = this.#options;
+    const signal = this.#signal;
     return connection.call({ method: "GET", path: path + route, query, cluster: this.#cluster, signal }, decode);
   }
 }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { getEventListeners, once } from "node:events";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
@@ -175,6 +176,24 @@ test("calls leave no listeners on their signal", async () => {
   await log.append("tea", { signal });
   for await (const _ of log.follow({ signal })) break;
   assert.deepEqual(getEventListeners(signal, "abort"), []);
+});
+
+test("an iterator can be ended while it waits", async () => {
+  const { client, log, requests } = scripted([stream(new ReadableStream()), silent]);
+  for (const iterator of [log.follow(), log.follow(), log.records(), client.colors()]) {
+    const next = iterator.next();
+    await nextTurn();
+    await iterator.return();
+    assert.equal((await next).done, true);
+  }
+  for (const error of [undefined, new Error("enough")]) {
+    const readable = Readable.from(log.follow()).resume();
+    const ended = once(readable, "close").catch((reason: unknown) => assert.equal(reason, error));
+    await nextTurn();
+    readable.destroy(error);
+    await ended;
+  }
+  assert.equal(requests.filter(({ signal }) => signal?.aborted).length, 6);
 });
 
 test("requests in flight and waiting calls are bounded", async () => {
