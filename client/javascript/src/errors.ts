@@ -25,7 +25,9 @@ export class FlexLogError extends Error {
   constructor(problem: Problem, cause?: unknown) {
     const { detail, next_step: step } = problem;
     const sentence = detail.trimEnd().replace(/(?<![.?])$/, ".");
-    const message = `${sentence} ${step.charAt(0).toUpperCase()}${step.slice(1)}`;
+    const advice = `${step.charAt(0).toUpperCase()}${step.slice(1)}`;
+    // Some details of a node end with their next step already.
+    const message = sentence.endsWith(advice) ? sentence : `${sentence} ${advice}`;
     super(message, cause === undefined ? undefined : { cause });
     this.problem = problem;
     this.code = problem.code;

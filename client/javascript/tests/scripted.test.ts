@@ -56,6 +56,7 @@ test("an answer that is not FlexLog's is explained, and acknowledges nothing", a
     [reply(200, "<html>"), "FlexLogError", /after `http`/],
     [reply(200, "{}", JSON_TYPE), "FlexLogError", /after `http`/],
     [reply(507, '{"code":"full","detail":"no space","next_step":"trim"}'), "Full", /^no space. Trim$/],
+    [reply(507, '{"code":"full","detail":"no space. Trim","next_step":"Trim."}'), "Full", /^no space. Trim.$/],
     [reply(429, null, { "retry-after": "3600" }), "OverLimit", /too many requests/],
   ];
   for (const [step, name, message] of answers) {
