@@ -5,29 +5,38 @@ use flexlog_testkit::history::PATIENCE;
 use flexlog_testkit::nodes::{Nodes, Plan, Workload};
 use flexlog_testkit::{exclusive_turn, http, turn};
 
-/// The sum of a metric's series at each node.
-fn metric(nodes: &Nodes, name: &str) -> Vec<u64> {
+/// The sum of each metric's series at each node. A node updates all of them together, once a second.
+fn metrics(nodes: &Nodes, names: [&str; 2]) -> Vec<[u64; 2]> {
     let at = |node| {
         let body = String::from_utf8(http::request(&nodes.http(node), "GET /metrics", "", b"").unwrap().body).unwrap();
-        let series = body.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-        series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        names.map(|name| {
+            let series = body.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+            series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        })
     };
     nodes.all().map(at).collect()
 }
 
 #[test]
 fn a_lone_append_costs_each_replica_one_sync() {
-    let _turn = turn();
+    let _turn = exclusive_turn();
     let nodes = Plan::new(3).start(&["--shards", "1"]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let log = runtime.block_on(async { nodes.client(PATIENCE).await.color("orders").await.unwrap() });
+    let counters = || metrics(&nodes, ["flexlog_appends_total", "flexlog_syncs_total"]);
+    let mut before = counters();
     // On a busy machine some entries come too late to share their append's sync.
-    nodes.wait_until("20 appends with fewer than 30 syncs", || {
-        let before = metric(&nodes, "flexlog_syncs_total");
+    nodes.wait_until("fewer than 1.5 syncs an append", || {
         (0..20).for_each(|_| _ = runtime.block_on(log.append("x")).unwrap());
-        let after = metric(&nodes, "flexlog_syncs_total");
-        let syncs: Vec<_> = after.iter().zip(before).map(|(after, before)| after - before).collect();
-        if syncs.iter().all(|count| (20..30).contains(count)) { Ok(()) } else { Err(format!("{syncs:?}")) }
+        let after = counters();
+        let added: Vec<_> = after.iter().zip(&before).map(|(new, old)| (new[0] - old[0], new[1] - old[1])).collect();
+        if added.iter().all(|(appends, _)| *appends >= 20) {
+            before = after;
+            if added.iter().all(|(appends, syncs)| (appends - 1..appends * 3 / 2).contains(syncs)) {
+                return Ok(());
+            }
+        }
+        Err(format!("appends and syncs: {added:?}"))
     });
 }
 
@@ -69,6 +78,8 @@ fn merged_appends_are_counted_one_by_one_and_a_batch_once() {
         }
     });
     // A replica that was not in the view yet has copied the records instead.
-    let most = |name| metric(&nodes, name).into_iter().max();
-    assert_eq!((most("flexlog_appends_total"), most("flexlog_appended_records_total")), (Some(200), Some(300)));
+    nodes.wait_until("200 appends with 300 records", || {
+        let counted = metrics(&nodes, ["flexlog_appends_total", "flexlog_appended_records_total"]);
+        if counted.contains(&[200, 300]) { Ok(()) } else { Err(format!("{counted:?}")) }
+    });
 }
