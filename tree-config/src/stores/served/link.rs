@@ -125,6 +125,7 @@ impl Link {
     }
 
     /// Completes when the connection's task has ended.
+    #[cfg(feature = "raft")]
     pub(crate) async fn closed(&self) {
         self.outbox.closed().await;
     }
