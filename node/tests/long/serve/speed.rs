@@ -1,11 +1,13 @@
 //! What makes appends and failovers fast: one sync for each append, and early failure detection.
 
+use std::time::{Duration, Instant};
+
 use flexlog_client::Record;
 use flexlog_testkit::history::PATIENCE;
 use flexlog_testkit::nodes::{Nodes, Plan, Workload};
 use flexlog_testkit::{exclusive_turn, http, turn};
 
-/// The sum of each metric's series at each node. A node updates all of them together, once a second.
+/// The sum of each metric's series at each node.
 fn metrics(nodes: &Nodes, names: [&str; 2]) -> Vec<[u64; 2]> {
     let at = |node| {
         let body = String::from_utf8(http::request(&nodes.http(node), "GET /metrics", "", b"").unwrap().body).unwrap();
@@ -24,19 +26,16 @@ fn a_lone_append_costs_each_replica_one_sync() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let log = runtime.block_on(async { nodes.client(PATIENCE).await.color("orders").await.unwrap() });
     let counters = || metrics(&nodes, ["flexlog_appends_total", "flexlog_syncs_total"]);
-    let mut before = counters();
     // On a busy machine some entries come too late to share their append's sync.
-    nodes.wait_until("fewer than 1.5 syncs an append", || {
-        (0..20).for_each(|_| _ = runtime.block_on(log.append("x")).unwrap());
-        let after = counters();
-        let added: Vec<_> = after.iter().zip(&before).map(|(new, old)| (new[0] - old[0], new[1] - old[1])).collect();
-        if added.iter().all(|(appends, _)| *appends >= 20) {
-            before = after;
-            if added.iter().all(|(appends, syncs)| (appends - 1..appends * 3 / 2).contains(syncs)) {
-                return Ok(());
-            }
+    nodes.wait_until("about one sync an append", || {
+        let (before, begun) = (counters(), Instant::now());
+        // The count of syncs is up to a second old, so it may lack a fifth of these.
+        while begun.elapsed() < Duration::from_secs(5) {
+            runtime.block_on(log.append("x")).unwrap();
         }
-        Err(format!("appends and syncs: {added:?}"))
+        let ratio = |(new, old): ([u64; 2], [u64; 2])| (new[1] - old[1]) as f64 / (new[0] - old[0]) as f64;
+        let ratios: Vec<_> = counters().into_iter().zip(before).map(ratio).collect();
+        if ratios.iter().all(|ratio| (0.7..1.4).contains(ratio)) { Ok(()) } else { Err(format!("{ratios:?}")) }
     });
 }
 
