@@ -54,7 +54,14 @@ impl Client {
     #[deprecated = "use `ensure_color`"]
     pub async fn create_color(&self, name: &str, options: ColorOptions) -> Result<ColorInfo, ColorError> {
         let ColorOptions { owner, width, retention } = options;
-        self.ensure_color(ColorSpec { name: name.to_owned(), owner, width: NonZeroU32::new(width), retention }).await
+        self.ensure_color(ColorSpec {
+            name: name.to_owned(),
+            owner,
+            width: NonZeroU32::new(width),
+            retention,
+            labels: crate::Labels::new(),
+        })
+        .await
     }
 
     /// The old name of [`Client::append_atomic`], with the same errors.

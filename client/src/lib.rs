@@ -36,6 +36,7 @@ mod delete;
 mod deprecated;
 mod error;
 mod feed;
+mod labels;
 mod log;
 mod payload;
 #[cfg(test)]
@@ -63,8 +64,8 @@ pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Cre
 pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::record::{ParseTraceContextError, TraceContext};
 pub use flexlog_protocol::{
-    ClusterId, Color, Condition, Epoch, Lsn, Position, Record, RecordError, ReplicaId, SeqNum, SessionId, ShardId, Tag,
-    Token, View, ViewNumber,
+    ClusterId, Color, Condition, Epoch, Headers, Labels, Lsn, Position, Record, RecordError, ReplicaId, SeqNum,
+    SessionId, ShardId, Tag, Token, View, ViewNumber,
 };
 pub use uuid::Uuid;
 
@@ -73,6 +74,7 @@ pub use conditional::Conditional;
 pub use cursor::{Cursor, CursorError, SaveError};
 pub use error::{AppendError, AuxError, ColorError, NoAnswer, ReadError, StatusError, SubscribeError, TrimError};
 pub use feed::{Feed, FeedOptions, Records};
+pub use labels::LabelOutcome;
 pub use log::{Log, Pending};
 pub use payload::IntoPayload;
 pub use read::{NextOutcome, PrevOutcome, ReadOutcome};

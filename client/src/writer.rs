@@ -111,7 +111,7 @@ impl Writer {
         self.push(record).await
     }
 
-    /// Like [`Writer::submit`], for a record with tags. The writer's tag is added.
+    /// Like [`Writer::submit`], for a record with tags, headers or a time. The writer's tag is added.
     ///
     /// # Errors
     /// As [`Writer::submit`].
@@ -119,8 +119,7 @@ impl Writer {
         if record.has_tag(self.tagged.tag()) {
             return self.push(Ok(record)).await;
         }
-        let tags = record.tags().iter().chain([self.tagged.tag()]).cloned().collect();
-        let record = Record::with_tags(record.into_payload(), tags);
+        let record = record.with_tag(self.tagged.tag().clone());
         self.push(record.map_err(|source| self.tagged.log().invalid(source))).await
     }
 

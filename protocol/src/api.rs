@@ -342,10 +342,11 @@ pub struct AppendRequest {
     pub appends: Vec<Arc<Append>>,
 }
 
-/// The subscription credit that a delivered record consumes: its payload's length plus 32 bytes of overhead.
+/// The subscription credit that a delivered record consumes: its payload's length plus 32 bytes of overhead. Headers
+/// add their encoded size, and each tag beyond the eighth adds 129 bytes.
 #[must_use]
 pub fn delivered_cost(record: &Record) -> u64 {
-    record.payload().len() as u64 + 32
+    record.read_len() as u64 + 32
 }
 
 /// From a node to a client.

@@ -15,6 +15,8 @@
 //! | `MAX - 7` | [`AuxRequest::Operation`] | color 0 |
 //! | `MAX - 64`, `MAX - 65` | [`AuxRequest::Access`] | color 0 |
 //! | `MAX - 66` | [`AuxRequest::Quota`] | |
+//! | `MAX - 67` | [`AuxRequest::Labels`] | color 0 |
+//! | `MAX - 68` | [`AuxRequest::CheckExtensions`] | color 0, no value |
 //! | others from `MAX - 255` on | [`AuxRequest::Unknown`] | |
 //!
 //! Code outside this crate matches on [`DecodedRequest`] and never on these numbers. These types grow with the
@@ -30,12 +32,16 @@ use crate::api::{
     AppendRequest, DeleteColor, PayloadFilter, Placement, Request, RequestId, RetentionChange, SpentTags, StagedQuery,
     StatsQuery,
 };
+use crate::labels::LabelRequest;
 use crate::quota::QuotaRequest;
 use crate::transfer::{Locate, Operation, ShardRequest};
 use crate::{Color, Note, SeqNum, SessionId, ShardId, Tag};
 
 /// The first reserved number.
 const RESERVED: SeqNum = SeqNum::from_raw(u64::MAX - 255);
+
+/// The number of [`AuxRequest::CheckExtensions`].
+const CHECK_EXTENSIONS: SeqNum = SeqNum::from_raw(u64::MAX - 68);
 
 /// Defines [`DecodedRequest`] and its conversions from the variants that it shares with [`Request`].
 macro_rules! decoded_request {
@@ -118,6 +124,10 @@ pub enum AuxRequest {
     Access(AccessRequest),
     /// Asks about the color's tag slots or rate limits.
     Quota(QuotaRequest),
+    /// Reads or changes labels.
+    Labels(Box<LabelRequest>),
+    /// Fails unless all processes support [extended](crate::Record::is_extended) records.
+    CheckExtensions,
     /// A reserved number without a meaning in this release. It is answered like a [`AuxRequest::Value`]: newer
     /// clients recognise an older server by that.
     Unknown { number: SeqNum, set: Option<Bytes> },
@@ -169,12 +179,19 @@ impl AuxRequest {
                 let request = set.as_deref().and_then(QuotaRequest::decode);
                 return request.map_or(Self::Unknown { number, set }, Self::Quota);
             }
+            LabelRequest::NUMBER if color == Color(0) => {
+                let request = set.as_deref().and_then(LabelRequest::decode).map(Box::new);
+                return request.map_or(Self::Unknown { number, set }, Self::Labels);
+            }
+            CHECK_EXTENSIONS if color == Color(0) && set.is_none() => return Self::CheckExtensions,
             _ => return AccessRequest::of(wire).map_or(Self::Unknown { number, set }, |(_, it)| Self::Access(it)),
         };
         decoded.unwrap_or(Self::Malformed(kind))
     }
 
-    fn encode(self, id: RequestId, color: Color) -> Request {
+    /// Encodes it as a [`Request::Aux`].
+    #[must_use]
+    pub fn encode(self, id: RequestId, color: Color) -> Request {
         match self {
             Self::Value { number, set } | Self::Unknown { number, set } => Request::Aux { id, color, number, set },
             Self::SpentTags => SpentTags::request(id, color),
@@ -187,6 +204,8 @@ impl AuxRequest {
             Self::Operation(json) => Operation(json).to_request(id),
             Self::Access(request) => request.into_request(id),
             Self::Quota(request) => request.to_request(id, color),
+            Self::Labels(request) => request.to_request(id),
+            Self::CheckExtensions => Request::Aux { id, color, number: CHECK_EXTENSIONS, set: None },
             // Each of these kinds needs a value, so this is malformed again.
             Self::Malformed(kind) => Request::Aux { id, color, number: kind.number(), set: None },
         }

@@ -34,6 +34,8 @@ pub mod entry;
 #[doc(hidden)]
 pub mod fast_path;
 pub mod ids;
+#[doc(hidden)]
+pub mod labels;
 pub mod limits;
 pub mod link;
 pub mod media;
@@ -54,5 +56,6 @@ pub use ids::{
     ClusterId, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Time, Token,
     View, ViewNumber,
 };
-pub use record::{Append, Attributes, Condition, Marks, Record, RecordError, Tag, TraceContext, UnixNanos};
+pub use labels::Labels;
+pub use record::{Append, Attributes, Condition, Headers, Marks, Record, RecordError, Tag, TraceContext, UnixNanos};
 pub use version::{UnknownVersion, Versions};

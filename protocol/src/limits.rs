@@ -3,14 +3,16 @@
 //! They are not all here: a bound that one module enforces on its own is defined there, as those of the encoding are in
 //! [`crate::wire`].
 
-/// The largest payload of a record, in bytes: 1 MiB.
+/// The most bytes of a record's payload and headers together: 1 MiB.
 pub const MAX_RECORD_BYTES: usize = 1 << 20;
 /// The most records under one token.
 pub const MAX_RECORDS_PER_TOKEN: usize = 4096;
-/// The most bytes of records, tags included, under one token: 4 MiB.
+/// The most bytes of records, headers and tags included, under one token: 4 MiB.
 pub const MAX_TOKEN_BYTES: usize = 4 << 20;
 /// The most tags of a record.
-pub const MAX_TAGS: usize = 8;
+pub const MAX_TAGS: usize = 64;
+/// The most tags of a record that every release can read.
+pub const BASE_TAGS: usize = 8;
 /// The longest tag, in bytes.
 pub const MAX_TAG_BYTES: usize = 64;
 /// The most tags that a shard keeps the last number of.
@@ -27,6 +29,10 @@ pub const MAX_AUX_BYTES: usize = 4096;
 pub const AUX_CACHE_BYTES: u64 = 8 << 20;
 /// The longest name of a color, in bytes of UTF-8.
 pub const MAX_COLOR_NAME_BYTES: usize = 256;
+/// The most labels of a color.
+pub const MAX_LABELS: usize = 32;
+/// The most bytes of the names and values of a color's labels together.
+pub const MAX_LABEL_BYTES: usize = 1024;
 /// The most colors of a cluster.
 pub const MAX_COLORS: usize = 1 << 20;
 /// The most members of a view, and so the most replicas of a shard. The metadata refuses more. The sequencer's member

@@ -555,7 +555,7 @@ pub trait LogStore {
         while query.from < query.upto && query.max_records > 0 && (query.max_bytes > 0 || into.len() == before) {
             let had = into.len();
             query.from = self.read(query, into)?.wait(into)?;
-            let bytes = into[had..].iter().map(|(_, record)| record.payload().len()).sum();
+            let bytes = into[had..].iter().map(|(_, record)| record.read_len()).sum();
             query = query.limit(query.max_records - (into.len() - had), query.max_bytes.saturating_sub(bytes));
         }
         Ok(())

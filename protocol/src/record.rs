@@ -1,6 +1,8 @@
 //! Records and the appends that carry them.
 
 mod attributes;
+#[doc(hidden)]
+pub mod headers;
 mod time;
 mod trace;
 
@@ -12,7 +14,14 @@ use crate::ids::{Color, SeqNum, Token};
 use crate::limits;
 
 pub use attributes::{Attributes, UnixNanos, stored_checksum};
+pub use headers::Headers;
 pub use trace::{ParseTraceContextError, TraceContext};
+
+/// The protocol version that introduced headers, more than [`limits::BASE_TAGS`] tags, and labels.
+pub const EXTENDED_WIRE_VERSION: u32 = 8;
+/// What each tag beyond [`limits::BASE_TAGS`] adds to a record's size besides its own bytes. A store keeps tags twice,
+/// and this keeps the largest append within the smallest segment.
+const EXTRA_TAG_BYTES: usize = 64;
 
 /// Names a sub-stream of a color: at most [`limits::MAX_TAG_BYTES`] bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -47,13 +56,13 @@ impl Tag {
 /// An invalid record or append, which no node accepts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The payload is above [`limits::MAX_RECORD_BYTES`].
+    /// The payload and the headers together are above [`limits::MAX_RECORD_BYTES`].
     #[error(
         "the record has {bytes} bytes, the limit is {}: split it, or store it elsewhere and append its name",
         limits::MAX_RECORD_BYTES
     )]
     RecordTooLarge {
-        /// Bytes of the payload.
+        /// Bytes of the payload and the headers.
         bytes: usize,
     },
     /// A tag is above [`limits::MAX_TAG_BYTES`].
@@ -91,7 +100,7 @@ pub enum RecordError {
     Damaged,
 }
 
-/// A payload, and the tags under which it can be found.
+/// A payload, its [headers](Record::headers), and the tags under which it can be found.
 ///
 /// The producer computes the checksum once. It stays with the record on the wire, on the media and back to the reader,
 /// so corruption anywhere on that path is detected.
@@ -102,6 +111,8 @@ pub enum RecordError {
 pub struct Record {
     tags: Vec<Tag>,
     payload: Bytes,
+    /// Encoded, and never empty. Boxed, since most records have none.
+    headers: Option<Box<Bytes>>,
     crc: u32,
     attributes: Attributes,
     full_crc: u32,
@@ -109,7 +120,7 @@ pub struct Record {
 
 impl PartialEq for Record {
     fn eq(&self, other: &Self) -> bool {
-        (self.crc, &self.tags, &self.payload) == (other.crc, &other.tags, &other.payload)
+        (self.crc, &self.tags, &self.payload, &self.headers) == (other.crc, &other.tags, &other.payload, &other.headers)
     }
 }
 
@@ -129,15 +140,42 @@ impl Record {
     /// `RecordTooLarge` or `TooManyTags` above [`limits::MAX_RECORD_BYTES`] and [`limits::MAX_TAGS`].
     #[inline]
     pub fn with_tags(payload: impl Into<Bytes>, tags: Vec<Tag>) -> Result<Self, RecordError> {
-        let payload = payload.into();
-        if payload.len() > limits::MAX_RECORD_BYTES {
-            return Err(RecordError::RecordTooLarge { bytes: payload.len() });
+        Self::from_parts(payload.into(), tags, Bytes::new())
+    }
+
+    /// A record with encoded headers, from the wire or from the media.
+    ///
+    /// # Errors
+    /// As [`Record::with_tags`], and `Damaged` if the headers are malformed.
+    #[doc(hidden)]
+    #[inline]
+    pub fn from_parts(payload: Bytes, tags: Vec<Tag>, headers: Bytes) -> Result<Self, RecordError> {
+        let bytes = payload.len() + headers.len();
+        if bytes > limits::MAX_RECORD_BYTES {
+            return Err(RecordError::RecordTooLarge { bytes });
         }
         if tags.len() > limits::MAX_TAGS {
             return Err(RecordError::TooManyTags { tags: tags.len() });
         }
-        let crc = Self::checksum(&tags, &payload);
-        Ok(Self { tags, payload, crc, attributes: Attributes::default(), full_crc: crc })
+        if !headers.is_empty() && !headers::is_valid(&headers) {
+            return Err(RecordError::Damaged);
+        }
+        let crc = Self::checksum(&headers, &tags, &payload);
+        let headers = (!headers.is_empty()).then(|| Box::new(headers));
+        Ok(Self { tags, payload, headers, crc, attributes: Attributes::default(), full_crc: crc })
+    }
+
+    /// Adds a tag, and keeps everything else.
+    ///
+    /// # Errors
+    /// `TooManyTags` above [`limits::MAX_TAGS`].
+    pub fn with_tag(mut self, tag: Tag) -> Result<Self, RecordError> {
+        if self.tags.len() >= limits::MAX_TAGS {
+            return Err(RecordError::TooManyTags { tags: self.tags.len() + 1 });
+        }
+        self.tags.push(tag);
+        self.update_checksums();
+        Ok(self)
     }
 
     /// A record that came with a checksum, from the wire or from the media.
@@ -145,20 +183,33 @@ impl Record {
     /// # Errors
     /// As [`Record::with_tags`], and `Damaged` when `crc` is not the checksum of these bytes.
     pub fn checked(payload: Bytes, tags: Vec<Tag>, crc: u32) -> Result<Self, RecordError> {
-        let record = Self::with_tags(payload, tags)?;
-        if record.crc == crc { Ok(record) } else { Err(RecordError::Damaged) }
+        Self::with_tags(payload, tags)?.verified(crc)
     }
 
-    /// CRC32C over the record's encoded form: the number of tags, each tag's length and bytes, then the payload.
     #[inline]
-    fn checksum(tags: &[Tag], payload: &[u8]) -> u32 {
+    pub(crate) fn verified(self, crc: u32) -> Result<Self, RecordError> {
+        if self.crc == crc { Ok(self) } else { Err(RecordError::Damaged) }
+    }
+
+    /// CRC32C over the record's encoded form: the section of headers, the number of tags, each tag's length and bytes,
+    /// then the payload.
+    #[inline]
+    fn checksum(headers: &[u8], tags: &[Tag], payload: &[u8]) -> u32 {
         /// The checksum of a single zero byte.
         const NO_TAGS_CRC: u32 = 0x527d_5351;
-        crc32c_append(if tags.is_empty() { NO_TAGS_CRC } else { Self::checksum_of_tags(tags) }, payload)
+        let is_plain = tags.is_empty() && headers.is_empty();
+        crc32c_append(if is_plain { NO_TAGS_CRC } else { Self::checksum_before_payload(headers, tags) }, payload)
     }
 
-    fn checksum_of_tags(tags: &[Tag]) -> u32 {
-        let mut crc = crc32c_append(0, &[tags.len() as u8]);
+    fn update_checksums(&mut self) {
+        self.crc = Self::checksum(self.encoded_headers(), &self.tags, &self.payload);
+        self.full_crc = self.attributes.extend_checksum(self.crc);
+    }
+
+    fn checksum_before_payload(headers: &[u8], tags: &[Tag]) -> u32 {
+        let mut crc = 0;
+        headers::encode_section(headers, |bytes| crc = crc32c_append(crc, bytes));
+        crc = crc32c_append(crc, &[tags.len() as u8]);
         for tag in tags {
             crc = crc32c_append(crc, &[tag.0.len() as u8]);
             crc = crc32c_append(crc, &tag.0);
@@ -207,8 +258,7 @@ impl Record {
     pub fn omit_payload_of(&mut self, tags: &[Tag]) {
         if tags.iter().any(|tag| self.has_tag(tag)) {
             self.payload = Bytes::new();
-            self.crc = Self::checksum(&self.tags, &[]);
-            self.full_crc = self.attributes.extend_checksum(self.crc);
+            self.update_checksums();
         }
     }
 
@@ -222,14 +272,29 @@ impl Record {
     #[must_use]
     pub fn detached(&self) -> Self {
         let tags = self.tags.iter().map(Tag::detached).collect();
-        Self { tags, payload: Bytes::copy_from_slice(&self.payload), attributes: self.attributes.clone(), ..*self }
+        let headers = self.headers.as_ref().map(|headers| Box::new(Bytes::copy_from_slice(headers)));
+        let payload = Bytes::copy_from_slice(&self.payload);
+        Self { tags, payload, headers, attributes: self.attributes.clone(), ..*self }
     }
 
-    /// Bytes of the encoded form: 1, then 1 + length for each tag, then the payload.
+    /// The size that counts against the limits of an append: 1, then 1 + length for each tag, the payload, and 5 +
+    /// their size for any headers. Each tag beyond the eighth counts 64 bytes more.
     #[must_use]
     #[inline]
     pub fn encoded_len(&self) -> usize {
-        1 + if self.tags.is_empty() { 0 } else { self.tags_len() } + self.payload.len()
+        self.form_len() + self.extra_tags() * EXTRA_TAG_BYTES
+    }
+
+    /// Bytes of the encoded form.
+    #[inline]
+    fn form_len(&self) -> usize {
+        let headers = self.headers.as_ref().map_or(0, |headers| headers::SECTION_HEAD_BYTES + headers.len());
+        headers + 1 + if self.tags.is_empty() { 0 } else { self.tags_len() } + self.payload.len()
+    }
+
+    #[inline]
+    fn extra_tags(&self) -> usize {
+        self.tags.len().saturating_sub(limits::BASE_TAGS)
     }
 
     // Inlined, the vectorised sum would cost every record its set-up, though few have tags.
@@ -239,7 +304,7 @@ impl Record {
     }
 }
 
-/// Access to attributes for the client, the wire format and stores.
+/// Access to attributes and sizes for the client, the wire format and stores.
 #[doc(hidden)]
 impl Record {
     #[must_use]
@@ -282,7 +347,30 @@ impl Record {
     #[must_use]
     #[inline]
     pub fn stored_len(&self) -> usize {
-        self.attributes.encoded_len() + self.encoded_len()
+        self.attributes.encoded_len() + self.form_len()
+    }
+
+    /// The size that counts against the limits of a read: the payload, the headers, and an upper bound for the tags
+    /// beyond the eighth.
+    #[must_use]
+    #[inline]
+    pub fn read_len(&self) -> usize {
+        let extra_tags = self.extra_tags() * (1 + limits::MAX_TAG_BYTES + EXTRA_TAG_BYTES);
+        self.payload.len() + self.encoded_headers().len() + extra_tags
+    }
+
+    /// Whether it has headers or more than [`limits::BASE_TAGS`] tags, so that older programs cannot read it.
+    #[must_use]
+    #[inline]
+    pub fn is_extended(&self) -> bool {
+        self.headers.is_some() || self.tags.len() > limits::BASE_TAGS
+    }
+
+    /// Removes what older programs cannot read.
+    pub fn remove_extensions(&mut self) {
+        self.headers = None;
+        self.tags.truncate(limits::BASE_TAGS);
+        self.update_checksums();
     }
 }
 

@@ -45,7 +45,7 @@ pub use node::{decode_node_messages, encode_node_messages};
 /// The protocol versions that this crate supports. A connection uses the newest that both sides support, which is in
 /// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that
 /// version has it.
-pub const VERSIONS: Versions = Versions::new(5, crate::transfer::WIRE_VERSION);
+pub const VERSIONS: Versions = Versions::new(5, crate::record::EXTENDED_WIRE_VERSION);
 /// The newest supported protocol version.
 pub const VERSION: u32 = VERSIONS.newest;
 /// Bytes of a frame's header.

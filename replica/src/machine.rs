@@ -297,6 +297,8 @@ impl Replica {
             | AuxRequest::Unknown { .. }
             | AuxRequest::SpentTags
             | AuxRequest::Quota(_)
+            | AuxRequest::Labels(_)
+            | AuxRequest::CheckExtensions
             | AuxRequest::DeleteColor
             | AuxRequest::Locate
             | AuxRequest::Operation(_)

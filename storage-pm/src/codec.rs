@@ -15,8 +15,9 @@
 //!   tags                         of records that have any, each: which record u16, length u8, bytes; together padded
 //!                                to 8
 //!   table                        n times: end u32 (from the first record), full checksum u32
-//!   records                      each: its `Attributes`, if it has any (version 7); number of tags u8, for each tag
-//!                                its length u8 and bytes; the payload
+//!   records                      each: its `Attributes`, if it has any (version 7); its section of headers, if it
+//!                                has any (version 9); number of tags u8 (above 8: version 9), for each tag its length
+//!                                u8 and bytes; the payload
 //! copied                         as staged; the token's shard and session are 0, its seq is the first number; no
 //!                                condition
 //! repaired                       as copied, one record
@@ -53,7 +54,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::record::{headers, stored_checksum};
 use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
     Append, Assign, Attributes, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note,
@@ -240,10 +241,11 @@ fn put_marks(into: &mut Vec<u8>, append: &Append) {
     }
 }
 
-/// Appends the attributes and tags that precede a record's payload.
+/// Appends the attributes, headers and tags that precede a record's payload.
 #[inline]
 pub(crate) fn put_record_head(into: &mut Vec<u8>, record: &Record) {
     record.attributes().encode(|bytes| into.extend_from_slice(bytes));
+    headers::encode_section(record.encoded_headers(), |bytes| into.extend_from_slice(bytes));
     into.push(record.tags().len() as u8);
     for tag in record.tags() {
         into.push(tag.as_bytes().len() as u8);
@@ -383,6 +385,9 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
     let mut payload = encoded;
     let attributes = Attributes::decode(Attributes::split(&payload).0)?;
     payload.advance(attributes.encoded_len());
+    let (headers, rest) = headers::split_section(&payload)?;
+    let (headers, section_len) = (payload.slice_ref(headers), payload.len() - rest.len());
+    payload.advance(section_len);
     let count = payload.try_get_u8().ok()?;
     let mut tags = Vec::new();
     for _ in 0..count {
@@ -392,7 +397,7 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
         }
         tags.push(Tag::new(payload.split_to(len)).ok()?);
     }
-    Record::with_tags(payload, tags).ok()?.with_checked_attributes(attributes, crc).ok()
+    Record::from_parts(payload, tags, headers).ok()?.with_checked_attributes(attributes, crc).ok()
 }
 
 /// Decodes an append from its entry's body. `None` if it is malformed or fails a checksum.

@@ -40,7 +40,7 @@ use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::Tier;
-use crate::superblock::WITH_ATTRIBUTES;
+use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS};
 use blockers::Blocker;
 use overflow::Overflow;
 use removal::Removal;
@@ -327,7 +327,9 @@ impl<D: Device> ReplicaStore<D> {
     #[inline]
     fn put_append_leaving(&mut self, kind: Kind, append: &Append, reserve: usize) -> Result<u64, StoreError> {
         self.log.check()?;
-        if append.records().iter().any(|record| !record.attributes().is_empty()) {
+        if append.records().iter().any(Record::is_extended) {
+            self.log.require_version(WITH_EXTENSIONS)?;
+        } else if append.records().iter().any(|record| !record.attributes().is_empty()) {
             self.log.require_version(WITH_ATTRIBUTES)?;
         }
         let len = ENTRY_HEADER + codec::staged_len(append);

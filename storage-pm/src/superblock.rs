@@ -39,9 +39,11 @@ pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
 /// The store versions that this code reads. A store has the oldest one that can hold its contents.
-pub(crate) const VERSIONS: Versions = Versions::new(5, flexlog_protocol::transfer::STORE_VERSION);
+pub(crate) const VERSIONS: Versions = Versions::new(5, WITH_EXTENSIONS);
 /// The first version in which records may have attributes.
 pub(crate) const WITH_ATTRIBUTES: u32 = 7;
+/// The first version in which records may have headers, and more than eight tags.
+pub(crate) const WITH_EXTENSIONS: u32 = 9;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 

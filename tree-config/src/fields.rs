@@ -1,7 +1,7 @@
 //! Record fields that exist once a cluster is [prepared](crate::operations::prepare) for changes. They are stored in
 //! [`More`].
 
-use flexlog_protocol::{Color, Epoch, ReplicaId, ShardId};
+use flexlog_protocol::{Color, Epoch, Labels, ReplicaId, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -147,5 +147,9 @@ fields! {
         moved_to, with_moved_to: Option<Color>;
         /// Why its last move failed.
         move_failure, with_move_failure: Option<String>;
+        /// Its labels.
+        labels, with_labels: Labels;
+        /// The random number of the last change of its labels, by which a retry is recognized.
+        label_change, with_label_change: Option<u64>;
     }
 }

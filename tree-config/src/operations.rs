@@ -9,6 +9,7 @@ mod create;
 mod delete;
 mod file_revision;
 mod grow;
+mod labels;
 mod layout;
 mod lost_shard;
 mod naming;
@@ -30,12 +31,15 @@ use futures::future::try_join_all;
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, adopt_as, agree};
-pub use self::create::{Deletions, create_color, is_created_since_forgetting, try_create_color};
+pub use self::create::{
+    Deletions, create_color, is_created_since_forgetting, try_create_color, try_create_color_with_labels,
+};
 pub use self::delete::{
     allow_forgetting, delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones,
 };
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
+pub use self::labels::replace_labels;
 pub(crate) use self::layout::create_with_record;
 pub use self::layout::{Layout, create_cluster};
 pub(crate) use self::lost_shard::delete_colors_on;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub use flexlog_protocol::api::Retention;
 pub use flexlog_protocol::limits::MAX_VIEW_MEMBERS;
 use flexlog_protocol::{
-    ClusterId, Color, Epoch, Position, ReplicaId, ShardId, StoreId, UnknownVersion, Versions, View, ViewNumber,
+    ClusterId, Color, Epoch, Labels, Position, ReplicaId, ShardId, StoreId, UnknownVersion, Versions, View, ViewNumber,
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -191,7 +191,7 @@ pub enum StoreState {
     },
 }
 
-/// A color and its placement. Only the retention can change; a move creates a new record.
+/// A color and its placement. Only the retention and the labels can change; a move creates a new record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ColorRecord {
     /// The color.
@@ -413,7 +413,8 @@ impl ColorRecord {
 
     /// Converts the record into the tombstone that remains after deletion.
     pub(crate) fn into_tombstone(self) -> Self {
-        Self { owner: Self::NO_OWNER, retention: Retention::default(), ..self }
+        let tombstone = Self { owner: Self::NO_OWNER, retention: Retention::default(), ..self };
+        tombstone.with_labels(Labels::new()).with_label_change(None)
     }
 
     /// Whether the color is deleted: no name resolves to it, and its records are to be trimmed.

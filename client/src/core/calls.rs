@@ -8,6 +8,7 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, DeleteColor, Failure, Request, RequestId, StatsQuery};
+use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Time, Token};
 
@@ -73,7 +74,8 @@ impl<C> Call<C> {
     /// Whether another node may succeed where one has failed like this.
     fn may_succeed_elsewhere(&self, why: &Failure) -> bool {
         let needs_metadata = matches!(self.request, Request::Lookup { .. } | Request::Colors { .. })
-            || DeleteColor::of(&self.request).is_some();
+            || DeleteColor::of(&self.request).is_some()
+            || LabelRequest::is(&self.request);
         needs_metadata && matches!(why, Failure::Metadata(_)) && why.access_refusal().is_none()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
 use flexlog_protocol::net::ConnectError;
-use flexlog_protocol::{ClusterId, SeqNum};
+use flexlog_protocol::{ClusterId, Labels, SeqNum};
 
 use super::{ClientBuilder, Handle};
 use crate::core::To;
@@ -43,13 +43,21 @@ pub struct ColorSpec {
     pub width: Option<NonZeroU32>,
     /// How long its records are kept.
     pub retention: RetentionChange,
+    /// The labels of a new color.
+    pub labels: Labels,
 }
 
 impl ColorSpec {
     /// The color `name`, with default settings.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), owner: None, width: None, retention: RetentionChange::default() }
+        Self {
+            name: name.into(),
+            owner: None,
+            width: None,
+            retention: RetentionChange::default(),
+            labels: Labels::new(),
+        }
     }
 
     /// Sets the position that assigns the color's numbers.
@@ -68,6 +76,13 @@ impl ColorSpec {
     #[must_use]
     pub fn retention(self, retention: RetentionChange) -> Self {
         Self { retention, ..self }
+    }
+
+    /// Adds a label, which the color gets only if it is new.
+    #[must_use]
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.labels.insert(name.into(), value.into());
+        self
     }
 }
 
@@ -149,8 +164,8 @@ impl Client {
         self.ask_color(name, None, RetentionChange::default()).await
     }
 
-    /// Creates a color from `spec`. If it exists, changes its retention, but not its owner or width. Returns the
-    /// resulting metadata.
+    /// Creates a color from `spec`. If it exists, changes its retention, but not its owner, width or labels.
+    /// Returns the resulting metadata.
     ///
     /// ```no_run
     /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -167,8 +182,13 @@ impl Client {
     /// # Errors
     /// As [`Client::color`]. After [`ColorError::NoAnswer`] the change may have been made; retrying is safe.
     pub async fn ensure_color(&self, spec: ColorSpec) -> Result<ColorInfo, ColorError> {
-        let ColorSpec { name, owner, width, retention } = spec;
-        self.ask_color(&name, Some(Placement { owner, width: width.map_or(0, NonZeroU32::get) }), retention).await
+        let ColorSpec { name, owner, width, retention, labels } = spec;
+        let placement = Placement { owner, width: width.map_or(0, NonZeroU32::get) };
+        if labels.is_empty() {
+            return self.ask_color(&name, Some(placement), retention).await;
+        }
+        self.create_with_labels(&name, placement, labels).await?;
+        self.ask_color(&name, None, retention).await
     }
 
     /// Changes how long the records of the existing color `name` are kept. Returns the resulting metadata.

@@ -1,11 +1,13 @@
 //! [`Handle`] connects the public API to the core.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use flexlog_protocol::api::{Answer, Request, RequestId, ShardInfo};
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId, ShardInfo};
+use flexlog_protocol::decoded::AuxRequest;
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
@@ -191,6 +193,25 @@ impl Handle {
         Ok(is_known)
     }
 
+    /// Fails unless all processes support extended records. An older replica would take them for damaged, and stall
+    /// its shard. Returns `None` if the client is closed.
+    async fn require_extensions(&self, deadline: Time) -> Option<Result<(), AppendFailure>> {
+        let why = match self.call(deadline, To::Home, |id| AuxRequest::CheckExtensions.encode(id, Color(0))).await {
+            Ok(Answer::Noted { .. }) => {
+                self.shared.has_extensions.store(true, Ordering::Relaxed);
+                return Some(Ok(()));
+            }
+            Err(CallError::Stopped) => return None,
+            Err(CallError::NoAnswer(_)) => return Some(Err(AppendFailure::NotSent)),
+            // An older node looks for the color 0.
+            Ok(_) | Err(CallError::Unexpected | CallError::Failed(Failure::NoSuchColor(_))) => {
+                Failure::Unsupported("headers and more than 8 tags: upgrade the cluster".to_owned())
+            }
+            Err(CallError::Failed(why)) => why,
+        };
+        Some(Err(AppendFailure::NoSession(why)))
+    }
+
     /// Records the locations of shards, including those without a known color.
     pub(crate) fn learn_shards(&self, shards: Vec<ShardInfo>) {
         self.input(|state| state.core.learn_shards(NodeId::HOME, &shards, ""));
@@ -217,6 +238,12 @@ impl Handle {
         turn: usize,
         Submission { color, name, mut records, guard, deadline, merged }: Submission<'_>,
     ) -> Option<Result<Submitted, AppendFailure>> {
+        if !self.shared.has_extensions.load(Ordering::Relaxed)
+            && records.iter().any(Record::is_extended)
+            && let Err(failure) = Box::pin(self.require_extensions(deadline)).await?
+        {
+            return Some(Err(failure));
+        }
         // Set the timestamp once, so that it is the same on every replica and in every retry.
         let now = UnixNanos::from(SystemTime::now());
         let is_import = guard.as_ref().and_then(Placement::of).is_some();

@@ -166,6 +166,8 @@ pub(super) struct Shared {
     pub room: Notify,
     /// Whether the core knows of any move. Until it does, a request needs no lock to find its color.
     pub has_moves: AtomicBool,
+    /// Whether all processes of the cluster are known to support extended records.
+    pub has_extensions: AtomicBool,
     pub config: Config,
     /// The address of the seed node that answered first.
     pub address: String,
@@ -198,6 +200,7 @@ impl Shared {
             manager: Notify::new(),
             room: Notify::new(),
             has_moves: false.into(),
+            has_extensions: false.into(),
             config,
             address: addresses.get(first.0 as usize).cloned().unwrap_or_default(),
             start: Instant::now(),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flexlog_protocol::limits::{MAX_RECORD_BYTES, MAX_TAG_BYTES, MAX_TAGS};
+use flexlog_protocol::limits::{BASE_TAGS, MAX_RECORD_BYTES, MAX_TAG_BYTES};
 
 use super::effect::{Effect, Retry};
 use super::json::value_hash;
@@ -170,8 +170,8 @@ fn check_records(records: &[Outgoing]) -> Result<(), String> {
     }
     let is_valid = |tag: &String| (1..=MAX_TAG_BYTES).contains(&tag.len());
     // The runtime adds a tag of its own.
-    if records.iter().any(|record| record.tags.len() >= MAX_TAGS || !record.tags.iter().all(is_valid)) {
-        return Err(format!("give a record at most {} tags, each of 1 to {MAX_TAG_BYTES} bytes", MAX_TAGS - 1));
+    if records.iter().any(|record| record.tags.len() >= BASE_TAGS || !record.tags.iter().all(is_valid)) {
+        return Err(format!("give a record at most {} tags, each of 1 to {MAX_TAG_BYTES} bytes", BASE_TAGS - 1));
     }
     Ok(())
 }

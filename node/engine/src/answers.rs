@@ -119,7 +119,7 @@ impl<S: LogStore> Engine<S> {
 pub fn cost(answer: &Answer) -> usize {
     let payload = match answer {
         Answer::Delivered { records, .. } => records.iter().map(|(_, record)| delivered_cost(record) as usize).sum(),
-        Answer::Record { record, .. } => record.payload().len(),
+        Answer::Record { record, .. } => record.read_len(),
         Answer::Appended(appended) => appended.runs.len() * 48,
         Answer::Colors { colors, .. } => colors.len() * 128,
         Answer::Aux { value, .. } => value.as_ref().map_or(0, |value| value.len()),

@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 /// The byte counter of one color.
 #[derive(Clone, Copy, Debug)]
 struct Counted {
-    /// Payload bytes staged.
+    /// Bytes of the payloads and headers staged.
     bytes: u64,
     /// The threshold at which [`Growth::take_marked`] reports the color, once.
     mark: u64,
@@ -27,7 +27,11 @@ pub struct Growth {
 impl Growth {
     pub(crate) fn count(&mut self, append: &Append) {
         if let Some(counted) = self.counted.get_mut(&append.color()) {
-            counted.bytes += append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
+            counted.bytes += append
+                .records()
+                .iter()
+                .map(|record| (record.payload().len() + record.encoded_headers().len()) as u64)
+                .sum::<u64>();
             if counted.bytes >= counted.mark {
                 counted.mark = u64::MAX;
                 self.marked.push(append.color());

@@ -15,7 +15,7 @@ pub(crate) struct LargeRecords(VecDeque<(SeqNum, Record)>);
 impl LargeRecords {
     /// Replaces the records that equal a recent one with a reference to it.
     pub(crate) fn share(&mut self, records: &mut [(SeqNum, Record)]) {
-        for read in records.iter_mut().filter(|(_, record)| record.payload().len() >= MIN_BYTES) {
+        for read in records.iter_mut().filter(|(_, record)| record.read_len() >= MIN_BYTES) {
             // Equality of records ignores their attributes.
             match self.0.iter().find(|known| **known == *read && known.1.attributes() == read.1.attributes()) {
                 Some(known) => read.clone_from(known),

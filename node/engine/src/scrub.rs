@@ -75,7 +75,7 @@ impl<S: LogStore> Member<S> {
 
     /// Accounts for a chunk that was read. `next` is where the color continues, or `None` at its end.
     fn advance_scrub(&mut self, now: Time, records: &[(SeqNum, Record)], color: Color, next: Option<SeqNum>) {
-        let bytes: u64 = records.iter().map(|(_, record)| record.payload().len() as u64).sum();
+        let bytes: u64 = records.iter().map(|(_, record)| record.read_len() as u64).sum();
         let scrub = &mut self.scrub;
         scrub.bytes += bytes;
         scrub.cursor = next.map(|next| (color, next));

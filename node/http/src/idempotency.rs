@@ -13,7 +13,7 @@
 //! With an indexed digest, the key is the first tag of the last record. That distinguishes it from a single record.
 
 use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcome, Record, SeqNum, SpentTags, Tag};
-use flexlog_protocol::limits::{MAX_TAG_BYTES, MAX_TAGS, MAX_TOKEN_BYTES};
+use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES, MAX_TOKEN_BYTES};
 pub(crate) use flexlog_protocol::quota::KEY_PREFIX as PREFIX;
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX};
 use quick_cache::sync::Cache;
@@ -139,7 +139,7 @@ impl Keyed<'_> {
         let mut records = self.records.to_vec();
         let bytes: usize = records.iter().map(Record::encoded_len).sum();
         let [.., previous, last] = &mut records[..] else { return Ok(records) };
-        if last.tags().len() < MAX_TAGS && bytes + MAX_TAG_BYTES <= MAX_TOKEN_BYTES {
+        if last.tags().len() < BASE_TAGS && bytes + MAX_TAG_BYTES <= MAX_TOKEN_BYTES {
             let digest = self.digest(INLINE_DIGEST_PREFIX)?;
             change_tags(last, |tags| tags.push(digest))?;
         } else {
@@ -215,7 +215,9 @@ impl Keyed<'_> {
 fn change_tags(record: &mut Record, change: impl FnOnce(&mut Vec<Tag>)) -> Result<(), Problem> {
     let mut tags = record.tags().to_vec();
     change(&mut tags);
-    *record = Record::with_tags(record.payload().clone(), tags)?.with_attributes(record.attributes().clone());
+    *record = Record::with_tags(record.payload().clone(), tags)?
+        .with_headers(record.headers())?
+        .with_attributes(record.attributes().clone());
     Ok(())
 }
 
@@ -223,13 +225,17 @@ fn has_tag_with(record: &Record, prefix: &str) -> bool {
     record.tags().iter().any(|tag| tag.as_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// BLAKE3 of the payload and the caller's tags, each after its length.
+/// BLAKE3 of the payload and the caller's tags, each after its length, and of any headers.
 fn hash_of(record: &Record) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     let mut add = |bytes: &[u8]| _ = hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
     add(record.payload());
     for tag in record.tags().iter().filter(|tag| !is_key(tag)) {
         add(tag.as_bytes());
+    }
+    if !record.encoded_headers().is_empty() {
+        // No tag has this length.
+        hasher.update(&u64::MAX.to_le_bytes()).update(record.encoded_headers());
     }
     hasher.finalize()
 }

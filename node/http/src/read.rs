@@ -172,7 +172,7 @@ impl Scan {
                     _ if rest.is_empty() || bytes >= self.bytes => break,
                     Nearest::Record(number, record) if rest.contains(&number) => {
                         rest = if is_forwards { number.above()..rest.end } else { rest.start..number };
-                        bytes += record.payload().len();
+                        bytes += record.read_len();
                         records.push((number, record));
                     }
                     // A duplicate: the same record is nearest to several numbers.

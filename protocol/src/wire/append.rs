@@ -27,7 +27,8 @@ pub(super) fn record_len(record: &Record) -> usize {
     let Attributes { time, trace } = record.attributes();
     let time = if time.is_some() { 9 } else { 0 };
     let trace = if trace.is_some() { scan::field_bytes_len(TraceContext::BYTES) } else { 0 };
-    payload + tags + crc + time + trace + if full_crc(record) == 0 { 0 } else { 5 }
+    let headers = Some(record.encoded_headers().len()).filter(|len| *len > 0).map_or(0, scan::field_bytes_len);
+    payload + tags + headers + crc + time + trace + if full_crc(record) == 0 { 0 } else { 5 }
 }
 
 /// The field `full_crc`: it is left out where there are no attributes.
@@ -73,6 +74,9 @@ pub(super) fn put_record(record: &Record, out: &mut BytesMut) {
     if full_crc(record) != 0 {
         out.put_u8(scan::key_fixed32(6));
         out.put_u32_le(record.full_crc());
+    }
+    if !record.encoded_headers().is_empty() {
+        scan::put_field_bytes(out, 7, record.encoded_headers());
     }
 }
 
@@ -211,6 +215,7 @@ pub(super) fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError>
     let mut fields = Fields::new(message);
     let (mut payload, mut tags, mut crc): (&[u8], _, _) = (&[], Vec::new(), 0);
     let (mut time, mut trace, mut full_crc): (_, &[u8], _) = (0, &[], 0);
+    let mut headers = Bytes::new();
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => payload = value.bytes()?,
@@ -224,10 +229,12 @@ pub(super) fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError>
             4 => time = value.fixed64()?,
             5 => trace = value.bytes()?,
             6 => full_crc = value.fixed32()?,
+            7 => headers = scan::share(frame, value.bytes()?),
             _ => {}
         }
     }
-    with_attributes(Record::checked(scan::share(frame, payload), tags, crc)?, time, trace, full_crc)
+    let record = Record::from_parts(scan::share(frame, payload), tags, headers)?;
+    with_attributes(record.verified(crc)?, time, trace, full_crc)
 }
 
 fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {

@@ -125,6 +125,10 @@ pub struct Record {
     /// the trace context, each only if present.
     #[prost(fixed32, tag = "6")]
     pub full_crc: u32,
+    /// From version 8 on, like more than 8 tags. Each: the name's length u32, the name in UTF-8, the value's length u32 (all ones
+    /// for null), the value; little-endian. With headers, `crc` begins with the byte 0x7f, their length u32 and these bytes.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub headers: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {

@@ -103,11 +103,12 @@ impl Wire<proto::Record> for Record {
             time: UnixNanos::to_raw(self.attributes().time),
             trace_context: self.trace_context().map(|it| Bytes::copy_from_slice(&it.to_bytes())).unwrap_or_default(),
             full_crc: append::full_crc(self),
+            headers: Bytes::copy_from_slice(self.encoded_headers()),
         }
     }
 
     fn from_wire(wire: proto::Record) -> Result<Self, WireError> {
-        let record = Self::checked(wire.payload, Wire::from_wire(wire.tags)?, wire.crc)?;
+        let record = Self::from_parts(wire.payload, Wire::from_wire(wire.tags)?, wire.headers)?.verified(wire.crc)?;
         append::with_attributes(record, wire.time, &wire.trace_context, wire.full_crc)
     }
 }

@@ -66,6 +66,7 @@
 //! The checksums of blocks and records also cover their offset, so they are invalid anywhere else.
 
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
+use flexlog_protocol::record::headers::SECTION_HEAD_BYTES;
 use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
 
 use crate::layout::{u32_at, u64_at, uuid_at};
@@ -98,8 +99,11 @@ const REGIONS_AT: usize = 56;
 const FOOTER_CRC_AT: usize = FOOTER - 12;
 
 /// The maximum size of an encoded record.
-pub(crate) const MAX_ENCODED: usize =
-    Attributes::MAX_BYTES + limits::MAX_RECORD_BYTES + 1 + limits::MAX_TAGS * (1 + limits::MAX_TAG_BYTES);
+pub(crate) const MAX_ENCODED: usize = Attributes::MAX_BYTES
+    + SECTION_HEAD_BYTES
+    + limits::MAX_RECORD_BYTES
+    + 1
+    + limits::MAX_TAGS * (1 + limits::MAX_TAG_BYTES);
 /// The maximum size of any block.
 pub(crate) const MAX_BLOCK: usize = BLOCK_HEADER + RECORD_HEADER + padded(MAX_ENCODED);
 

@@ -287,7 +287,7 @@ pub(crate) fn merge(
                 }
             }
             Some(Ok((number, record))) if last.is_none_or(|last| last < number) => {
-                if count > 0 && bytes + record.payload().len() > max_bytes {
+                if count > 0 && bytes + record.read_len() > max_bytes {
                     return Ok(number);
                 }
                 if let Some((_, unreadable)) = &mut damage {
@@ -296,7 +296,7 @@ pub(crate) fn merge(
                 damage.take_if(|(_, unreadable)| unreadable.number >= unreadable.end);
                 last = Some(number);
                 count += 1;
-                bytes += record.payload().len();
+                bytes += record.read_len();
                 into.push((number, record));
                 if count == max_records || bytes >= max_bytes {
                     return Ok(number.above().min(upto));

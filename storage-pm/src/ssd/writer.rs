@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use flexlog_protocol::checksum::crc32c_append;
-use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::record::{headers, stored_checksum};
 use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, limits};
 
 use super::filter::Filter;
@@ -214,7 +214,7 @@ const _: () = assert!(HEADER < BUFFER_BYTES);
 
 /// The tags in an encoded record, or `None` if it is malformed.
 pub(crate) fn tags_of(encoded: &[u8]) -> Option<Vec<&[u8]>> {
-    let (count, mut rest) = Attributes::split(encoded).1.split_first()?;
+    let (count, mut rest) = headers::split_section(Attributes::split(encoded).1)?.1.split_first()?;
     if usize::from(*count) > limits::MAX_TAGS {
         return None;
     }

@@ -96,7 +96,7 @@ impl<D: Device> ReplicaStore<D> {
                     (number, self.read_at(color, number, loc)?)
                 }
             };
-            bytes += record.payload().len();
+            bytes += record.read_len();
             if count > 0 && bytes > max_bytes {
                 break;
             }
@@ -136,7 +136,7 @@ impl<D: Device> ReplicaStore<D> {
                 return Ok(Reading::Done { covered: next });
             }
             let record = self.read_at(color, number, loc)?;
-            bytes += record.payload().len();
+            bytes += record.read_len();
             if count > 0 && bytes > max_bytes {
                 return Ok(Reading::Done { covered: number });
             }

@@ -5,7 +5,7 @@
 //! ```
 
 use flexlog_protocol::limits::MAX_COLORS;
-use flexlog_protocol::{Color, Epoch, Position};
+use flexlog_protocol::{Color, Epoch, Labels, Position};
 
 use super::{OperationError, Placement, check_placement, find_color, position, read, try_commit};
 use crate::key::Key;
@@ -84,6 +84,20 @@ pub async fn try_create_color(
     placement: &Placement,
     deletions: Deletions,
 ) -> Result<Option<ColorRecord>, OperationError> {
+    try_create_color_with_labels(store, name, placement, deletions, &Labels::new()).await
+}
+
+/// Like [`try_create_color`]. The labels apply only to a new color.
+///
+/// # Errors
+/// As [`create_color`].
+pub async fn try_create_color_with_labels(
+    store: &dyn Metadata,
+    name: &ColorName,
+    placement: &Placement,
+    deletions: Deletions,
+    labels: &Labels,
+) -> Result<Option<ColorRecord>, OperationError> {
     let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
     if let Some(record) = find_color(store, name).await? {
         return Ok(Some(record));
@@ -101,6 +115,7 @@ pub async fn try_create_color(
     }
     let named = Key::ColorName(name.clone());
     let (record, cluster) = new_color(store, cluster, name, placement, deletions).await?;
+    let record = record.with_labels(labels.clone());
     let transaction = Transaction::new()
         .when_absent(named.clone())
         .put(named, record.color)

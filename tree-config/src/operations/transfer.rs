@@ -208,7 +208,8 @@ pub async fn name_lost_transfer(store: &dyn Metadata, to: Color) -> Result<(), O
     }
 }
 
-/// Gives the new color its name and the source's retention. The source becomes a tombstone that points to it.
+/// Gives the new color its name, and the source's retention and labels. The source becomes a tombstone that points to
+/// it.
 ///
 /// # Errors
 /// [`OperationError::Transfer`] if this attempt is not the current one, or the name is unavailable; read and commit
@@ -233,14 +234,15 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
         }
         let cluster = cluster.with_restored_epoch(restored_epoch);
         let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster.with_transfers(transfers));
-        let mut retention = target.retention;
+        let mut finished = target.clone();
         match from {
             Some(from) => {
                 let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
                 if source.is_tombstone() {
                     return refused("it was deleted meanwhile");
                 }
-                retention = source.retention;
+                finished.retention = source.retention;
+                finished = finished.with_labels(source.labels()).with_label_change(source.label_change());
                 let tombstone = source.into_tombstone().with_moved_to(Some(to));
                 transaction = transaction.replace(Key::Color(from), version, tombstone);
             }
@@ -248,7 +250,7 @@ pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> R
             None if find_color(store, &target.name).await?.is_some() => return refused("it was created meanwhile"),
             None => {}
         }
-        let transaction = transaction.replace(Key::Color(to), target_version, ColorRecord { retention, ..target });
+        let transaction = transaction.replace(Key::Color(to), target_version, finished);
         if try_commit(store, transaction.put(named, to)).await? {
             return Ok(());
         }

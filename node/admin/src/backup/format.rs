@@ -4,26 +4,33 @@
 //! object    "FLEXBKUP" 8 | format 4 | body | CRC32C of all before it 4
 //! pack      a body of chunks, each a sequence of records of one color
 //! record    number 8 | full checksum 4 | length of the attributes 1 | attributes
-//!           | tags 1 | each: length 1, tag | length 4 | payload
+//!           | the section of headers, if any | tags 1 | each: length 1, tag | length 4 | payload
 //! ```
+//!
+//! An object has format 2 if it has or refers to labels, headers or more than eight tags, and otherwise format 1.
 
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::record::headers;
 use flexlog_protocol::{Attributes, Record, SeqNum, Tag, Versions};
 
 use super::Error;
 use crate::snapshot::Records;
 
 const MAGIC: &[u8; 8] = b"FLEXBKUP";
-const FORMAT: u32 = 1;
-const FORMATS: Versions = Versions::new(1, FORMAT);
+const FORMATS: Versions = Versions::new(1, 2);
 /// The sizes of an object's header and trailer.
 pub(super) const HEAD: usize = MAGIC.len() + 4;
 pub(super) const TAIL: usize = 4;
 
 /// Starts an object with its header.
 pub(super) fn begin() -> Vec<u8> {
-    [&MAGIC[..], &FORMAT.to_le_bytes()].concat()
+    [&MAGIC[..], &FORMATS.oldest.to_le_bytes()].concat()
+}
+
+/// Raises the format of an object that was begun, so that an older release refuses it.
+pub(super) fn mark_extended(object: &mut [u8]) {
+    object[MAGIC.len()..HEAD].copy_from_slice(&FORMATS.newest.to_le_bytes());
 }
 
 pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {
@@ -49,6 +56,7 @@ pub(super) fn put_record(into: &mut Vec<u8>, number: SeqNum, record: &Record) {
     into.extend(record.full_crc().to_le_bytes());
     into.push(record.attributes().encoded_len() as u8);
     record.attributes().encode(|piece| into.extend_from_slice(piece));
+    headers::encode_section(record.encoded_headers(), |piece| into.extend_from_slice(piece));
     into.push(record.tags().len() as u8);
     for tag in record.tags() {
         into.push(tag.as_bytes().len() as u8);
@@ -64,8 +72,11 @@ pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
     while !chunk.is_empty() {
         let (number, crc) = (SeqNum::from_raw(chunk.try_get_u64_le().ok()?), chunk.try_get_u32_le().ok()?);
         let attributes = Attributes::decode(&short(&mut chunk)?)?;
+        let (headers, rest) = headers::split_section(&chunk)?;
+        let headers = chunk.slice_ref(headers);
+        chunk = chunk.slice_ref(rest);
         let tags = (0..chunk.try_get_u8().ok()?).map(|_| Tag::new(short(&mut chunk)?).ok()).collect::<Option<_>>()?;
-        let record = Record::with_tags(long(&mut chunk)?, tags).ok()?;
+        let record = Record::from_parts(long(&mut chunk)?, tags, headers).ok()?;
         records.push((number, record.with_checked_attributes(attributes, crc).ok()?));
     }
     Some(records)

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::Retention;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::transfer::{ColorImage, Image};
-use flexlog_protocol::{ClusterId, SeqNum, ShardId};
+use flexlog_protocol::{ClusterId, Labels, SeqNum, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::lost::Losses;
@@ -70,6 +70,8 @@ pub(super) struct Entry {
     #[serde(default)]
     pub shards: Vec<ShardId>,
     pub retention: Retention,
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
     /// Records below this number are final, so later backups can reuse them. No chunk spans this number.
     #[serde(with = "raw")]
     pub settled: SeqNum,
@@ -95,6 +97,9 @@ pub(super) struct Chunk {
     pub last: SeqNum,
     /// That record's checksum.
     pub last_crc: u32,
+    /// Whether one of its records has headers or more than eight tags.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_extended: bool,
 }
 
 impl Chunk {
@@ -134,6 +139,9 @@ impl Manifest {
         let json = serde_json::to_vec(&(header, &self.entries)).map_err(|_| too_large())?;
         let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
         let mut object = format::begin();
+        if self.entries.iter().any(|entry| !entry.labels.is_empty() || entry.chunks.iter().any(|it| it.is_extended)) {
+            format::mark_extended(&mut object);
+        }
         object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
         object.extend(json);
         object.extend_from_slice(&Image { colors, commits: Vec::new() }.to_bytes());

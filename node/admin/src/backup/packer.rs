@@ -22,6 +22,7 @@ pub(super) struct Piece {
     pub records: u64,
     pub last: SeqNum,
     pub last_crc: u32,
+    pub is_extended: bool,
 }
 
 pub(super) struct Packer<'a> {
@@ -53,16 +54,19 @@ impl<'a> Packer<'a> {
 
     /// `entries` has all chunks that were returned before.
     pub async fn add(&mut self, piece: &Piece, entries: &BTreeMap<String, Entry>) -> Result<Chunk, Error> {
-        let Piece { bytes, records, last, last_crc } = piece;
+        let &Piece { ref bytes, records, last, last_crc, is_extended } = piece;
         if self.object.len() + bytes.len() + format::TAIL >= PACK_BYTES {
             self.send(entries).await?;
+        }
+        if is_extended {
+            format::mark_extended(&mut self.object);
         }
         let offset = self.object.len() as u32;
         let len = bytes.len() as u32;
         self.object.extend_from_slice(bytes);
         self.summary.new_records += records;
         self.summary.new_bytes += u64::from(len);
-        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last: *last, last_crc: *last_crc })
+        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last, last_crc, is_extended })
     }
 
     /// Uploads the rest, and returns the summary with its counts.

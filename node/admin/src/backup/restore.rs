@@ -304,6 +304,9 @@ impl Run<'_> {
             import.push(records).await?;
         }
         let info = import.info().clone();
+        if !entry.labels.is_empty() {
+            self.cluster.client().import_labels(&entry.name, info.color, &entry.labels).await?;
+        }
         import.finish(&entry.image, None).await?;
         Ok(info)
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::transfer::{ColorImage, SNAPSHOT_IDLE_MICROS};
-use flexlog_protocol::{Color, SeqNum};
+use flexlog_protocol::{Color, Labels, SeqNum};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -26,6 +26,8 @@ use crate::snapshot::Snapshot;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Colors read concurrently. A replica allows 16 reads, and moves need some.
 const READERS: usize = 8;
+/// The most requests for labels in flight.
+const LABEL_READERS: usize = 64;
 const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
 
 /// A finished backup.
@@ -188,8 +190,17 @@ impl Run<'_> {
     async fn copy(&mut self, cut: &Cut) -> Result<(), Error> {
         let checks = stream::iter(&cut.colors).map(|color| self.is_continued(&cut.snapshot, color));
         let continued: Vec<bool> = checks.buffered(READERS).try_collect().await?;
+        let client = self.cluster.client();
+        let labels = stream::iter(&cut.colors).map(async |CutColor { info, .. }| {
+            match client.labels_of(&info.name, info.color).await {
+                // It was deleted after the cut.
+                Err(error) if error.is_no_such_color() => Ok(Labels::new()),
+                labels => labels,
+            }
+        });
+        let labels: Vec<Labels> = labels.buffered(LABEL_READERS).try_collect().await?;
         let mut wanted = Vec::new();
-        for (CutColor { info, image }, is_continued) in cut.colors.iter().zip(continued) {
+        for ((CutColor { info, image }, is_continued), labels) in cut.colors.iter().zip(continued).zip(labels) {
             let known = self.entries.remove(&info.name).filter(|_| is_continued);
             let (from, mut chunks) = known.map(|entry| (entry.settled, entry.chunks)).unwrap_or_default();
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
@@ -202,6 +213,7 @@ impl Run<'_> {
                 width: info.shards.len() as u32,
                 shards: shards_of(info),
                 retention: info.retention,
+                labels,
                 settled: from,
                 chunks,
                 image: image.clone(),
@@ -274,6 +286,7 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
                 format::put_record(&mut piece.bytes, number, &record);
                 piece.records += 1;
                 piece.last = number;
+                piece.is_extended |= record.is_extended();
                 piece.last_crc = record.full_crc();
             }
         }

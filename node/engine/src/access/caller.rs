@@ -51,7 +51,7 @@ pub enum Action {
     /// List its tags that have no records left.
     ListTags,
     Delete,
-    /// Set its retention, or perform an operation that is unknown here.
+    /// Set its retention or labels, or perform an operation that is unknown here.
     Manage,
 }
 

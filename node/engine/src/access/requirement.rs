@@ -1,6 +1,7 @@
 //! The right that each request needs.
 
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
+use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Color, Note};
 
@@ -56,7 +57,7 @@ impl<'a> Requirement<'a> {
         }
     }
 
-    fn of_aux(color: Color, request: &AuxRequest) -> Self {
+    fn of_aux(color: Color, request: &'a AuxRequest) -> Self {
         match request {
             AuxRequest::Value { set: None, .. }
             | AuxRequest::PayloadFilter(_)
@@ -77,6 +78,13 @@ impl<'a> Requirement<'a> {
             AuxRequest::Access(_) => Self::Nothing,
             AuxRequest::Quota(QuotaRequest::Tags) => Self::ById(Action::Describe, color),
             AuxRequest::Quota(_) => Self::Uncounted(Action::Append, color),
+            AuxRequest::Labels(request) => match &**request {
+                LabelRequest::Get(color) => Self::ById(Action::Describe, *color),
+                LabelRequest::Replace { color, .. } => Self::ById(Action::Manage, *color),
+                LabelRequest::Create { name, .. } => Self::ByName(Action::Create, name),
+                LabelRequest::List { .. } => Self::AnyColor(Action::Describe, "list"),
+            },
+            AuxRequest::CheckExtensions => Self::AnyColor(Action::Append, "open-session"),
             AuxRequest::Unknown { .. } => Self::ById(Action::Manage, color),
         }
     }
@@ -90,8 +98,8 @@ mod tests {
     use bytes::Bytes;
     use flexlog_protocol::access::AccessRequest;
     use flexlog_protocol::api::{
-        AppendRequest, BoundChange, DeleteColor, PayloadFilter, Request, RetentionChange, SpentTags, StagedQuery,
-        StatsQuery,
+        AppendRequest, BoundChange, DeleteColor, PayloadFilter, Placement, Request, RetentionChange, SpentTags,
+        StagedQuery, StatsQuery,
     };
     use flexlog_protocol::transfer::{Ask, Locate, Operation, ShardRequest};
     use flexlog_protocol::{SeqNum, SessionId, ShardId, Tag, Token};
@@ -120,6 +128,8 @@ mod tests {
         let note = |note| Request::Note { id, shard, note };
         let append = AppendRequest { shard, session, low: 1, members: Vec::new(), appends: Vec::new() };
         let unlimited = RetentionChange { max_bytes: BoundChange::Remove, ..RetentionChange::default() };
+        let replace = LabelRequest::Replace { color, change: 1, expected: [].into(), labels: [].into() };
+        let create = LabelRequest::Create { name: "a".into(), placement: Placement::default(), labels: [].into() };
         vec![
             (lookup(RetentionChange::default()), ByName(Describe, "a")),
             (lookup(unlimited), ByName(Manage, "a")),
@@ -161,6 +171,11 @@ mod tests {
                 QuotaRequest::Announce { records: 1, bytes: 2, is_forced: true }.to_request(id, color),
                 Uncounted(Append, color),
             ),
+            (LabelRequest::Get(color).to_request(id), ById(Describe, color)),
+            (replace.to_request(id), ById(Manage, color)),
+            (create.to_request(id), ByName(Action::Create, "a")),
+            (LabelRequest::List { after: None }.to_request(id), AnyColor(Describe, "list")),
+            (AuxRequest::CheckExtensions.encode(id, Color(0)), AnyColor(Append, "open-session")),
             (aux(id, color, 200, None), ById(Manage, color)),
             (aux(id, color, 4, None), ById(Delete, color)),
         ]
@@ -179,13 +194,15 @@ mod tests {
             }
             assert_eq!(Request::from(decoded), request);
         }
-        assert_eq!((variants.len(), aux_variants.len()), (18, 13));
+        assert_eq!((variants.len(), aux_variants.len()), (18, 15));
     }
 
     /// The rights of release 0.1.0, by the fields on the wire.
     fn released_right(id: u64, color: Color, below_max: u64, has_value: bool) -> Requirement<'static> {
         match below_max {
             64 | 65 if color == Color(0) && has_value => Nothing,
+            // Unassigned in that release.
+            68 if color == Color(0) && !has_value => AnyColor(Append, "open-session"),
             2 if id == 0 => Uncounted(Append, color),
             1 | 3 => ById(Read, color),
             0 if !has_value => ById(ListTags, color),

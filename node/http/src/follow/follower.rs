@@ -258,7 +258,7 @@ impl Follower {
 
     fn on_event(&mut self, event: Result<Event, ReadError>) {
         match event {
-            Ok(Event::Record { number, record }) if record.payload().len() < CHUNK_BYTES => {
+            Ok(Event::Record { number, record }) if record.read_len() < CHUNK_BYTES => {
                 self.unsent.record(number, &record);
                 self.next = number.above();
             }

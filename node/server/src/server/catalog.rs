@@ -68,6 +68,8 @@ pub(super) struct Catalog {
     pub(super) applied: watch::Sender<Revision>,
     /// All processes of the cluster are known to support shard commands.
     pub(super) is_prepared: Cell<bool>,
+    /// All processes of the cluster are known to support extended records and labels.
+    pub(super) has_extensions: Cell<bool>,
     /// A cache of each color's shards, for relays.
     color_shards: RefCell<FxHashMap<Color, Rc<[ShardId]>>>,
     /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
@@ -87,6 +89,7 @@ impl Catalog {
             deletion_bound: Cell::default(),
             applied: watch::Sender::default(),
             is_prepared: Cell::default(),
+            has_extensions: Cell::default(),
             color_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
             probes: Probes::default(),

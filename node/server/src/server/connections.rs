@@ -202,7 +202,7 @@ impl Server {
 
     /// Serves a client until it disconnects. `requests` were already received from it.
     pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>, origin: Origin) {
-        let NodeConnection { mut sender, mut receiver, peer, .. } = connection;
+        let NodeConnection { mut sender, mut receiver, peer, .. } = super::older_clients::adapt(connection);
         let Some(client) = self.connections.add(origin) else {
             let reason =
                 format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
-use flexlog_protocol::{Color, Epoch, Position};
+use flexlog_protocol::{Color, Epoch, Labels, Position};
 use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
@@ -23,11 +23,12 @@ use crate::logging;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Server {
-    /// Finds a color by name, or creates it if `create` gives a placement.
+    /// Finds a color by name, or creates it with `labels` if `create` gives a placement.
     pub(super) async fn find_or_create(
         self: &Rc<Self>,
         name: &str,
         create: Option<api::Placement>,
+        labels: &Labels,
     ) -> Result<ColorRecord, Failure> {
         let requested = match (self.catalog.lookup(name).await, create) {
             (Err(Failure::NoSuchColor(_)), Some(requested)) => requested,
@@ -43,7 +44,7 @@ impl Server {
         };
         let create = async |deletions| {
             self.check_sealed(&name, &placement).await?;
-            operations::try_create_color(&*self.metadata, &name, &placement, deletions).await
+            operations::try_create_color_with_labels(&*self.metadata, &name, &placement, deletions, labels).await
         };
         let record = self.take_name(&name, placement.owner, failure, create).await?;
         // The color may belong to another shard.

@@ -9,6 +9,7 @@ use flexlog_admin::operation::{NameOperation, Operation, Outcome, ShardOperation
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::{self, ColorInfo, Failure, Hello, Role};
 use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::WIRE_VERSION;
 use flexlog_protocol::{Color, Epoch, Position};
 use flexlog_tree_config::ColorRecord;
@@ -158,24 +159,38 @@ impl Server {
         if self.check_prepared().await.is_ok() {
             return Ok(());
         }
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
-            let all = self.process_addresses().await.map_err(failure)?;
-            let own: Hello = hello(self.cluster, Role::Client);
-            let outdated = async |address| {
-                let dialed = timeout(HELLO_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
-                let connection: ClientConnection = dialed.ok()?.ok()?;
-                (connection.hello.version < WIRE_VERSION).then_some(address)
-            };
-            let outdated: Vec<&str> =
-                join_all(all.iter().map(String::as_str).map(outdated)).await.into_iter().flatten().collect();
-            if !outdated.is_empty() {
-                return Err(Failure::Metadata(format!(
-                    "this needs all processes to be updated, and those at {} are of an earlier release",
-                    outdated.join(", ")
-                )));
-            }
+        if let Some(outdated) = self.older_than(WIRE_VERSION).await? {
+            return Err(Failure::Metadata(format!(
+                "this needs all processes to be updated, and those at {outdated} are of an earlier release"
+            )));
         }
         operations::prepare(&*self.metadata).await.map_err(failure)
+    }
+
+    /// Refuses the feature `what` while a reachable process does not support extended records and labels.
+    pub(super) async fn require_extensions(&self, what: &str) -> Result<(), Failure> {
+        if !self.catalog.has_extensions.get()
+            && let Some(outdated) = self.older_than(EXTENDED_WIRE_VERSION).await?
+        {
+            return Err(Failure::Unsupported(format!("{what}: upgrade the processes at {outdated}")));
+        }
+        self.catalog.has_extensions.set(true);
+        Ok(())
+    }
+
+    /// Lists the addresses of the reachable processes that lack this version of the protocol, if there are any.
+    async fn older_than(&self, version: u32) -> Result<Option<String>, Failure> {
+        let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) else { return Ok(None) };
+        let all = self.process_addresses().await.map_err(failure)?;
+        let own: Hello = hello(self.cluster, Role::Client);
+        let outdated = async |address| {
+            let dialed = timeout(HELLO_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
+            let connection: ClientConnection = dialed.ok()?.ok()?;
+            (connection.hello.version < version).then_some(address)
+        };
+        let outdated: Vec<&str> =
+            join_all(all.iter().map(String::as_str).map(outdated)).await.into_iter().flatten().collect();
+        Ok((!outdated.is_empty()).then(|| outdated.join(", ")))
     }
 
     /// The addresses of all processes of a multi-process cluster.

@@ -188,6 +188,8 @@ impl<'a> Relays<'a> {
                 AuxRequest::Locate
                 | AuxRequest::Operation(_)
                 | AuxRequest::Access(_)
+                | AuxRequest::Labels(_)
+                | AuxRequest::CheckExtensions
                 | AuxRequest::Malformed(AuxKind::Operation) => return Ok(None),
                 AuxRequest::Value { .. }
                 | AuxRequest::Unknown { .. }

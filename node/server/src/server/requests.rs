@@ -6,10 +6,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::Color;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
+use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
@@ -61,6 +62,8 @@ pub(super) enum MetadataRequest {
     Locate(Color),
     DeleteColor(Color),
     Operation(Bytes),
+    Labels(LabelRequest),
+    CheckExtensions,
 }
 
 impl Server {
@@ -131,6 +134,12 @@ impl Server {
             AuxRequest::Operation(json) => {
                 self.spawn_metadata_request(client, id, MetadataRequest::Operation(json)).await;
             }
+            AuxRequest::Labels(request) => {
+                self.spawn_metadata_request(client, id, MetadataRequest::Labels(*request)).await;
+            }
+            AuxRequest::CheckExtensions => {
+                self.spawn_metadata_request(client, id, MetadataRequest::CheckExtensions).await;
+            }
             AuxRequest::Malformed(AuxKind::DeleteColor | AuxKind::Operation) => {
                 client.outbox.send([Answer::Aux { id, value: None }]);
             }
@@ -186,7 +195,7 @@ impl Server {
     ) -> Result<Answer, Failure> {
         Ok(match request {
             MetadataRequest::Lookup { name, create, retention } => {
-                let mut record = self.find_or_create(&name, create).await?;
+                let mut record = self.find_or_create(&name, create, &Labels::new()).await?;
                 if !retention.is_nothing() {
                     record = self.set_retention(record.color, retention).await?;
                 }
@@ -202,6 +211,11 @@ impl Server {
                 Answer::Noted { id, commit: true }
             }
             MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operate(&json).await?) },
+            MetadataRequest::Labels(request) => self.answer_labels(request, |_| true).await?.to_answer(id),
+            MetadataRequest::CheckExtensions => {
+                self.require_extensions("headers and more than 8 tags").await?;
+                Answer::Noted { id, commit: true }
+            }
         })
     }
 

@@ -72,7 +72,7 @@ impl Last {
     fn put(&mut self, records: Vec<(SeqNum, Record)>, missing: u64) {
         for (number, record) in records.into_iter().rev().take(missing as usize) {
             self.numbers.push_front(number);
-            self.bytes += record.payload().len() + size_of::<Record>();
+            self.bytes += record.read_len() + size_of::<Record>();
             self.dropped |= self.bytes > KEEP_BYTES;
             if self.dropped {
                 self.records = VecDeque::new();

@@ -7,7 +7,7 @@ use flexlog_protocol::address::split;
 use flexlog_protocol::api::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };
-use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAG_TAILS, MAX_TAGS};
+use flexlog_protocol::limits::{BASE_TAGS, MAX_RECORDS_PER_TOKEN, MAX_TAG_TAILS};
 use flexlog_protocol::peer::{Child, Peer};
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::topology::Topology;
@@ -252,7 +252,7 @@ impl Report {
 
     /// Whether a shard has free slots for the tags of any one append.
     fn has_tag_slots(&self, shard: ShardId) -> bool {
-        self.tags(shard) <= (MAX_TAG_TAILS - MAX_RECORDS_PER_TOKEN * MAX_TAGS) as u64
+        self.tags(shard) <= (MAX_TAG_TAILS - MAX_RECORDS_PER_TOKEN * BASE_TAGS) as u64
     }
 
     /// Advice for a shard that has used half of its tag slots.

@@ -64,6 +64,10 @@ impl Server {
                 // Metadata in this process answers without yielding.
                 tokio::task::yield_now().await;
             },
+            MetadataRequest::Labels(request) => {
+                let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
+                Ok(self.answer_labels(request, is_visible).await?.to_answer(id))
+            }
             MetadataRequest::Status if !caller.is_admin() => {
                 let mut status = self.status().await;
                 redact(&mut status);
@@ -73,6 +77,7 @@ impl Server {
             | MetadataRequest::Status
             | MetadataRequest::Locate(_)
             | MetadataRequest::DeleteColor(_)
+            | MetadataRequest::CheckExtensions
             | MetadataRequest::Operation(_) => self.ask_metadata(id, request).await,
         }
     }

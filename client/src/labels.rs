@@ -1,0 +1,160 @@
+//! The labels of colors.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::Color;
+use flexlog_protocol::api::{Failure, Placement};
+use flexlog_protocol::labels::{self, LabelReply, LabelRequest, Labels};
+use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
+
+use crate::core::To;
+use crate::error::{CallError, ColorError};
+use crate::log::Log;
+use crate::shell::{Client, Handle};
+
+/// The outcome of [`Log::replace_labels`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub enum LabelOutcome {
+    /// The labels were as expected, and are replaced.
+    Replaced,
+    /// Nothing was changed, because the color has these labels instead.
+    Conflict(Labels),
+}
+
+/// Sends a request about the color `name`. Returns `None` if the node is of a release without labels.
+async fn ask(handle: &Handle, name: &str, request: LabelRequest) -> Result<Option<LabelReply>, ColorError> {
+    match handle.call(handle.deadline(), To::Home, |id| request.to_request(id)).await {
+        Ok(answer) => Ok(LabelReply::of(&answer)),
+        Err(CallError::Failed(Failure::NoSuchColor(_))) => Ok(None),
+        Err(error) => Err(ColorError::new(error, handle.address(), name.to_owned())),
+    }
+}
+
+fn failed(handle: &Handle, name: &str, why: Failure) -> ColorError {
+    ColorError::Failed { color: name.to_owned(), address: handle.address(), why }
+}
+
+fn unsupported(handle: &Handle, name: &str) -> ColorError {
+    failed(handle, name, Failure::Unsupported("labels: upgrade the cluster".to_owned()))
+}
+
+async fn replace(
+    handle: &Handle,
+    name: &str,
+    color: Color,
+    expected: &Labels,
+    labels: &Labels,
+) -> Result<LabelOutcome, ColorError> {
+    labels::check(expected).and_then(|()| labels::check(labels)).map_err(|why| failed(handle, name, why))?;
+    let change = uuid::Uuid::new_v4().as_u64_pair().1;
+    let request = LabelRequest::Replace { color, change, expected: expected.clone(), labels: labels.clone() };
+    let mut reply = ask(handle, name, request).await?.ok_or_else(|| unsupported(handle, name))?;
+    let (_, current) = reply.colors.pop().ok_or_else(|| failed(handle, name, Failure::deleted(color)))?;
+    Ok(if reply.is_replaced { LabelOutcome::Replaced } else { LabelOutcome::Conflict(current) })
+}
+
+impl Log {
+    /// The color's labels.
+    ///
+    /// # Errors
+    /// [`ColorError`].
+    pub async fn labels(&self) -> Result<Labels, ColorError> {
+        let Some(mut reply) = ask(self.handle(), self.name(), LabelRequest::Get(self.color())).await? else {
+            return Ok(Labels::new());
+        };
+        let (_, labels) =
+            reply.colors.pop().ok_or_else(|| failed(self.handle(), self.name(), Failure::deleted(self.color())))?;
+        Ok(labels)
+    }
+
+    /// Replaces the color's labels if they equal `expected`: a compare-and-set. It needs the role `admin`.
+    ///
+    /// A request that the client has to resend is applied once. It reports a conflict if another change followed it.
+    ///
+    /// # Errors
+    /// [`ColorError`]; `Unsupported` above 32 labels or 1 KiB, and until all processes are upgraded. After
+    /// [`ColorError::NoAnswer`] the outcome is unknown.
+    pub async fn replace_labels(&self, expected: &Labels, labels: &Labels) -> Result<LabelOutcome, ColorError> {
+        replace(self.handle(), self.name(), self.color(), expected, labels).await
+    }
+
+    /// Applies `change` to the color's labels, and repeats that after a conflict. Returns the resulting labels.
+    ///
+    /// ```no_run
+    /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
+    /// log.update_labels(|labels| _ = labels.insert("team".into(), "billing".into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Log::replace_labels`].
+    pub async fn update_labels(&self, mut change: impl FnMut(&mut Labels)) -> Result<Labels, ColorError> {
+        let mut current = self.labels().await?;
+        loop {
+            let mut labels = current.clone();
+            change(&mut labels);
+            if labels == current {
+                return Ok(labels);
+            }
+            match self.replace_labels(&current, &labels).await? {
+                LabelOutcome::Replaced => return Ok(labels),
+                LabelOutcome::Conflict(found) => current = found,
+            }
+        }
+    }
+}
+
+impl Client {
+    /// The labels of all colors that have any, by the ids that [`Client::colors`] returns.
+    ///
+    /// # Errors
+    /// [`ColorError`], without a name.
+    pub async fn labels(&self) -> Result<BTreeMap<Color, Labels>, ColorError> {
+        let mut all = BTreeMap::new();
+        let mut after = None;
+        while let Some(page) = ask(&self.handle, "", LabelRequest::List { after }).await? {
+            all.extend(page.colors);
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// The labels of the color with this id, or of the one that it has moved to.
+    #[doc(hidden)]
+    pub async fn labels_of(&self, name: &str, color: Color) -> Result<Labels, ColorError> {
+        Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await
+    }
+
+    /// Gives labels to a color that is being restored, and has no name yet.
+    #[doc(hidden)]
+    pub async fn import_labels(&self, name: &str, color: Color, labels: &Labels) -> Result<(), ColorError> {
+        // A conflict means that an earlier attempt has set them.
+        replace(&self.handle, name, color, &Labels::new(), labels).await.map(drop)
+    }
+
+    /// Creates a color with its labels in one step, unless the name is taken.
+    pub(crate) async fn create_with_labels(
+        &self,
+        name: &str,
+        placement: Placement,
+        labels: Labels,
+    ) -> Result<(), ColorError> {
+        let failed = |why| failed(&self.handle, name, why);
+        labels::check(&labels).map_err(failed)?;
+        // Longer texts would not fit into the request.
+        if name.len() > MAX_COLOR_NAME_BYTES {
+            let why = format!("it is longer than {MAX_COLOR_NAME_BYTES} bytes");
+            return Err(failed(Failure::BadName { name: name.to_owned(), why }));
+        }
+        if let Some(owner) = placement.owner.as_ref().filter(|it| it.is_empty() || it.len() > MAX_COLOR_NAME_BYTES) {
+            return Err(failed(Failure::Placement(format!("there is no position '{owner}'"))));
+        }
+        let request = LabelRequest::Create { name: name.to_owned(), placement, labels };
+        ask(&self.handle, name, request).await?.map(drop).ok_or_else(|| unsupported(&self.handle, name))
+    }
+}
