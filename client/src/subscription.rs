@@ -226,7 +226,8 @@ impl Subscription {
     }
 
     /// Drops the unconsumed events, and subscribes again with another window.
-    pub(crate) fn restart(&mut self, from: SeqNum, window: u64) {
+    #[doc(hidden)]
+    pub fn restart(&mut self, from: SeqNum, window: u64) {
         self.log.handle().unsubscribe(self.id);
         self.inbox = Arc::default();
         self.records.clear();

@@ -15,6 +15,7 @@ mod drain;
 mod forget;
 mod http;
 mod inspect;
+mod kafka;
 mod lines;
 mod logging;
 mod manual;
@@ -89,7 +90,7 @@ enum Command {
     /// Start a cluster in this process, or start the one in DIR again.
     Up(up::UpArgs),
     /// Run one node of a cluster. Start it on each machine, then run `flexlog cluster init` once.
-    Serve(serve::ServeArgs),
+    Serve(Box<serve::ServeArgs>),
     /// Append each line of a file or of standard input to a color, and print the numbers.
     Append(append::AppendArgs),
     /// Print one record, or all from one number on.
@@ -253,7 +254,7 @@ fn run(command: Command) -> Result<(), Stop> {
     let result = runtime.block_on(async {
         match command {
             Command::Up(args) => up::run(args).await,
-            Command::Serve(args) => serve::run(args).await,
+            Command::Serve(args) => serve::run(*args).await,
             Command::Append(args) => append::run(args).await,
             Command::Read(args) => read::run_read(args).await,
             Command::Tail(args) => read::run_tail(args).await,

@@ -21,6 +21,9 @@ use crate::{Color, SeqNum};
 /// The labels of a color: values by name.
 pub type Labels = BTreeMap<String, String>;
 
+/// The label of a color that running nodes create and fill themselves. A restore leaves such a color alone.
+pub const TRANSIENT: &str = "flexlog.transient";
+
 /// Checks labels against their limits.
 ///
 /// # Errors

@@ -95,6 +95,12 @@ impl Problem {
         Self::new(Code::UNAVAILABLE, detail)
     }
 
+    /// What went wrong, without the next step.
+    #[must_use]
+    pub fn detail(&self) -> &str {
+        &self.detail
+    }
+
     pub(crate) fn unauthenticated(detail: impl Display) -> Self {
         Self::new(Code::UNAUTHENTICATED, detail)
     }

@@ -1,103 +1,20 @@
-//! Resources that principals share. Each gets at most half of a resource, so that it cannot starve the others.
-
-use std::sync::Arc;
+//! Buffers that count against a principal's share of the port's memory.
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use flexlog_service::share::Exhausted;
+pub(crate) use flexlog_service::share::{Pool, Reservation, Share};
 
 use crate::problem::{Code, Problem};
 
 /// Bodies of up to this size are not counted, since the connection limit bounds their total.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The port's total of one resource.
-pub(crate) struct Pool {
-    what: &'static str,
-    size: usize,
-    free: Arc<Semaphore>,
-}
-
-impl Pool {
-    pub(crate) fn new(what: &'static str, size: usize) -> Self {
-        Self { what, size, free: Arc::new(Semaphore::new(size)) }
-    }
-
-    pub(crate) fn share(&self) -> Share {
-        let limit = self.size.div_ceil(2);
-        Share { what: self.what, limit, own: Arc::new(Semaphore::new(limit)), all: Arc::clone(&self.free) }
-    }
-}
-
-/// One principal's quota of a [`Pool`].
-#[derive(Clone)]
-pub(crate) struct Share {
-    what: &'static str,
-    limit: usize,
-    own: Arc<Semaphore>,
-    all: Arc<Semaphore>,
-}
-
-/// An amount reserved from a [`Share`]. Dropping it releases the amount.
-pub(crate) struct Reservation {
-    own: OwnedSemaphorePermit,
-    all: OwnedSemaphorePermit,
-}
-
-impl Reservation {
-    pub(crate) fn amount(&self) -> usize {
-        self.own.num_permits()
-    }
-
-    /// Releases everything above `amount`.
-    pub(crate) fn shrink_to(&mut self, amount: usize) {
-        let excess = self.amount().saturating_sub(amount);
-        drop(self.own.split(excess));
-        drop(self.all.split(excess));
-    }
-}
-
-impl Share {
-    pub(crate) fn limit(&self) -> usize {
-        self.limit
-    }
-
-    /// Waits for `amount`, in arrival order. The waiter must hold nothing of this share, or waiters could deadlock.
-    pub(crate) async fn wait_for(&self, amount: usize) -> Option<Reservation> {
-        let amount = u32::try_from(amount).ok()?;
-        let own = Arc::clone(&self.own).acquire_many_owned(amount).await.ok()?;
-        let all = Arc::clone(&self.all).acquire_many_owned(amount).await.ok()?;
-        Some(Reservation { own, all })
-    }
-
-    /// Increases `reserved` to `total` without waiting.
-    pub(crate) fn grow(&self, reserved: &mut Option<Reservation>, total: usize) -> Result<(), Problem> {
-        match reserved {
-            Some(reserved) => {
-                let Reservation { own, all } = self.take(total.saturating_sub(reserved.amount()))?;
-                reserved.own.merge(own);
-                reserved.all.merge(all);
-            }
-            None => *reserved = Some(self.take(total)?),
+impl From<Exhausted> for Problem {
+    fn from(exhausted: Exhausted) -> Self {
+        match exhausted {
+            Exhausted::Share { .. } => Self::new(Code::OVER_LIMIT, exhausted),
+            Exhausted::Pool { .. } => Self::unavailable(exhausted),
         }
-        Ok(())
-    }
-
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.own.available_permits() < self.limit
-    }
-
-    /// Reserves `amount` without waiting: requests that each hold a part and wait for more could deadlock.
-    pub(crate) fn take(&self, amount: usize) -> Result<Reservation, Problem> {
-        let what = self.what;
-        let amount = u32::try_from(amount).unwrap_or(u32::MAX);
-        let own = Arc::clone(&self.own).try_acquire_many_owned(amount).map_err(|_| {
-            Problem::new(Code::OVER_LIMIT, format!("one principal may have {} {what} at once at a node", self.limit))
-        })?;
-        let all = Arc::clone(&self.all).try_acquire_many_owned(amount);
-        Ok(Reservation {
-            own,
-            all: all.map_err(|_| Problem::unavailable(format!("the node has reached its limit of {what}")))?,
-        })
     }
 }
 

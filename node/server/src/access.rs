@@ -57,7 +57,7 @@ pub struct Access {
     option: exposure::ModeOption,
     /// Non-loopback addresses that only rights protect.
     exposed: Mutex<Vec<String>>,
-    /// Connects the HTTP port with a node's rights, to verify idempotency keys. Set when the server starts.
+    /// Connects the HTTP and Kafka ports with a node's rights. Set when the server starts.
     pub(crate) as_node: Mutex<Option<(ClientBuilder, Connector)>>,
 }
 

@@ -3,7 +3,7 @@
 //! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller. That
 //! replaces the connection's own credential. Only the client that verifies idempotency keys has a node's rights.
 
-mod verifier;
+pub(crate) mod verifier;
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::access::buckets::{Cost, Demand, Kind};
 use crate::error::StartError;
 use crate::logging;
 use crate::port_dialer::PortDialer;
-use crate::threads::Threads;
+use crate::threads::{ThreadContext, Threads};
 
 /// How long a request waits for a node that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,32 +155,46 @@ impl Node for Gateway {
 }
 
 /// The access control state of one of this process's servers. They all follow the same policy.
-fn access() -> Option<Arc<Access>> {
+pub(crate) fn access() -> Option<Arc<Access>> {
     crate::metrics::accesses().into_iter().next()
 }
 
-/// A running HTTP port. Dropping it stops the port.
-pub struct Port(Threads<()>);
+/// A running HTTP or Kafka port. Dropping it stops the port.
+pub struct Port {
+    name: &'static str,
+    thread: Threads<()>,
+}
 
 impl Port {
     pub fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
         config.routes = crate::metrics::router().merge(flexlog_http::page::router());
-        let mut thread = Threads::new(1);
-        thread.spawn("http".to_owned(), async move |context| {
-            let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
-            let listener = listener.map_err(|error| StartError::Thread(format!("http: {error}")))?;
+        Self::spawn("HTTP", listener, async move |listener, context| {
             config.routes = config.routes.merge(crate::metrics::recent::router());
             flexlog_http::serve(listener, config, context.stopped()).await;
+        })
+    }
+
+    /// Runs `serve` on a thread of its own.
+    pub(crate) fn spawn(
+        name: &'static str,
+        listener: TcpListener,
+        serve: impl AsyncFnOnce(tokio::net::TcpListener, &ThreadContext<()>) + Send + 'static,
+    ) -> Result<Self, StartError> {
+        let mut thread = Threads::new(1);
+        thread.spawn(name.to_lowercase(), async move |context| {
+            let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+            let listener = listener.map_err(|error| StartError::Thread(format!("{}: {error}", name.to_lowercase())))?;
+            serve(listener, context).await;
             Ok(())
         })?;
-        Ok(Self(thread))
+        Ok(Self { name, thread })
     }
 
     /// Waits for `stopped`, then for the open requests: they need the node, which stops next.
     pub async fn until(mut self, stopped: impl Future<Output = ()>) {
         let failure = async {
-            if let Err(error) = self.0.next_ready().await {
-                logging::error!(%error, "the HTTP server stopped; restart the process");
+            if let Err(error) = self.thread.next_ready().await {
+                logging::error!(%error, "the {} server stopped; restart the process", self.name);
             }
             std::future::pending().await
         };
@@ -188,8 +202,8 @@ impl Port {
             () = stopped => {}
             () = failure => {}
         }
-        if let Err(error) = self.0.join().await {
-            logging::error!(%error, "HTTP did not stop cleanly");
+        if let Err(error) = self.thread.join().await {
+            logging::error!(%error, "{} did not stop cleanly", self.name);
         }
     }
 }

@@ -33,6 +33,9 @@ pub mod files;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;
+#[cfg(feature = "kafka")]
+#[doc(hidden)]
+pub mod kafka;
 pub mod links;
 mod logging;
 mod metadata_host;

@@ -3,7 +3,7 @@
 //! Each server of the process has a `Report`, which its thread writes and the routes read: counters as they change, and
 //! everything else as a `Snapshot` once a second. A request therefore never waits for a server or the metadata, and
 //! causes a server no work; a stale snapshot reveals a stuck thread. Labels name shards, replicas, processes and
-//! reasons, but nothing that a client chooses.
+//! reasons, but nothing that a client chooses, apart from the groups and topics of Kafka's lag.
 
 #[cfg(feature = "http")]
 mod auth;
@@ -11,6 +11,8 @@ mod auth;
 mod export;
 mod forecast;
 mod health;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod meter;
 #[cfg(feature = "raft")]
 pub(crate) mod placement;

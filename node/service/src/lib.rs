@@ -8,7 +8,7 @@
 //! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` (options for connecting to a cluster) |
 //! | `quic` | the certificate options of `connect` |
 //! | `http-client` | `http::client` |
-//! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`; with `cli` also `http::options` |
+//! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
 //! | `axum` | the conversion of an axum router into a handler for `http::server` |
 //! | `metrics` | `http::metrics` |
 
@@ -19,3 +19,5 @@ pub mod http;
 pub mod lifecycle;
 #[cfg(feature = "cli")]
 pub mod logging;
+#[cfg(feature = "http-server")]
+pub mod share;

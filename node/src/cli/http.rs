@@ -69,7 +69,18 @@ pub(super) struct Opener {
     note: Option<String>,
 }
 
+fn gateway(entrance: &Arc<SetOnce<Entrance>>, builder: ClientBuilder) -> Gateway {
+    let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
+    let builder = builder.small_subscription_window();
+    Gateway { builder, entrance: Arc::clone(entrance), status, verifier: Default::default() }
+}
+
 impl Opener {
+    /// Connects another port's clients to the log, from the same moment on.
+    pub(super) fn gateway(&self, builder: ClientBuilder) -> Gateway {
+        gateway(&self.entrance, builder)
+    }
+
     /// Lets requests through to the log. Returns the line for standard output, if there is a port.
     pub(super) fn open(&self, entrance: Entrance) -> Option<String> {
         self.entrance.set(entrance).ok()?;
@@ -89,17 +100,10 @@ impl HttpArgs {
             None => listen_by_default(own, others)?,
         };
         let entrance = Arc::new(SetOnce::new());
-        let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
-        let builder = builder.small_subscription_window();
-        let mut config = Config::new(Arc::new(Gateway {
-            builder,
-            entrance: Arc::clone(&entrance),
-            status,
-            verifier: Default::default(),
-        }));
+        let mut config = Config::new(Arc::new(gateway(&entrance, builder)));
         config.hosts.clone_from(&self.hosts);
         config.origins.clone_from(&self.origins);
-        config.tls = self.certificate.as_deref().map(tls).transpose()?;
+        config.tls = self.certificate.as_deref().map(|file| tls(file, "--http-cert", &[b"http/1.1"])).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
         Ok(Http { port: Some(Port::start(listener, config)?), opener: Opener { entrance, line: Some(line), note } })
     }
@@ -133,17 +137,23 @@ impl HttpArgs {
 impl Http {
     /// Waits for `stopped`, then closes the port.
     pub(super) async fn until(self, stopped: impl Future<Output = ()> + Send + 'static) {
-        match self.port {
-            // A separate task, so that it is not polled whenever the engine has work. It fails only if the runtime
-            // shuts down.
-            Some(port) => _ = tokio::spawn(port.until(stopped)).await,
-            None => stopped.await,
-        }
+        close_after(self.port, stopped).await;
     }
 }
 
+/// Waits for `stopped`, then closes the port if there is one.
+pub(super) async fn close_after(port: Option<Port>, stopped: impl Future<Output = ()> + Send + 'static) {
+    match port {
+        // A separate task, so that it is not polled whenever the engine has work. It fails only if the runtime shuts
+        // down.
+        Some(port) => _ = tokio::spawn(port.until(stopped)).await,
+        None => stopped.await,
+    }
+}
+
+/// The TLS settings for the certificate that `option` names, with these application protocols.
 #[cfg(feature = "quic")]
-fn tls(file: &Path) -> Result<Arc<ServerConfig>, Stop> {
+pub(super) fn tls(file: &Path, option: &str, protocols: &[&[u8]]) -> Result<Arc<ServerConfig>, Stop> {
     use flexlog_client::Credentials;
 
     let file = super::absolute(file);
@@ -155,19 +165,19 @@ fn tls(file: &Path) -> Result<Arc<ServerConfig>, Stop> {
         }
         None => {
             return Err(Stop::Usage(format!(
-                "--http-cert is {}: name the file NAME.pem that `flexlog cert issue` made, or a file NAME.crt that has \
+                "{option} is {}: name the file NAME.pem that `flexlog cert issue` made, or a file NAME.crt that has \
                  NAME.key and ca.crt beside it",
                 file.display()
             )));
         }
     };
     let mut config = credentials.tls_server_config()?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     Ok(Arc::new(config))
 }
 
 #[cfg(not(feature = "quic"))]
-fn tls(_: &Path) -> Result<Arc<ServerConfig>, Stop> {
+pub(super) fn tls(_: &Path, _: &str, _: &[&[u8]]) -> Result<Arc<ServerConfig>, Stop> {
     Err(Stop::Usage("this program was built without certificates: build it with the feature quic".to_owned()))
 }
 

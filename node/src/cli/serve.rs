@@ -15,7 +15,8 @@ use flexlog_service::lifecycle;
 use tokio::sync::oneshot;
 
 use super::cluster::init::whole_seconds;
-use super::http::{HttpArgs, Opener};
+use super::http::{HttpArgs, Opener, close_after};
+use super::kafka::{Kafka, KafkaArgs};
 use super::output::announce;
 use super::rights::Mode;
 use super::storage::StorageArgs;
@@ -75,6 +76,8 @@ pub(crate) struct ServeArgs {
     storage: StorageArgs,
     #[command(flatten)]
     http: HttpArgs,
+    #[command(flatten)]
+    kafka: KafkaArgs,
 }
 
 #[derive(Args)]
@@ -146,6 +149,7 @@ impl ServeArgs {
             secret_file: self.security.secret_file.as_deref().map(absolute),
             transport: self.security.transport()?,
             http: self.http.door(),
+            kafka: self.kafka.endpoint(),
             replace_after: self.replace_after,
             detect: self.detect,
             replica_timeout: self.replica_timeout,
@@ -159,10 +163,17 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
     let options = args.options()?;
     let peers: Vec<&str> = args.peers.iter().map(String::as_str).collect();
     let http = args.http.start(&args.listen, &peers, Client::builder())?;
-    let announcer = Announcer { opener: http.opener.clone(), http: RefCell::default(), has_notified: Cell::new(false) };
+    let own = args.advertise.as_ref().unwrap_or(&args.listen);
+    let Kafka { port: kafka, line } = args.kafka.start(&http.opener, Some(own))?;
+    let announcer = Announcer {
+        opener: http.opener.clone(),
+        http: RefCell::default(),
+        kafka: line,
+        has_notified: Cell::new(false),
+    };
     // The port stays open while the node drains, so that `/ready` can say so.
     let (close, closed) = oneshot::channel::<()>();
-    let port = tokio::spawn(http.until(async { _ = closed.await }));
+    let port = tokio::spawn(http.until(close_after(kafka, async { _ = closed.await })));
     let stop = node::Stop {
         requested: Box::pin(lifecycle::shutdown_signal()?),
         hurried: Box::pin(async {
@@ -191,8 +202,9 @@ async fn exit_if_stuck() {
 /// Tells the operator and the service manager how the start goes.
 struct Announcer {
     opener: Opener,
-    /// The line about the HTTP port, which follows `ready`.
+    /// The lines about the HTTP and Kafka ports, which follow `ready`.
     http: RefCell<Option<String>>,
+    kafka: Option<String>,
     has_notified: Cell<bool>,
 }
 
@@ -209,8 +221,9 @@ impl Announcer {
             }
             Event::Serving(dialer, address) => _ = self.http.replace(self.opener.open(Entrance::Node(dialer, address))),
             Event::Ready(address) => {
-                let http = self.http.take().map(|line| format!("\n{line}")).unwrap_or_default();
-                announce(&format!("ready {address}{http}"));
+                let lines = self.http.take().into_iter().chain(self.kafka.clone());
+                let ports: String = lines.map(|line| format!("\n{line}")).collect();
+                announce(&format!("ready {address}{ports}"));
                 self.notify();
             }
         }

@@ -10,7 +10,8 @@ use flexlog_server::embedded::{self, Options, Ready};
 use flexlog_server::http::{Entrance, Local};
 use flexlog_service::lifecycle;
 
-use super::http::HttpArgs;
+use super::http::{HttpArgs, close_after};
+use super::kafka::{Kafka, KafkaArgs};
 use super::output::{announce, things_to_try};
 use super::storage::StorageArgs;
 use super::{Stop, address, amount, count, logging};
@@ -39,12 +40,16 @@ pub(crate) struct UpArgs {
     log: logging::LogArgs,
     #[command(flatten)]
     http: HttpArgs,
+    #[command(flatten)]
+    kafka: KafkaArgs,
 }
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = logging::start(&args.log);
-    let security = args.security.security(args.http.door())?;
+    let mut security = args.security.security(args.http.door())?;
+    security.kafka = args.kafka.endpoint();
     let http = args.http.start(&args.listen, &[], Client::builder())?;
+    let Kafka { port: kafka, line: kafka_line } = args.kafka.start(&http.opener, None)?;
     let mut options = Options { listen: Some(args.listen), replicas: args.replicas, ..args.storage.options(&args.dir) };
     options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
     let directory = options.directory.display().to_string();
@@ -53,20 +58,20 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         let (connector, needs_rights) = (ready.connector.clone(), needs_rights.get().cloned());
         let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
         let http = entrance.and_then(|entrance| opener.open(entrance));
-        announce_ready(ready, &directory, args.security.certificates(), http);
+        announce_ready(ready, &directory, args.security.certificates(), [http, kafka_line]);
     };
-    Ok(embedded::run_secured(options, security, serves, http.until(lifecycle::shutdown_signal_after_recovery()?))
-        .await?)
+    let stopped = http.until(close_after(kafka, lifecycle::shutdown_signal_after_recovery()?));
+    Ok(embedded::run_secured(options, security, serves, stopped).await?)
 }
 
-fn announce_ready(ready: Ready, directory: &str, certificates: Option<&Path>, http: Option<String>) {
+fn announce_ready(ready: Ready, directory: &str, certificates: Option<&Path>, ports: [Option<String>; 2]) {
     let Ready { address: Some(address), mut devices, shards, .. } = ready else { return };
     let replicas =
         count(devices.len(), "replica") + &if shards > 1 { format!(" in {shards} shards") } else { String::new() };
     devices.dedup();
     let unusual = Some(address.to_string()).filter(|address| *address != format!("127.0.0.1:{DEFAULT_PORT}"));
     let next = things_to_try(unusual.as_deref(), Path::new(directory), certificates);
-    let http = http.map(|line| line + "\n").unwrap_or_default();
-    announce(&format!("ready {address}\n{http}data in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
+    let ports: String = ports.into_iter().flatten().map(|line| line + "\n").collect();
+    announce(&format!("ready {address}\n{ports}data in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
     lifecycle::notify_ready();
 }

@@ -57,7 +57,7 @@ pub(crate) struct Exposure {
     pub(crate) is_grandfathered: bool,
 }
 
-/// The address of a process's HTTP port, and whether it uses TLS.
+/// The address of a process's HTTP or Kafka port, and whether it uses TLS.
 #[derive(Clone, Debug)]
 pub struct HttpEndpoint {
     pub address: String,
@@ -65,7 +65,7 @@ pub struct HttpEndpoint {
 }
 
 impl Access {
-    /// Like [`Access::check_address`], for the HTTP port. It was never served unchecked, so it is never grandfathered.
+    /// Like [`Access::check_address`], for an HTTP or Kafka port. No release served those unchecked.
     pub(crate) fn check_http(&self, HttpEndpoint { address, is_encrypted }: &HttpEndpoint) -> Result<(), StartError> {
         self.check_address(address, Exposure { is_encrypted: *is_encrypted, is_grandfathered: false })
     }
@@ -79,7 +79,7 @@ impl Access {
             (true, _) if exposure.is_encrypted => {}
             (true, _) => logging::warn!(
                 "{address} is beyond loopback and not encrypted: anyone who can watch the network sees tokens and \
-                 records. Use certificates (`flexlog cert`), for HTTP with --http-cert"
+                 records. Use certificates (`flexlog cert`), for HTTP with --http-cert and for Kafka with --kafka-cert"
             ),
             (false, Some(AccessMode::Open)) => {
                 logging::warn!(

@@ -30,13 +30,21 @@ pub struct Security {
     /// warning.
     pub is_strict: bool,
     pub http: Option<HttpEndpoint>,
+    pub kafka: Option<HttpEndpoint>,
     /// Set during the start if the cluster admits only clients with a certificate while rights are off.
     pub needs_rights: Arc<OnceLock<Arc<Access>>>,
 }
 
 impl Default for Security {
     fn default() -> Self {
-        Self { mode: None, transport: Transport::Tcp, is_strict: false, http: None, needs_rights: Arc::default() }
+        Self {
+            mode: None,
+            transport: Transport::Tcp,
+            is_strict: false,
+            http: None,
+            kafka: None,
+            needs_rights: Arc::default(),
+        }
     }
 }
 
@@ -94,7 +102,7 @@ impl<'a> Start<'a> {
         if let Some(address) = self.exposed() {
             access.check_address(address, Exposure { is_encrypted: false, is_grandfathered })?;
         }
-        security.http.iter().try_for_each(|http| access.check_http(http))?;
+        security.http.iter().chain(&security.kafka).try_for_each(|port| access.check_http(port))?;
         let marked = match self.exposed().is_some() && !access.is_on() {
             true if !is_missing(&self.never_open_file()) => fs::remove_file(self.never_open_file()),
             false if *is_new && security.is_strict => {

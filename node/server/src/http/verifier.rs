@@ -32,7 +32,7 @@ enum Digests {
     Known,
 }
 
-fn as_node() -> Result<(ClientBuilder, Connector), Problem> {
+pub(crate) fn as_node() -> Result<(ClientBuilder, Connector), Problem> {
     let found = crate::metrics::accesses().iter().find_map(|access| lock(&access.as_node).clone());
     found.ok_or_else(|| Problem::unavailable("the node is starting or stopping"))
 }

@@ -17,8 +17,8 @@ use super::report::{PositionState, Report, ShardState, Snapshot};
 use super::{View, system};
 use crate::telemetry::{EXPORTED, FAILED, OVERFLOWED};
 
-pub(super) fn families(view: &View) -> Vec<MetricFamily> {
-    let mut families = Families::default();
+/// Adds the series that every caller sees to `families`.
+pub(super) fn families(view: &View, mut families: Families) -> Vec<MetricFamily> {
     let version = env!("CARGO_PKG_VERSION");
     families.with(&[("version", version)]).gauge("flexlog_build_info", "Always 1.", true);
     let mut out = families.with(&[]);

@@ -1,6 +1,7 @@
 //! The HTTP routes for monitoring systems.
 
 use axum::Router;
+use axum::http::HeaderMap;
 use axum::routing::get;
 use flexlog_service::http::response::Response;
 use flexlog_service::http::{health, metrics};
@@ -12,9 +13,19 @@ use super::{View, export, system};
 /// The routes `/metrics`, `/health` and `/ready`.
 pub fn router() -> Router {
     system::start_time();
-    require_role(Router::new().route("/metrics", get(async || metrics::response(&export::families(&View::now())))))
+    let routes = Router::new().route("/metrics", get(scrape));
+    #[cfg(feature = "kafka")]
+    let routes = routes.route("/metrics/kafka", get(super::kafka::lags));
+    require_role(routes)
         .route("/health", get(async || probe(Severity::Unhealthy)))
         .route("/ready", get(async || probe(Severity::Unready)))
+}
+
+async fn scrape(_headers: HeaderMap) -> Response {
+    let families = export::Families::default();
+    #[cfg(feature = "kafka")]
+    let families = super::kafka::export(families, &_headers);
+    metrics::response(&export::families(&View::now(), families))
 }
 
 /// Answers a health probe, which fails if any finding reaches the severity `limit`.

@@ -102,7 +102,7 @@ async fn open_access(node: &LocalNode) -> Result<Arc<Access>, StartError> {
     let access = retry(async || Access::open(&setup, &*node.metadata).await).await?;
     let is_encrypted = node.connector.transport.has_certificates();
     access.check_address(&node.options.listen, Exposure { is_encrypted, is_grandfathered: false })?;
-    node.options.http.iter().try_for_each(|http| access.check_http(http))?;
+    node.options.http.iter().chain(&node.options.kafka).try_for_each(|port| access.check_http(port))?;
     Ok(access)
 }
 

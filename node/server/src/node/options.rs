@@ -40,6 +40,8 @@ pub struct Options {
     pub transport: Transport,
     /// The HTTP port, if its address was chosen.
     pub http: Option<HttpEndpoint>,
+    /// The Kafka port, whose address is checked in the same way.
+    pub kafka: Option<HttpEndpoint>,
     /// If set, replaces the cluster's time after which a silent node is replaced.
     pub replace_after: Option<Duration>,
     /// How long a leader may be silent before another takes over.

@@ -1,0 +1,65 @@
+//! `ListOffsets`: a partition's first and end offsets, and offsets by time.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::each_partition;
+use super::metadata::NO_LEADER_EPOCH;
+use crate::Right;
+use crate::error::{Code, Error, Result};
+use crate::record::NO_TIMESTAMP;
+use crate::session::Session;
+use crate::times::{self, Wanted};
+use crate::wire::{Decoded, Reader, Writer};
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const LARGEST_TIMESTAMP: i64 = -3;
+/// Below the clients' own timeouts, so that they retry, and the search continues.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The offset and its timestamp.
+async fn find(session: &Session, topic: &str, index: i32, timestamp: i64) -> Result<(i64, i64)> {
+    let partition = session.gateway.topics.partition(topic, index).await?;
+    let wanted = match timestamp {
+        LATEST => return Ok((partition.end().await?, NO_TIMESTAMP)),
+        EARLIEST => return Ok((partition.bounds().await?.start, NO_TIMESTAMP)),
+        LARGEST_TIMESTAMP => Wanted::Largest,
+        0.. => Wanted::AtOrAfter(timestamp),
+        _ => return Err(Code::UNSUPPORTED_VERSION.because("ask for a time, or the earliest or latest offset")),
+    };
+    session.authorize(Right::Read, "kafka-fetch", topic)?;
+    Ok(times::find(&partition, session.caller()?, wanted).await?.unwrap_or((-1, NO_TIMESTAMP)))
+}
+
+pub(super) async fn list_offsets(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
+    let (_replica, _isolation) = (r.i32()?, r.since(2, Reader::i8)?);
+    let wanted = r.topics(|r| {
+        let (index, _leader_epoch, timestamp) = (r.i32()?, r.since(4, Reader::i32)?, r.i64()?);
+        if r.version == 0 {
+            let _max_offsets = r.i32()?;
+        }
+        Ok((index, timestamp))
+    })?;
+    let deadline = Instant::now() + TIMEOUT;
+    let authorize = |topic: &str| session.authorize(Right::Describe, "kafka-describe", topic);
+    let found = each_partition(wanted, authorize, async |topic, allowed, (index, timestamp)| {
+        let found = async {
+            allowed.clone()?;
+            let found = timeout_at(deadline, find(session, topic, index, timestamp)).await;
+            found
+                .map_err(|_| Error::unavailable("an offset was not found within 20 s: a retry continues the search"))?
+        };
+        (index, found.await)
+    });
+    w.throttle(2).topics(found.await, |w, (index, found)| {
+        let (offset, timestamp) = *found.as_ref().unwrap_or(&(-1, NO_TIMESTAMP));
+        w.i32(index).code(&found);
+        match w.version {
+            0 => w.values(Some(offset).filter(|offset| *offset >= 0), Writer::i64),
+            _ => w.i64(timestamp).i64(offset).since(4, |w| w.i32(NO_LEADER_EPOCH)),
+        }
+    });
+    Ok(())
+}

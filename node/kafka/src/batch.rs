@@ -1,0 +1,288 @@
+//! Kafka's record batches, format 2.
+//!
+//! ```text
+//! batch    base offset 8 | length of the rest 4 | leader epoch 4 | format 1 | CRC32C of the rest 4 | attributes 2
+//!          | last offset delta 4 | base timestamp 8 | largest timestamp 8 | producer id 8 | producer epoch 2
+//!          | base sequence 4 | count 4 | records, possibly compressed
+//! record   length | attributes 1 | timestamp delta | offset delta | key | value | count | each header: name, value
+//! ```
+//!
+//! A record's integers are zigzag varints, and its bytes follow such a length, which is -1 for null.
+
+mod compression;
+#[cfg(test)]
+mod tests;
+
+use bytes::{BufMut as _, Bytes};
+use flexlog_client::Record;
+use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
+
+use self::compression::Compression;
+use crate::error::{Code, Error, Malformed, Result};
+use crate::producer::{MARK_BYTES, Sequence};
+use crate::record::{KafkaRecord, RecordBuilder};
+use crate::wire::{Decoded, Reader, put_varint, varint};
+
+/// The most bytes of a batch's records after decompression.
+pub(crate) const MAX_BATCH_BYTES: usize = 32 << 20;
+/// The most records of a batch.
+const MAX_BATCH_RECORDS: usize = 200_000;
+/// The memory that a decoded record takes besides its bytes, with the headers that the gateway adds.
+const RECORD_OVERHEAD_BYTES: usize = 192;
+
+const FORMAT: u8 = 2;
+const FORMAT_AT: usize = 16;
+/// Where the bytes that the length counts begin, and those that the checksum covers.
+const LENGTH_END: usize = 12;
+const CRC_END: usize = 21;
+const HEADER_BYTES: usize = 61;
+const COMPRESSION_BITS: i16 = 0x07;
+const TRANSACTION_BITS: i16 = 0x30;
+
+pub(crate) fn no_transactions() -> Error {
+    Code::UNSUPPORTED_VERSION.because("transactions are not supported: remove transactional.id from the producer")
+}
+
+/// A batch whose header and checksum are verified.
+pub(crate) struct Batch {
+    /// Set for an idempotent producer.
+    pub sequence: Option<Sequence>,
+    compression: Option<Compression>,
+    base_timestamp: i64,
+    count: usize,
+    body: Bytes,
+}
+
+impl Batch {
+    pub fn parse(bytes: Bytes) -> Result<Self> {
+        if bytes.get(FORMAT_AT).is_some_and(|format| *format != FORMAT) {
+            let advice = "only record batches of format 2 are supported: use a client for Kafka 0.11 or later";
+            return Err(Code::UNSUPPORTED_FOR_MESSAGE_FORMAT.because(advice));
+        }
+        let mut header = Reader::new(bytes.clone(), 0, false);
+        let (_base_offset, length, _leader_epoch) = (header.i64()?, header.i32()?, header.i32()?);
+        if usize::try_from(length) != Ok(bytes.len() - LENGTH_END) {
+            return Err(Malformed("a partition must have exactly one whole batch").into());
+        }
+        let (_format, crc) = (header.i8()?, header.i32()?);
+        if crc as u32 != crc32c(&bytes[CRC_END..]) {
+            return Err(Code::CORRUPT_MESSAGE.because("the record batch does not match its checksum: send it again"));
+        }
+        let (attributes, last_delta) = (header.i16()?, header.i32()?);
+        let (base_timestamp, _largest_timestamp) = (header.i64()?, header.i64()?);
+        let (producer, epoch, first, count) = (header.i64()?, header.i16()?, header.i32()?, header.i32()?);
+        if attributes & TRANSACTION_BITS != 0 {
+            return Err(no_transactions());
+        }
+        if count < 1 || last_delta != count - 1 {
+            return Err(Malformed("its count of records is zero, or does not match its last offset").into());
+        }
+        if count as usize > MAX_BATCH_RECORDS {
+            let why = format_args!("the batch has {count} records: send at most {MAX_BATCH_RECORDS} in one");
+            return Err(Code::MESSAGE_TOO_LARGE.because(why));
+        }
+        if producer >= 0 && (epoch < 0 || first < 0) {
+            return Err(Malformed("it has a producer id, but no epoch or sequence number").into());
+        }
+        Ok(Self {
+            sequence: (producer >= 0).then_some(Sequence { producer, epoch, first, count: count as u32 }),
+            compression: Compression::of(attributes & COMPRESSION_BITS)?,
+            base_timestamp,
+            count: count as usize,
+            body: bytes.slice(HEADER_BYTES..),
+        })
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        self.compression.is_some()
+    }
+
+    /// An upper bound of the memory that decoding takes, in bytes.
+    pub fn memory_bound(&self) -> usize {
+        // A decompressor keeps a window beside its output, and headers are copied.
+        let bytes = if self.is_compressed() { MAX_BATCH_BYTES } else { self.body.len() };
+        2 * bytes + self.count * RECORD_OVERHEAD_BYTES
+    }
+
+    /// Decodes the records, and returns them with the memory that they take.
+    pub fn decode(self) -> Result<(Vec<Record>, usize)> {
+        let body = match self.compression {
+            Some(compression) => compression.decompress(&self.body)?.into(),
+            None => self.body,
+        };
+        let limit = MAX_RECORD_BYTES - if self.sequence.is_some() { MARK_BYTES } else { 0 };
+        let mut rest = &body[..];
+        let mut builder = RecordBuilder::default();
+        let mut records = Vec::with_capacity(self.count.min(body.len()));
+        let mut header_bytes = 0;
+        for index in 0..self.count {
+            let fields = &mut required(&mut rest)?;
+            fields.split_off_first().ok_or(Malformed("a record is empty"))?;
+            let timestamp = self.base_timestamp.wrapping_add(signed(fields)?);
+            if signed(fields)? != index as i64 {
+                return Err(Malformed("its records' offsets are not consecutive").into());
+            }
+            nullable(fields)?.into_iter().for_each(|key| builder.key(key));
+            let value = nullable(fields)?;
+            for _ in 0..usize::try_from(signed(fields)?).map_err(|_| Malformed("a count of headers is negative"))? {
+                let name = str::from_utf8(required(fields)?).map_err(|_| Malformed("a header's name is not UTF-8"))?;
+                builder.header(name, nullable(fields)?);
+                if builder.header_bytes() > limit {
+                    return Err(record_too_large(limit));
+                }
+            }
+            if !fields.is_empty() {
+                return Err(Malformed("a record is longer than its fields").into());
+            }
+            // Headers grow by their lengths, which take more bytes in the log.
+            header_bytes += builder.header_bytes();
+            if body.len() + header_bytes > 2 * MAX_BATCH_BYTES {
+                return Err(batch_too_large());
+            }
+            let record = builder.finish(value.map(|value| body.slice_ref(value)), timestamp);
+            records.push(record.ok().filter(|it| it.read_len() <= limit).ok_or_else(|| record_too_large(limit))?);
+        }
+        if !rest.is_empty() {
+            return Err(Malformed("it is longer than its records").into());
+        }
+        Ok((records, body.len() + header_bytes + self.count * RECORD_OVERHEAD_BYTES))
+    }
+}
+
+fn record_too_large(limit: usize) -> Error {
+    Code::MESSAGE_TOO_LARGE.because(format_args!(
+        "a record's key, value and headers exceed {limit} bytes: split it, or store it elsewhere and send its name"
+    ))
+}
+
+fn batch_too_large() -> Error {
+    Code::MESSAGE_TOO_LARGE.because("the batch exceeds 32 MiB when it is decoded: lower batch.size")
+}
+
+#[inline]
+fn signed(from: &mut &[u8]) -> Decoded<i64> {
+    varint(from).map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+}
+
+#[inline]
+fn nullable<'a>(from: &mut &'a [u8]) -> Decoded<Option<&'a [u8]>> {
+    let Ok(length) = usize::try_from(signed(from)?) else { return Ok(None) };
+    from.split_off(..length).map(Some).ok_or(Malformed("a field exceeds its record"))
+}
+
+#[inline]
+fn required<'a>(from: &mut &'a [u8]) -> Decoded<&'a [u8]> {
+    nullable(from)?.ok_or(Malformed("a length is negative"))
+}
+
+#[inline]
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
+}
+
+#[inline]
+fn signed_len(value: i64) -> usize {
+    (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+#[inline]
+fn field_len(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| signed_len(bytes.len() as i64) + bytes.len())
+}
+
+#[inline]
+fn put_field(into: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    put_varint(into, zigzag(bytes.map_or(-1, |bytes| bytes.len() as i64)));
+    into.extend_from_slice(bytes.unwrap_or_default());
+}
+
+/// The header fields of the batch that is being written.
+struct OpenBatch {
+    start: usize,
+    base_offset: i64,
+    last_delta: i32,
+    base_timestamp: i64,
+    largest_timestamp: i64,
+    count: i32,
+}
+
+/// Encodes records as uncompressed batches.
+#[derive(Default)]
+pub(crate) struct BatchWriter {
+    bytes: Vec<u8>,
+    open: Option<OpenBatch>,
+}
+
+impl BatchWriter {
+    /// An upper bound of the bytes that a record adds.
+    pub fn size_of(record: &Record) -> usize {
+        record.read_len() + 32
+    }
+
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Adds a record. Offsets must ascend.
+    pub fn push(&mut self, offset: i64, record: &Record) {
+        let record = KafkaRecord::of(record);
+        if self.open.as_ref().is_some_and(|open| offset - open.base_offset > i32::MAX.into()) {
+            self.close();
+        }
+        let bytes = &mut self.bytes;
+        let open = self.open.get_or_insert_with(|| {
+            let start = bytes.len();
+            bytes.resize(start + HEADER_BYTES, 0);
+            let base_timestamp = record.timestamp;
+            OpenBatch { start, base_offset: offset, last_delta: 0, base_timestamp, largest_timestamp: -1, count: 0 }
+        });
+        let (time_delta, offset_delta) =
+            (record.timestamp.wrapping_sub(open.base_timestamp), offset - open.base_offset);
+        open.last_delta = offset_delta as i32;
+        open.largest_timestamp = open.largest_timestamp.max(record.timestamp);
+        open.count += 1;
+
+        let (headers, headers_len) = record.headers().fold((0, 0), |(count, len), (name, value)| {
+            (count + 1, len + field_len(Some(name.as_bytes())) + field_len(value))
+        });
+        let numbers_len = 1 + signed_len(time_delta) + signed_len(offset_delta) + signed_len(headers);
+        put_varint(bytes, zigzag((numbers_len + field_len(record.key) + field_len(record.value) + headers_len) as i64));
+        bytes.push(0);
+        put_varint(bytes, zigzag(time_delta));
+        put_varint(bytes, zigzag(offset_delta));
+        put_field(bytes, record.key);
+        put_field(bytes, record.value);
+        put_varint(bytes, zigzag(headers));
+        for (name, value) in record.headers() {
+            put_field(bytes, Some(name.as_bytes()));
+            put_field(bytes, value);
+        }
+    }
+
+    fn close(&mut self) {
+        let Some(open) = self.open.take() else { return };
+        let batch = &mut self.bytes[open.start..];
+        let length = (batch.len() - LENGTH_END) as i32;
+        let mut header = &mut batch[..HEADER_BYTES];
+        header.put_i64(open.base_offset);
+        header.put_i32(length);
+        header.put_i32(-1);
+        header.put_u8(FORMAT);
+        // The checksum, and the attributes.
+        header.put_bytes(0, 6);
+        header.put_i32(open.last_delta);
+        header.put_i64(open.base_timestamp);
+        header.put_i64(open.largest_timestamp);
+        // No producer id, epoch or sequence.
+        header.put_bytes(0xff, 14);
+        header.put_i32(open.count);
+        let crc = crc32c(&batch[CRC_END..]);
+        batch[FORMAT_AT + 1..CRC_END].copy_from_slice(&crc.to_be_bytes());
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        self.close();
+        self.bytes
+    }
+}

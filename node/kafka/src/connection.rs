@@ -1,0 +1,208 @@
+//! One client's connection: frames in, responses out in the same order.
+//!
+//! Produce requests overlap, since each returns once its batches are on their way. Any other request waits for the
+//! responses before it, and is then handled alone.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flexlog_service::share::{Exhausted, Reservation};
+use futures::future::LocalBoxFuture;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::Right;
+use crate::api::{self, Key, Response};
+use crate::error::Malformed;
+use crate::session::{Login, Session};
+use crate::wire::Decoded;
+
+/// The largest produce request, and the largest other one.
+const MAX_PRODUCE_BYTES: usize = 32 << 20;
+const MAX_REQUEST_BYTES: usize = 4 << 20;
+/// Requests of up to this size are not counted, since the limit on connections bounds their total.
+const SMALL_BYTES: usize = 64 << 10;
+/// The most responses that a connection may be owed.
+const MAX_IN_FLIGHT: usize = 64;
+/// Kafka's default of `connections.max.idle.ms`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for each step of a login, if the connection can do nothing without one.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time to send a request once it has begun, or to read a response.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often an idle connection's readers are checked.
+const SWEEP_EVERY: Duration = Duration::from_secs(30);
+
+/// Why a connection ends.
+enum End {
+    /// The client has left, or has been idle.
+    Quiet,
+    Refused(String),
+}
+
+impl From<io::Error> for End {
+    fn from(_: io::Error) -> Self {
+        Self::Quiet
+    }
+}
+
+impl From<tokio::time::error::Elapsed> for End {
+    fn from(_: tokio::time::error::Elapsed) -> Self {
+        Self::Refused("it took over a minute to send a request or to read a response".to_owned())
+    }
+}
+
+impl From<Malformed> for End {
+    fn from(Malformed(why): Malformed) -> Self {
+        Self::Refused(format!("a request is refused: {why}"))
+    }
+}
+
+impl From<Exhausted> for End {
+    fn from(exhausted: Exhausted) -> Self {
+        Self::Refused(exhausted.to_string())
+    }
+}
+
+/// A response that is owed; `None` if the request wants none.
+type Owed = LocalBoxFuture<'static, Decoded<Option<Response>>>;
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite, session: Session) {
+    let session = Rc::new(session);
+    let (input, output) = tokio::io::split(stream);
+    let (owe, owed) = mpsc::channel(MAX_IN_FLIGHT);
+    let (written, count) = tokio::sync::watch::channel(0_u64);
+    let mut write = std::pin::pin!(write_responses(output, owed, written));
+    let end = tokio::select! {
+        biased;
+        Err(end) = read_requests(BufReader::new(input), &session, owe, count) => {
+            // The responses so far may say why.
+            let _ = timeout(LOGIN_TIMEOUT, write).await;
+            end
+        }
+        end = &mut write => end.err().unwrap_or(End::Quiet),
+    };
+    if let End::Refused(reason) = end {
+        tracing::warn!(peer = %session.peer.ip(), reason, "a Kafka connection is closed");
+    }
+}
+
+async fn write_responses(
+    mut output: impl AsyncWrite + Unpin,
+    mut owed: mpsc::Receiver<Owed>,
+    written: tokio::sync::watch::Sender<u64>,
+) -> Result<(), End> {
+    while let Some(response) = owed.recv().await {
+        if let Some(response) = response.await? {
+            let write = async {
+                output.write_all(&response.frame).await?;
+                output.flush().await
+            };
+            timeout(TRANSFER_TIMEOUT, write).await??;
+        }
+        written.send_modify(|count| *count += 1);
+    }
+    Ok(output.shutdown().await?)
+}
+
+async fn read_requests(
+    mut input: BufReader<impl AsyncRead + Unpin>,
+    session: &Rc<Session>,
+    owe: mpsc::Sender<Owed>,
+    mut written: tokio::sync::watch::Receiver<u64>,
+) -> Result<std::convert::Infallible, End> {
+    for earlier in 0_u64.. {
+        wait_for_request(&mut input, session).await?;
+        let (frame, _reserved) = read_frame(&mut input, session).await?;
+        let login = session.login.borrow().clone();
+        let response: Owed = if login == (Login::Started { is_bare: true }) {
+            Box::pin(std::future::ready(Ok(api::sasl::authenticate_bare(session, &frame))))
+        } else {
+            let request = api::Request::parse(frame)?;
+            if !request.key.is_login() {
+                if matches!(login, Login::Started { .. }) {
+                    return Err(Malformed("it interrupts the login").into());
+                }
+                session.admit()?;
+                if session.is_outdated() {
+                    return Err(End::Quiet);
+                }
+            }
+            if request.key == Key::Produce {
+                Box::pin(api::produce::start(session, request).await?)
+            } else {
+                written.wait_for(|count| *count == earlier).await.map_err(|_| End::Quiet)?;
+                let waits_long = request.key.waits_long();
+                let response = tokio::select! {
+                    biased;
+                    response = api::handle(session, request) => response,
+                    () = closed(&mut input), if waits_long => return Err(End::Quiet),
+                };
+                Box::pin(std::future::ready(response.map(Some)))
+            }
+        };
+        owe.send(response).await.map_err(|_| End::Quiet)?;
+        if *session.login.borrow() == Login::Failed {
+            return Err(End::Refused("its login has failed: give a valid token as the SASL password".to_owned()));
+        }
+        if session.has_too_many_failures() {
+            return Err(End::Refused("batches for too many partitions have failed".to_owned()));
+        }
+    }
+    Err(End::Quiet)
+}
+
+/// Completes when the client has disconnected, unless it has sent another request first.
+async fn closed(input: &mut BufReader<impl AsyncRead + Unpin>) {
+    if input.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
+        std::future::pending().await
+    }
+}
+
+async fn wait_for_request(input: &mut BufReader<impl AsyncRead + Unpin>, session: &Session) -> Result<(), End> {
+    let needs_login = || session.principal().is_some_and(|principal| !principal.may(Right::Describe, None));
+    let mut left = if !session.is_admitted() && needs_login() { LOGIN_TIMEOUT } else { IDLE_TIMEOUT };
+    while !left.is_zero() {
+        if let Ok(filled) = timeout(left.min(SWEEP_EVERY), input.fill_buf()).await {
+            return if filled?.is_empty() { Err(End::Quiet) } else { Ok(()) };
+        }
+        left = left.saturating_sub(SWEEP_EVERY);
+        session.readers.borrow_mut().close_idle();
+    }
+    Err(End::Quiet)
+}
+
+/// Reads one request, with the reservation of its memory.
+async fn read_frame(
+    input: &mut BufReader<impl AsyncRead + Unpin>,
+    session: &Session,
+) -> Result<(Bytes, Option<Reservation>), End> {
+    let mut start = [0; 6];
+    timeout(TRANSFER_TIMEOUT, input.read_exact(&mut start)).await??;
+    let [a, b, c, d, key @ ..] = start;
+    let size = u32::from_be_bytes([a, b, c, d]) as usize;
+    let limit = if key == [0, 0] { MAX_PRODUCE_BYTES } else { MAX_REQUEST_BYTES };
+    if !(key.len()..=limit).contains(&size) {
+        return Err(End::Refused(match [a, b] {
+            [0x16, 0x03] => "it uses TLS: turn that off in the client, or start the node with --kafka-cert".to_owned(),
+            _ => format!("a request claims {size} bytes, the limit is {limit}: is it a Kafka client? If so, send less"),
+        }));
+    }
+    let reserved = match size > SMALL_BYTES {
+        true => session.admit()?.shares.requests.wait_for(size).await,
+        false => None,
+    };
+    let mut frame = Vec::with_capacity(size);
+    frame.extend_from_slice(&key);
+    let mut rest = input.take((size - key.len()) as u64);
+    let read = async {
+        while frame.len() < size && rest.read_buf(&mut frame).await? > 0 {}
+        io::Result::Ok(())
+    };
+    timeout(TRANSFER_TIMEOUT, read).await??;
+    if frame.len() < size { Err(End::Quiet) } else { Ok((frame.into(), reserved)) }
+}

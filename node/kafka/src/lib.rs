@@ -1,0 +1,109 @@
+//! A gateway that serves Kafka's protocol from a FlexLog cluster.
+//!
+//! It is a client of the log, and keeps everything that must last there, so any gateway may die at any moment. It runs
+//! on one thread. `docs/reference/kafka.md` lists what is supported, and `docs/internals/kafka.md` explains how.
+//!
+//! A request passes through `connection` to its handler in `api`. Handlers use `topics` and `partition` for records,
+//! and `group` for consumer groups.
+
+mod api;
+mod batch;
+mod brokers;
+mod callers;
+mod config;
+mod connection;
+mod error;
+mod gateway;
+mod group;
+mod internal;
+pub mod metrics;
+mod offsets;
+mod partition;
+mod producer;
+mod reader;
+mod record;
+mod session;
+mod times;
+mod topics;
+mod wire;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use flexlog_client::Client;
+
+pub use gateway::serve;
+pub use topics::MAX_PARTITIONS;
+
+/// The gateway's access to the log. Errors are texts for the operator or the client.
+#[async_trait]
+pub trait Node: Send + Sync + 'static {
+    /// Connects a client with the rights of `token`, or those of an anonymous caller. The limits on memory assume that
+    /// it has a [small subscription window](flexlog_client::ClientBuilder::small_subscription_window).
+    async fn connect(&self, token: Option<&str>) -> Result<Client, String>;
+
+    /// Connects a client with all rights, for the gateway's own state. It fails until the node is ready.
+    async fn connect_as_node(&self) -> Result<Client, String>;
+
+    /// The principal of `token` under the current policy; `None` while rights are off.
+    fn principal(&self, token: Option<&str>) -> Option<Box<dyn Principal>>;
+}
+
+/// A caller with its roles. The log checks its appends and reads again; the gateway checks everything else.
+pub trait Principal {
+    /// Its name.
+    fn name(&self) -> &str;
+
+    /// Why its token is refused, if it is.
+    fn token_error(&self) -> Option<&str>;
+
+    /// Whether it has the right on this color, or without a name on any color.
+    fn may(&self, right: Right, color: Option<&str>) -> bool;
+
+    /// Says which role it lacks, and how to grant it.
+    fn refusal(&self, right: Right, color: &str) -> String;
+
+    /// Adds a request to the audit log.
+    fn audit(&self, from: IpAddr, action: &'static str, name: Option<&str>, is_allowed: bool);
+}
+
+/// What a request needs on a color.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Right {
+    /// Any role.
+    Describe,
+    /// The role `read`.
+    Read,
+    /// The role `append`.
+    Append,
+    /// The role `trim`.
+    Trim,
+    /// The role `admin`.
+    Manage,
+}
+
+/// The configuration of a gateway.
+#[non_exhaustive]
+pub struct Config {
+    /// The connection to the log.
+    pub node: Arc<dyn Node>,
+    /// Serves TLS if set.
+    pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// The host and port that clients are told. With `None`, each is told the address that it has connected to, which
+    /// suits only a gateway that [is alone](Config::is_alone).
+    pub advertised: Option<(String, u16)>,
+    /// Whether the cluster can have no other gateway, so that none needs to be discovered.
+    pub is_alone: bool,
+    /// The number of partitions of a topic that is created without one.
+    pub partitions: u32,
+    /// Whether a client creates a missing topic by asking for it.
+    pub creates_topics: bool,
+}
+
+impl Config {
+    /// The only gateway of a cluster, without TLS.
+    pub fn new(node: Arc<dyn Node>) -> Self {
+        Self { node, tls: None, advertised: None, is_alone: true, partitions: 1, creates_topics: true }
+    }
+}

@@ -1,0 +1,195 @@
+//! A partition: one color, with offsets.
+//!
+//! Its reads use the gateway's own client, so callers must have checked the right to describe it.
+
+use std::cell::{Cell, RefCell};
+
+use flexlog_client::{LabelOutcome, Log, NextOutcome, PrevOutcome, SeqNum};
+use tokio::sync::Mutex;
+
+use crate::error::{Error, Result};
+use crate::offsets::{Row, Table, after};
+use crate::producer::Producers;
+use crate::times::TimeIndex;
+
+pub(crate) struct Partition {
+    /// Unique in this process, unlike the color's id across a move.
+    pub serial: u64,
+    pub log: Log,
+    pub producers: Producers,
+    pub times: Mutex<TimeIndex>,
+    table: RefCell<Table>,
+    /// Held while rows are added.
+    extending: Mutex<()>,
+    /// A number, and the end offset of the records below it.
+    known_end: Cell<Option<(SeqNum, i64)>>,
+    is_deleted: Cell<bool>,
+}
+
+impl Partition {
+    pub fn new(serial: u64, log: Log) -> Self {
+        Self {
+            serial,
+            log,
+            producers: Producers::default(),
+            times: Mutex::default(),
+            table: RefCell::default(),
+            extending: Mutex::default(),
+            known_end: Cell::default(),
+            is_deleted: Cell::default(),
+        }
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.is_deleted.get()
+    }
+
+    /// Passes on the outcome of a request to the color, and notices that the color was deleted.
+    pub fn observe<T>(&self, outcome: Result<T, impl Into<Error>>) -> Result<T> {
+        let outcome = outcome.map_err(Into::into);
+        self.is_deleted.set(self.is_deleted.get() || outcome.as_ref().is_err_and(Error::is_unknown_topic));
+        outcome
+    }
+
+    /// The offset of a record, if its epoch has a row already.
+    #[inline]
+    pub fn known_offset_of(&self, number: SeqNum) -> Option<i64> {
+        self.table.borrow().offset_of(number)
+    }
+
+    /// The offset of a record. `None` if it was trimmed before it got one.
+    pub async fn offset_of(&self, number: SeqNum) -> Result<Option<i64>> {
+        if let Some(offset) = self.known_offset_of(number) {
+            return Ok(Some(offset));
+        }
+        let _turn = self.extending.lock().await;
+        while self.table.borrow().last().is_none_or(|row| row.first.epoch() < number.epoch()) {
+            self.add_next_row(number).await?;
+        }
+        while self.table.borrow().first().is_some_and(|row| row.first.epoch() > number.epoch()) {
+            if !self.add_previous_row().await? {
+                break;
+            }
+        }
+        Ok(self.known_offset_of(number))
+    }
+
+    /// Saves one more row on the way to the record `wanted`, unless another gateway has. No offset of an epoch is told
+    /// before its row is saved, so all gateways agree.
+    async fn add_next_row(&self, wanted: SeqNum) -> Result<()> {
+        let labels = self.observe(self.log.labels().await)?;
+        self.table.borrow_mut().merge(Table::of(&labels));
+        let mut table = self.table.borrow().clone();
+        let from = table.last().map_or(SeqNum::MIN, |row| after(row.first.epoch()));
+        if from > wanted {
+            return Ok(());
+        }
+        let first = self.first_from(from).await?.ok().map_or(wanted, |first| first.min(wanted));
+        let last_before = match first.below().filter(|_| table.last().is_some()) {
+            Some(upto) => self.last_upto(upto).await?,
+            None => None,
+        };
+        table.push(Row { first, offset: table.end(last_before) });
+        if self.observe(self.log.replace_labels(&labels, &table.saved_in(&labels)).await)? == LabelOutcome::Replaced {
+            self.table.replace(table);
+        }
+        Ok(())
+    }
+
+    /// Derives the row before the first from its records. Returns whether there is one.
+    async fn add_previous_row(&self) -> Result<bool> {
+        let next = self.table.borrow().first();
+        let Some((next, upto)) = next.and_then(|row| Some((row, row.first.below()?))) else { return Ok(false) };
+        let PrevOutcome::Record { number: last, .. } = self.observe(self.log.read_prev(upto).await)? else {
+            return Ok(false);
+        };
+        let first = self.first_from(SeqNum::first_of(last.epoch())).await?;
+        let row = first.ok().and_then(|first| next.before(first, last));
+        row.into_iter().for_each(|row| self.table.borrow_mut().prepend(row));
+        Ok(row.is_some())
+    }
+
+    /// The number of the first untrimmed record from `from` on; if there is none, the first untrimmed number.
+    async fn first_from(&self, mut from: SeqNum) -> Result<Result<SeqNum, SeqNum>> {
+        loop {
+            match self.observe(self.log.read_next(from).await)? {
+                NextOutcome::Record { number, .. } => return Ok(Ok(number)),
+                NextOutcome::Trimmed { point } => from = point.above(),
+                NextOutcome::NotYet { .. } => return Ok(Err(from)),
+            }
+        }
+    }
+
+    /// The number of the last record up to `upto`, or the trim point.
+    async fn last_upto(&self, upto: SeqNum) -> Result<Option<SeqNum>> {
+        Ok(match self.observe(self.log.read_prev(upto).await)? {
+            PrevOutcome::Record { number, .. } | PrevOutcome::Trimmed { point: number } => Some(number),
+            PrevOutcome::Nothing => None,
+        })
+    }
+
+    /// Notes a record's offset, which saves [`Partition::end`] a read while it is the last.
+    #[inline]
+    pub fn note_record(&self, number: SeqNum, offset: i64) {
+        self.known_end.set(self.known_end.get().max(Some((number.above(), offset + 1))));
+    }
+
+    /// The offset after the last record. The color's tail would not do, since void numbers may precede it.
+    pub async fn end(&self) -> Result<i64> {
+        let tail = self.observe(self.log.tail().await)?;
+        if let Some((_, end)) = self.known_end.get().filter(|(below, _)| *below >= tail) {
+            return Ok(end);
+        }
+        let last = self.observe(self.log.read_prev(SeqNum::MAX).await)?;
+        let end = match last {
+            PrevOutcome::Record { number, .. } => match self.offset_of(number).await? {
+                Some(offset) => offset + 1,
+                None => self.end_without_records(Some(number)).await?,
+            },
+            PrevOutcome::Trimmed { point } => self.end_without_records(Some(point)).await?,
+            PrevOutcome::Nothing => self.end_without_records(None).await?,
+        };
+        self.known_end.set(self.known_end.get().max(Some((tail, end))));
+        Ok(end)
+    }
+
+    async fn end_without_records(&self, trim_point: Option<SeqNum>) -> Result<i64> {
+        let _turn = self.extending.lock().await;
+        let saved = Table::of(&self.observe(self.log.labels().await)?);
+        let mut table = self.table.borrow_mut();
+        table.merge(saved);
+        Ok(table.end(trim_point))
+    }
+
+    /// The first untrimmed offset and the end offset, and the number at which the former is read.
+    pub async fn bounds(&self) -> Result<Bounds> {
+        // In this order, a record that is appended in between is not skipped.
+        let end = self.end().await?;
+        let (first, start) = match self.first_from(SeqNum::MIN).await? {
+            Ok(first) => (first, self.offset_of(first).await?.unwrap_or(end)),
+            Err(untrimmed) => (untrimmed, end),
+        };
+        Ok(Bounds { first, start, end: end.max(start) })
+    }
+
+    /// The number from which to read an offset within `bounds`.
+    pub fn number_of(&self, offset: i64, bounds: &Bounds) -> SeqNum {
+        self.table.borrow().number_of(offset).max(bounds.first)
+    }
+
+    /// The number of the last record below an offset within `bounds`, if one is left.
+    pub async fn last_below(&self, offset: i64, bounds: &Bounds) -> Result<Option<SeqNum>> {
+        match self.number_of(offset, bounds).below().filter(|_| offset > bounds.start) {
+            Some(upto) => self.last_upto(upto).await,
+            None => Ok(None),
+        }
+    }
+}
+
+/// The offsets of a partition's untrimmed records.
+pub(crate) struct Bounds {
+    first: SeqNum,
+    pub start: i64,
+    /// Exclusive.
+    pub end: i64,
+}

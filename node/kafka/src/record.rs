@@ -1,0 +1,102 @@
+//! The mapping between Kafka's records and the log's.
+//!
+//! The value is the payload, and the timestamp is the record's time. What else Kafka has is kept in headers whose names
+//! begin with `kafka.`. A client's own header with such a name gets that prefix once more.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use flexlog_client::Record;
+use flexlog_protocol::UnixNanos;
+use flexlog_protocol::record::headers::put_header;
+
+use crate::error::Result;
+
+const PREFIX: &str = "kafka.";
+/// The key, unless it is null.
+const KEY: &str = "kafka.key";
+/// Present if the value is null.
+const NULL_VALUE: &str = "kafka.null";
+/// A timestamp that a record's time cannot represent, in decimal.
+const TIMESTAMP: &str = "kafka.timestamp";
+/// The state of an idempotent producer, on the last record of each of its appends.
+pub(crate) const PRODUCER: &str = "kafka.producer";
+/// Kafka's timestamp of a record that has none.
+pub(crate) const NO_TIMESTAMP: i64 = -1;
+
+/// Collects the headers of one record.
+#[derive(Default)]
+pub(crate) struct RecordBuilder {
+    headers: Vec<u8>,
+}
+
+impl RecordBuilder {
+    pub fn key(&mut self, key: &[u8]) {
+        put_header(&mut self.headers, KEY, Some(key));
+    }
+
+    pub fn header(&mut self, name: &str, value: Option<&[u8]>) {
+        if name.starts_with(PREFIX) {
+            put_header(&mut self.headers, &format!("{PREFIX}{name}"), value);
+        } else {
+            put_header(&mut self.headers, name, value);
+        }
+    }
+
+    pub fn header_bytes(&self) -> usize {
+        self.headers.len()
+    }
+
+    /// Builds the record, and starts the next.
+    pub fn finish(&mut self, value: Option<Bytes>, timestamp: i64) -> Result<Record> {
+        if value.is_none() {
+            put_header(&mut self.headers, NULL_VALUE, None);
+        }
+        let nanos = u64::try_from(timestamp).ok().and_then(|millis| millis.checked_mul(1_000_000));
+        if nanos.is_none() {
+            put_header(&mut self.headers, TIMESTAMP, Some(timestamp.to_string().as_bytes()));
+        }
+        let headers = if self.headers.is_empty() { Bytes::new() } else { Bytes::copy_from_slice(&self.headers) };
+        self.headers.clear();
+        let record = Record::from_parts(value.unwrap_or_default(), Vec::new(), headers)?;
+        Ok(match nanos {
+            Some(nanos) => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)),
+            None => record,
+        })
+    }
+}
+
+/// A record of the log as Kafka's clients see it.
+pub(crate) struct KafkaRecord<'a> {
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    pub timestamp: i64,
+    record: &'a Record,
+}
+
+impl<'a> KafkaRecord<'a> {
+    pub fn of(record: &'a Record) -> Self {
+        let time = record.attributes().time.map(|time| (UnixNanos::to_raw(Some(time)) / 1_000_000) as i64);
+        let mut view =
+            Self { key: None, value: Some(record.payload()), timestamp: time.unwrap_or(NO_TIMESTAMP), record };
+        for (name, value) in record.headers() {
+            match name {
+                KEY => view.key = value,
+                // Another writer may have set the header beside a payload.
+                NULL_VALUE if record.payload().is_empty() => view.value = None,
+                TIMESTAMP => {
+                    let parsed = value.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+                    view.timestamp = parsed.unwrap_or(view.timestamp);
+                }
+                _ => {}
+            }
+        }
+        view
+    }
+
+    pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone + use<'a> {
+        self.record.headers().filter(|(name, _)| ![KEY, NULL_VALUE, TIMESTAMP, PRODUCER].contains(name)).map(
+            |(name, value)| (name.strip_prefix(PREFIX).filter(|rest| rest.starts_with(PREFIX)).unwrap_or(name), value),
+        )
+    }
+}
