@@ -68,6 +68,10 @@ class Node:
     def command(self, *words: str | Path) -> str:
         return command(*words, "--cluster", self.address, *self._as_admin)
 
+    def is_healthy(self) -> bool:
+        words = [PROGRAM, "status", "--check", "--cluster", self.address, *self._as_admin]
+        return subprocess.run(words, capture_output=True, check=False).returncode == 0
+
     def enable_rights(self) -> None:
         with TemporaryDirectory() as folder:
             self.command("rights", "enable", "--out", file := Path(folder, "token"))
@@ -90,8 +94,8 @@ def up(folder: Path, *more: str | Path, shards: int = 1) -> Iterator[Node]:
 
 
 @contextmanager
-def serve(folder: Path, zones: list[str]) -> Iterator[list[Node]]:
-    """A node in each zone, named `node-1` and so on. They listen, and wait for `cluster init`."""
+def serve(folder: Path, zones: list[str], own: list[list[str]] | None = None) -> Iterator[list[Node]]:
+    """A node in each zone, named `node-1` and so on, each with its `own` options. They wait for `cluster init`."""
     addresses = [free_address() for _ in zones]
     # A busy machine must not pass for a failure.
     options = ["--peers", ",".join(addresses), "--cores", "1", "--detect", "1s", "--replica-timeout", "5s", *SMALL]
@@ -100,6 +104,7 @@ def serve(folder: Path, zones: list[str]) -> Iterator[list[Node]]:
         for number, (zone, address) in enumerate(zip(zones, addresses, strict=True), 1):
             name = f"node-{number}"
             node = Node("serve", "--dir", folder / name, "--name", name, "--zone", zone, "--listen", address, *options)
+            node.words += own[number - 1] if own else []
             node.address = address
             node.spawn()
             running.callback(node.kill)

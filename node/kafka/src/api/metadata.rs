@@ -2,6 +2,7 @@
 
 use super::{NO_OPERATIONS, each, unique};
 use crate::Right;
+use crate::batch::no_transactions;
 use crate::config::TopicConfig;
 use crate::error::{Code, Malformed, Result};
 use crate::session::Session;
@@ -66,11 +67,18 @@ async fn partitions(session: &Session, name: &str, may_create: bool) -> Result<u
     }
 }
 
-/// A transactional producer is answered too, so that it goes on to the request that refuses it for good.
 pub(super) fn find_coordinator(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let brokers = session.brokers();
-    let broker = brokers.coordinator(&r.string()?);
-    w.throttle(1).i16(Code::NONE.0).since(1, |w| w.nullable_string(None));
-    w.i32(broker.id).string(&broker.host).i32(broker.port.into());
+    let broker = match (r.string()?, r.since(1, Reader::i8)?.unwrap_or(0)) {
+        (group, 0) => Ok(brokers.coordinator(&group)),
+        // On any other code librdkafka retries for ever, and shows no message.
+        (_, 1) => Err(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(no_transactions().message)),
+        _ => Err(Code::INVALID_REQUEST.because("share groups are not supported: use a consumer group")),
+    };
+    w.throttle(1).code(&broker).since(1, |w| w.message(&broker));
+    match broker {
+        Ok(broker) => w.i32(broker.id).string(&broker.host).i32(broker.port.into()),
+        Err(_) => w.i32(-1).string("").i32(-1),
+    };
     Ok(())
 }

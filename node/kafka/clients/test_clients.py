@@ -1,0 +1,212 @@
+"""Records, administration, security and functions, through confluent-kafka and kcat."""
+
+import json
+import os
+import re
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
+from confluent_kafka.cimpl import NewPartitions, NewTopic
+
+from brokers import PATIENCE, broker, kcat, until
+from nodes import Node, command, free_address
+
+ROOT = Path(__file__).parents[3]
+
+Settings = dict[str, Any]
+
+
+@pytest.fixture(scope="module")
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, str]]:
+    with broker(tmp_path_factory.mktemp("node")) as started:
+        yield started
+
+
+@pytest.fixture
+def settings(started: tuple[Node, str]) -> Settings:
+    return {"bootstrap.servers": started[1]}
+
+
+def produce(settings: Settings, topic: str, records: list[Settings]) -> list[Message]:
+    reports: list[Message] = []
+    producer = Producer(settings | {"queue.buffering.max.messages": 0})
+    for record in records:
+        producer.produce(topic, on_delivery=lambda _, report: reports.append(report), **record)
+    assert producer.flush(PATIENCE) == 0
+    return reports
+
+
+def consume(settings: Settings, topic: str, count: int, group: str = "") -> list[Message]:
+    consumer = Consumer(settings | {"group.id": group or topic, "auto.offset.reset": "earliest", "check.crcs": True})
+    consumer.subscribe([topic])
+    records = consumer.consume(count, PATIENCE)
+    consumer.close()
+    return records
+
+
+def only(futures: dict[Any, Future[Any]]) -> Any:
+    [future] = futures.values()
+    return future.result()
+
+
+def code(record: Message) -> int | None:
+    error = record.error()
+    return error.code() if error else None
+
+
+def scrape(node: Node, path: str, token: str = "") -> str:
+    request = urllib.request.Request(node.url + path, headers={"Authorization": f"Bearer {token}"} if token else {})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+        return str(response.read().decode())
+
+
+@pytest.mark.parametrize("compression", ["none", "gzip", "snappy", "lz4", "zstd"])
+def test_records_come_back_unchanged(settings: Settings, compression: str) -> None:
+    headers = [("a", b"1"), ("a", None), ("kafka.key", b"own"), ("", b"")]
+    records: list[Settings] = [
+        {"key": key, "value": value, "headers": headers[:index], "timestamp": timestamp}
+        for index, (key, value, timestamp) in enumerate(
+            [(None, None, 5), (b"", b"", 1), (b"\xff", b"x" * 900_000, 2**62), (b"k", None, 10**12), (None, b"v", 3)]
+        )
+    ]
+    # More than one append takes.
+    records += [{"key": None, "value": b"%d" % n, "headers": [], "timestamp": n + 1} for n in range(20_000)]
+    options = {"compression.type": compression, "enable.idempotence": True, "linger.ms": 500}
+    reports = produce(settings | options, compression, records)
+    assert [(code(report), report.offset()) for report in reports] == [(None, n) for n in range(len(records))]
+    read = [
+        {"key": it.key(), "value": it.value(), "headers": it.headers() or [], "timestamp": it.timestamp()[1]}
+        for it in consume(settings, compression, len(records))
+    ]
+    assert read == records
+
+
+def test_topics_and_groups_are_administered(started: tuple[Node, str], settings: Settings) -> None:
+    admin = AdminClient(settings)
+    only(admin.create_topics([NewTopic("stock", 2, config={"retention.ms": "60000"})]))
+    only(admin.create_partitions([NewPartitions("stock", 3)]))
+    assert len(admin.list_topics().topics["stock"].partitions) == 3
+    entry = ConfigEntry("retention.bytes", "1000000", incremental_operation=AlterConfigOpType.SET)
+    only(admin.incremental_alter_configs([ConfigResource(ResourceType.TOPIC, "stock", incremental_configs=[entry])]))
+    config = only(admin.describe_configs([ConfigResource(ResourceType.TOPIC, "stock")]))
+    assert (config["retention.ms"].value, config["retention.bytes"].value) == ("60000", "1000000")
+    color = json.loads(scrape(started[0], "/v1/colors/stock%2F2"))
+    assert (color["max_age_secs"], color["max_bytes"]) == (60, 1_000_000)
+
+    produce(settings, "stock", [{"value": b"x", "partition": 2}] * 5)
+    assert len(consume(settings, "stock", 5)) == 5
+    produce(settings, "stock", [{"value": b"y", "partition": 2}] * 3)
+    until(
+        "the lag shows",
+        lambda: 'flexlog_kafka_group_lag{group="stock",topic="stock"} 3' in scrape(started[0], "/metrics"),
+    )
+    assert only(admin.delete_records([TopicPartition("stock", 2, 4)])).low_watermark == 4
+    assert kcat(started[1], "-C", "-t", "stock", "-p", "2", "-e", "-f", "%o ") == "4 5 6 7 "
+
+    assert "stock" in [group.group_id for group in admin.list_consumer_groups().result().valid]
+    only(admin.delete_consumer_groups(["stock"]))
+    assert "stock" not in [group.group_id for group in admin.list_consumer_groups().result().valid]
+    only(admin.delete_topics(["stock"]))
+    assert "stock" not in started[0].command("colors")
+
+
+def test_transactions_and_compaction_are_refused(settings: Settings) -> None:
+    admin = AdminClient(settings)
+    with pytest.raises(KafkaException, match="compaction is not supported"):
+        only(admin.create_topics([NewTopic("table", 1, config={"cleanup.policy": "compact"})]))
+    with pytest.raises(KafkaException, match="transactions are not supported") as refusal:
+        Producer(settings | {"transactional.id": "t"}).init_transactions(PATIENCE)
+    assert refusal.value.args[0].fatal()
+
+
+def test_tls_tokens_and_rights_apply(tmp_path: Path) -> None:
+    command("cert", "init", "--dir", tmp_path / "certs")
+    command("cert", "issue", "node", "--dir", tmp_path / "certs")
+    with broker(tmp_path, "--kafka-cert", tmp_path / "certs/node.pem") as (node, address):
+        node.enable_rights()
+        tokens = {name: node.token(name, "read,append", f"{name}.") for name in ["shop", "other"]}
+        anonymous: Settings = {
+            "bootstrap.servers": address,
+            "security.protocol": "SSL",
+            "ssl.ca.location": f"{tmp_path}/certs/ca.pem",
+        }
+
+        def login(token: str) -> Settings:
+            sasl = {"security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN", "sasl.username": "any"}
+            return anonymous | sasl | {"sasl.password": token}
+
+        shop, other = login(tokens["shop"]), login(tokens["other"])
+        assert [code(it) for it in produce(shop, "shop.orders", [{"value": b"tea"}])] == [None]
+        assert [it.value() for it in consume(shop, "shop.orders", 1, "billing")] == [b"tea"]
+        for stranger in anonymous, other:
+            assert [code(it) for it in produce(stranger, "shop.orders", [{"value": b"x"}])] == [
+                KafkaError.TOPIC_AUTHORIZATION_FAILED
+            ]
+            admin = AdminClient(stranger)
+            assert admin.list_topics(timeout=PATIENCE).topics == {}
+            assert admin.list_consumer_groups().result().valid == []
+            with pytest.raises(KafkaException, match="GROUP_AUTHORIZATION_FAILED"):
+                only(admin.delete_consumer_groups(["billing"]))
+        admin = AdminClient(shop)
+        with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+            only(admin.delete_topics(["shop.orders"]))
+
+        errors: list[KafkaError] = []
+        refused = Producer(login("wrong") | {"error_cb": errors.append, "log_level": 0})
+        until("the login fails", lambda: refused.poll(0.1) > 0 and any("revoked" in error.str() for error in errors))
+
+        until("its owner sees the lag", lambda: "billing" in scrape(node, "/metrics", tokens["shop"]))
+        assert "billing" not in scrape(node, "/metrics", tokens["other"]) + scrape(
+            node, "/metrics/kafka", tokens["other"]
+        )
+        entries = [json.loads(line) for line in node.command("audit", "--json", "--last", "5000").splitlines()]
+        seen = {(it["principal"], it["action"], it["color"], it["outcome"], it["from"]) for it in entries}
+        assert ("shop", "kafka-produce", "shop.orders", "allowed", "127.0.0.1") in seen
+        assert ("other", "kafka-group", "billing", "denied", "127.0.0.1") in seen
+
+
+def test_a_producer_triggers_a_function(started: tuple[Node, str], tmp_path: Path) -> None:
+    node, address = started
+    handler = free_address()
+    variables = os.environ | {"FLEXLOG_SIGNING_KEY": "k" * 64, "PYTHONPATH": str(ROOT / "functions/python/src")}
+    uvicorn = ["uvicorn", "doubler:app", "--port", handler.split(":")[1], "--log-level", "warning"]
+    log = ["--cluster", node.address]
+    store = ["--store", f"redb:{tmp_path}/state"]
+    worker = [
+        "flexlog-functions",
+        "serve",
+        *log,
+        *store,
+        "--listen",
+        free_address(),
+        "--deployment",
+        f"http://{handler}",
+    ]
+    with ExitStack() as running:
+        for words, folder in [(uvicorn, Path(__file__).parent), (worker, tmp_path)]:
+            running.callback(running.enter_context(subprocess.Popen(words, cwd=folder, env=variables)).kill)
+        consumer = ["flexlog-functions", "consumer", "set", "all", "--color", "numbers", "--function", "double", *log]
+        until("the worker serves", lambda: subprocess.run(consumer, capture_output=True, check=False).returncode == 0)
+        kcat(address, "-P", "-t", "numbers", "-K:", stdin="a:1\nb:20\n")
+        until("the function has run", lambda: "doubled" in node.command("colors"))
+        assert sorted(kcat(address, "-C", "-t", "doubled", "-c", "2").split()) == ["2", "40"]
+
+
+def test_the_tutorial_prints_what_it_says(tmp_path: Path) -> None:
+    page = (ROOT / "docs/start/kafka.md").read_text()
+    blocks = re.findall(r"^```(sh|python|text)\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    script, program, expected = ("".join(it for kind, it in blocks if kind == own) for own in ["sh", "python", "text"])
+    (tmp_path / "billing.py").write_text(program)
+    assert (
+        subprocess.run(["bash", "-c", script], cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
+        == expected
+    )
+    subprocess.run(["mypy", "--strict", "billing.py"], cwd=tmp_path, check=True)
