@@ -18,7 +18,7 @@ use crate::shell::join;
 pub struct ColorStats {
     /// The number of records.
     pub count: u64,
-    /// The total size of their payloads, without replication.
+    /// The total size of their payloads and headers, without replication.
     pub bytes: u64,
     /// The first record's number; `None` if there is no record.
     pub first: Option<SeqNum>,

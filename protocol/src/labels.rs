@@ -37,6 +37,9 @@ pub fn check(labels: &Labels) -> Result<(), Failure> {
         format!("labels of {bytes} bytes: keep their names and values within {MAX_LABEL_BYTES} bytes together")
     } else if let Some(name) = labels.keys().find(is_invalid) {
         format!("the label name {name:?}: use at least one character, and neither '=' nor control characters")
+    } else if let Some((name, _)) = labels.iter().find(|(_, value)| value.contains('\0')) {
+        // A program in C could not pass such a value back as the expected one.
+        format!("a NUL character in the value of the label {name:?}: encode the value, for example in base64")
     } else {
         return Ok(());
     };
@@ -229,7 +232,14 @@ mod tests {
         assert_eq!(check(&largest()), Ok(()));
         let one = |name: &str, bytes| Labels::from([(name.to_owned(), "v".repeat(bytes))]);
         let many = (0..=MAX_LABELS).map(|n| (n.to_string(), String::new())).collect();
-        for labels in [many, one("a", MAX_LABEL_BYTES), one("", 0), one("a=b", 0), one("a\n", 0)] {
+        for labels in [
+            many,
+            one("a", MAX_LABEL_BYTES),
+            one("", 0),
+            one("a=b", 0),
+            one("a\n", 0),
+            [("a".into(), "\0".into())].into(),
+        ] {
             assert!(check(&labels).is_err(), "{labels:?}");
         }
     }

@@ -30,7 +30,7 @@ pub enum StatsReport {
 pub struct Tally {
     /// The number of records.
     pub records: u64,
-    /// Bytes of their payloads.
+    /// Bytes of their payloads and headers.
     pub bytes: u64,
     /// The lowest number, and the time of its record.
     pub first: Option<(SeqNum, Option<UnixNanos>)>,
@@ -43,7 +43,8 @@ impl Tally {
     #[must_use]
     pub fn of(number: SeqNum, record: &Record) -> Self {
         let end = Some((number, record.attributes().time));
-        Self { records: 1, bytes: record.payload().len() as u64, first: end, last: end }
+        let bytes = (record.payload().len() + record.encoded_headers().len()) as u64;
+        Self { records: 1, bytes, first: end, last: end }
     }
 
     /// Adds the tallies of two disjoint sets of records.

@@ -124,12 +124,14 @@ pub fn put_header(into: &mut impl BufMut, name: &str, value: Option<&[u8]>) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use super::*;
     use crate::checksum::crc32c;
     use crate::limits::{MAX_RECORD_BYTES, MAX_TAGS};
-    use crate::{Append, Color, Tag, Token};
+    use crate::{Append, Attributes, Color, Tag, Token, UnixNanos};
+
+    fn timed() -> Attributes {
+        Attributes { time: UnixNanos::from_raw(7), trace: None }
+    }
 
     fn tags(count: usize) -> Vec<Tag> {
         (0..count).map(|n| Tag::new(format!("{n:02}")).unwrap()).collect()
@@ -138,7 +140,7 @@ mod tests {
     #[test]
     fn repeats_nulls_and_empty_values_keep_their_order() {
         let given = [("a", Some(&b"1"[..])), ("", Some(b"")), ("a", None), ("é", Some(b"\xff"))];
-        let record = Record::new("x").unwrap().with_time(SystemTime::now()).with_headers(given).unwrap();
+        let record = Record::new("x").unwrap().with_attributes(timed()).with_headers(given).unwrap();
         assert_eq!(Vec::from_iter(record.headers()), given);
         assert_eq!([record.header("a"), record.header(""), record.header("b")], [None, Some(&b""[..]), None]);
         assert!(record.time().is_some());
@@ -174,12 +176,11 @@ mod tests {
 
     #[test]
     fn older_readers_get_a_valid_record_without_headers_and_with_eight_tags() {
-        let time = SystemTime::now();
-        let full = Record::with_tags("x", tags(MAX_TAGS)).unwrap().with_time(time);
+        let full = Record::with_tags("x", tags(MAX_TAGS)).unwrap().with_attributes(timed());
         let mut record = full.with_headers([("k", Some("v"))]).unwrap();
         assert!(record.is_extended());
         record.remove_extensions();
-        let expected = Record::with_tags("x", tags(8)).unwrap().with_time(time);
+        let expected = Record::with_tags("x", tags(8)).unwrap().with_attributes(timed());
         assert_eq!((&record, record.full_crc(), record.is_extended()), (&expected, expected.full_crc(), false));
         assert_eq!(Record::with_tags("", tags(65)), Err(RecordError::TooManyTags { tags: 65 }));
     }

@@ -21,7 +21,7 @@ const READ_LIMIT: Limit = (4096, 1 << 20);
 const MAX_READS: u32 = 4;
 /// The maximum number of chunks of a color.
 const MAX_CHUNKS: usize = 256;
-/// The cost of reading a record in addition to its payload, in bytes.
+/// The cost of reading a record in addition to its payload and headers, in bytes.
 const RECORD_COST: u64 = 256;
 /// Adjacent chunks are merged if rereading both costs at most this.
 const MERGE_COST: u64 = 1 << 20;
