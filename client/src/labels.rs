@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::Color;
-use flexlog_protocol::api::{Failure, Placement};
+use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::api::{ColorInfo, Failure, Placement};
 use flexlog_protocol::labels::{self, LabelReply, LabelRequest, Labels};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 
@@ -35,8 +36,21 @@ fn failed(handle: &Handle, name: &str, why: Failure) -> ColorError {
     ColorError::Failed { color: name.to_owned(), address: handle.address(), why }
 }
 
-fn unsupported(handle: &Handle, name: &str) -> ColorError {
-    failed(handle, name, Failure::Unsupported("labels: upgrade the cluster".to_owned()))
+/// Like [`ask`], for a request that fails at a node without labels.
+async fn write(handle: &Handle, name: &str, request: LabelRequest) -> Result<LabelReply, ColorError> {
+    match ask(handle, name, request).await {
+        Ok(Some(reply)) => Ok(reply),
+        Err(error) if !handle.is_denial_by_older_node(error.access_refusal()).await => Err(error),
+        _ => Err(failed(handle, name, Failure::Unsupported("labels: upgrade the cluster".to_owned()))),
+    }
+}
+
+/// Whoever may look a color up may read its labels. So a denial is from an older node, which has none.
+fn none_if_denied<T: Default>(labels: Result<T, ColorError>) -> Result<T, ColorError> {
+    match labels {
+        Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => Ok(T::default()),
+        labels => labels,
+    }
 }
 
 async fn replace(
@@ -49,7 +63,7 @@ async fn replace(
     labels::check(expected).and_then(|()| labels::check(labels)).map_err(|why| failed(handle, name, why))?;
     let change = uuid::Uuid::new_v4().as_u64_pair().1;
     let request = LabelRequest::Replace { color, change, expected: expected.clone(), labels: labels.clone() };
-    let mut reply = ask(handle, name, request).await?.ok_or_else(|| unsupported(handle, name))?;
+    let mut reply = write(handle, name, request).await?;
     let (_, current) = reply.colors.pop().ok_or_else(|| failed(handle, name, Failure::deleted(color)))?;
     Ok(if reply.is_replaced { LabelOutcome::Replaced } else { LabelOutcome::Conflict(current) })
 }
@@ -112,11 +126,19 @@ impl Client {
     /// # Errors
     /// [`ColorError`], without a name.
     pub async fn labels(&self) -> Result<BTreeMap<Color, Labels>, ColorError> {
+        self.labels_between(None, None).await
+    }
+
+    /// The labels of at least the colors whose names are above `after`, up to and including `last`.
+    async fn labels_between(
+        &self,
+        mut after: Option<String>,
+        last: Option<&str>,
+    ) -> Result<BTreeMap<Color, Labels>, ColorError> {
         let mut all = BTreeMap::new();
-        let mut after = None;
         while let Some(page) = ask(&self.handle, "", LabelRequest::List { after }).await? {
             all.extend(page.colors);
-            after = page.next;
+            after = page.next.filter(|next| last.is_none_or(|last| next.as_str() < last));
             if after.is_none() {
                 break;
             }
@@ -124,10 +146,21 @@ impl Client {
         Ok(all)
     }
 
-    /// The labels of the color with this id, or of the one that it has moved to.
+    /// The labels of a `page` of colors, which the caller has listed after the name `after`.
+    #[doc(hidden)]
+    pub async fn labels_of_page(
+        &self,
+        after: Option<String>,
+        page: &[ColorInfo],
+    ) -> Result<BTreeMap<Color, Labels>, ColorError> {
+        let Some(last) = page.last() else { return Ok(BTreeMap::new()) };
+        none_if_denied(self.labels_between(after, Some(&last.name)).await)
+    }
+
+    /// The labels of a color that the caller has looked up, or of the one that it has moved to.
     #[doc(hidden)]
     pub async fn labels_of(&self, name: &str, color: Color) -> Result<Labels, ColorError> {
-        Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await
+        none_if_denied(Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await)
     }
 
     /// Gives labels to a color that is being restored, and has no name yet.
@@ -155,6 +188,6 @@ impl Client {
             return Err(failed(Failure::Placement(format!("there is no position '{owner}'"))));
         }
         let request = LabelRequest::Create { name: name.to_owned(), placement, labels };
-        ask(&self.handle, name, request).await?.map(drop).ok_or_else(|| unsupported(&self.handle, name))
+        write(&self.handle, name, request).await.map(drop)
     }
 }

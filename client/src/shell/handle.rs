@@ -6,9 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId, ShardInfo};
 use flexlog_protocol::decoded::AuxRequest;
 use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
@@ -193,9 +195,20 @@ impl Handle {
         Ok(is_known)
     }
 
+    /// Whether a denial is from a node without extended records and labels. Such a node demands the role `admin` for
+    /// any request that it does not know, and granting that would not help.
+    pub(crate) async fn is_denial_by_older_node(&self, refusal: Option<AccessRefusal>) -> bool {
+        let shared = &self.shared;
+        let seed = shared.config.seed_nodes.iter().find(|seed| seed.address() == shared.address);
+        let (Some(AccessRefusal::Denied), Some(seed)) = (refusal, seed) else { return false };
+        let connected = tokio::time::timeout(shared.silence_timeout(), seed.connect(&shared.config.hello)).await;
+        matches!(connected, Ok(Ok(connection)) if connection.hello.version < EXTENDED_WIRE_VERSION)
+    }
+
     /// Fails unless all processes support extended records. An older replica would take them for damaged, and stall
     /// its shard. Returns `None` if the client is closed.
     async fn require_extensions(&self, deadline: Time) -> Option<Result<(), AppendFailure>> {
+        let unsupported = || Failure::Unsupported("headers and more than 8 tags: upgrade the cluster".to_owned());
         let why = match self.call(deadline, To::Home, |id| AuxRequest::CheckExtensions.encode(id, Color(0))).await {
             Ok(Answer::Noted { .. }) => {
                 self.shared.has_extensions.store(true, Ordering::Relaxed);
@@ -204,10 +217,14 @@ impl Handle {
             Err(CallError::Stopped) => return None,
             Err(CallError::NoAnswer(_)) => return Some(Err(AppendFailure::NotSent)),
             // An older node looks for the color 0.
-            Ok(_) | Err(CallError::Unexpected | CallError::Failed(Failure::NoSuchColor(_))) => {
-                Failure::Unsupported("headers and more than 8 tags: upgrade the cluster".to_owned())
+            Ok(_) | Err(CallError::Unexpected | CallError::Failed(Failure::NoSuchColor(_))) => unsupported(),
+            Err(CallError::Failed(why)) => {
+                if self.is_denial_by_older_node(why.access_refusal()).await {
+                    unsupported()
+                } else {
+                    why
+                }
             }
-            Err(CallError::Failed(why)) => why,
         };
         Some(Err(AppendFailure::NoSession(why)))
     }
