@@ -17,13 +17,13 @@ use serde_json::value::RawValue;
 use crate::call::{self, BYTE_ORDER_MARK, Call, Query};
 use crate::caller::Missing;
 use crate::idempotency;
-use crate::json::{self, NewRecord, Number};
+use crate::json::{self, Data, Header, NewRecord, Number};
 use crate::problem::{Code, Problem};
 
 /// An append that fails within this time did not reach its own deadline.
 const IMMEDIATE_FAILURE: Duration = Duration::from_secs(1);
 /// The query parameters of every append to one color.
-const PARAMETERS: &[&str] = &["tag", "if_tail", "if_last", "if_none"];
+const PARAMETERS: &[&str] = &["tag", "header", "if_tail", "if_last", "if_none"];
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     #[derive(Serialize)]
@@ -94,9 +94,13 @@ pub(crate) struct Append {
     pub(crate) conditions: Vec<Condition>,
     /// The tags for every record, excluding the key.
     tags: Vec<Tag>,
+    /// The headers for every record, which follow its own.
+    headers: Vec<Header>,
     key: Option<Tag>,
     trace: Option<TraceContext>,
     bytes: usize,
+    /// The size of all headers, and of the tags beyond each record's eighth. The query multiplies them by the records.
+    extension_bytes: usize,
     may_split: bool,
     keeps_time: bool,
     warning: Option<&'static str>,
@@ -106,6 +110,7 @@ pub(crate) struct Append {
 #[derive(Default)]
 struct Attributes {
     tags: Vec<Tag>,
+    headers: Vec<Header>,
     trace: Option<TraceContext>,
     time: Option<SystemTime>,
 }
@@ -114,6 +119,17 @@ struct Attributes {
 pub(crate) struct Outcome {
     pub(crate) first: SeqNum,
     pub(crate) is_replay: bool,
+}
+
+/// Parses the parameter `header`.
+fn parse_header(pair: &[u8]) -> Result<Header, Problem> {
+    let mut parts = pair.splitn(2, |byte| *byte == b'=');
+    match (parts.next().map(str::from_utf8), parts.next()) {
+        (Some(Ok(name)), Some(value)) if !name.is_empty() => {
+            Ok(Header { name: name.to_owned(), value: Some(Data(Bytes::copy_from_slice(value))) })
+        }
+        _ => Err(Problem::bad_request("header takes NAME=VALUE, with a name in UTF-8 that is not empty")),
+    }
 }
 
 impl Append {
@@ -134,6 +150,7 @@ impl Append {
         }
         conditions.iter().try_for_each(Condition::check)?;
         let tags = query.all("tag").map(call::tag).collect::<Result<_, _>>()?;
+        let headers = query.all("header").map(parse_header).collect::<Result<_, _>>()?;
         // W3C Trace Context requires an invalid header to be ignored.
         let trace = call.header("traceparent").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
         let may_split = query.flag("split")?;
@@ -142,7 +159,19 @@ impl Append {
             return Err(problem.next_step("Omit split, and send up to 4096 records and 4 MiB in each request."));
         }
         let keeps_time = query.flag("keep_time")?;
-        Ok(Self { records: Vec::new(), conditions, tags, key, trace, bytes: 0, may_split, keeps_time, warning: None })
+        Ok(Self {
+            records: Vec::new(),
+            conditions,
+            tags,
+            headers,
+            key,
+            trace,
+            bytes: 0,
+            extension_bytes: 0,
+            may_split,
+            keeps_time,
+            warning: None,
+        })
     }
 
     /// Parses each record separately, so that a refusal can name it.
@@ -154,7 +183,7 @@ impl Append {
     }
 
     fn add_json(&mut self, record: &RawValue) -> Result<(), Problem> {
-        let NewRecord { data, tags, traceparent, time, .. } = serde_json::from_str(record.get())
+        let NewRecord { data, tags, headers, traceparent, time, .. } = serde_json::from_str(record.get())
             .map_err(|error| Problem::bad_request(format!("{error} of the record")))?;
         let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
         let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
@@ -168,7 +197,7 @@ impl Append {
             }
             None => None,
         };
-        self.add(data.0, Attributes { tags, trace, time })
+        self.add(data.0, Attributes { tags, headers, trace, time })
     }
 
     fn add(&mut self, payload: Bytes, own: Attributes) -> Result<(), Problem> {
@@ -192,6 +221,10 @@ impl Append {
         }
         tags.extend(self.key.clone());
         let mut record = Record::with_tags(payload, tags)?;
+        if !(own.headers.is_empty() && self.headers.is_empty()) {
+            let headers = own.headers.iter().chain(&self.headers);
+            record = record.with_headers(headers.map(|it| (&it.name, it.value.as_ref().map(|value| &value.0))))?;
+        }
         if let Some(trace) = own.trace.or(self.trace) {
             record = record.with_trace_context(trace);
         }
@@ -201,8 +234,13 @@ impl Append {
         self.bytes += record.encoded_len();
         if self.bytes > MAX_TOKEN_BYTES && !self.may_split {
             return Err(self.too_large(&format!(
-                "the append exceeds {MAX_TOKEN_BYTES} bytes, counting payloads, tags, and one byte for each of them"
+                "the append exceeds {MAX_TOKEN_BYTES} bytes, counting payloads, headers, tags and their overhead"
             )));
+        }
+        self.extension_bytes += record.read_len() - record.payload().len();
+        if self.extension_bytes > split::MAX_EXTENSION_BYTES {
+            let limit = split::MAX_EXTENSION_BYTES;
+            return Err(self.too_large(&format!("the headers and tags of all records exceed {limit} bytes")));
         }
         self.records.push(record);
         Ok(())
@@ -222,7 +260,8 @@ impl Append {
             return Err(RecordError::RecordCount { records: 0 }.into());
         }
         let extra_records = self.records.len().saturating_sub(MAX_RECORDS_PER_TOKEN);
-        let memory = call.caller.shares.bodies.take(extra_records * split::RECORD_OVERHEAD_BYTES)?;
+        let memory =
+            call.caller.shares.bodies.take(extra_records * split::RECORD_OVERHEAD_BYTES + self.extension_bytes)?;
         // An append continues if its client disconnects, so a task holds its reservations until it completes.
         let task = tokio::spawn(async move {
             let _memory = memory;

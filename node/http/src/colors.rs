@@ -1,4 +1,4 @@
-//! The routes that list, create, change, trim and delete colors.
+//! The routes that list, create, change, label, trim and delete colors.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Log, RetentionChange};
+use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, LabelOutcome, Labels, Log, RetentionChange};
+use flexlog_protocol::labels;
 use futures::future::join_all;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -24,8 +25,8 @@ const STATS_AT_ONCE: usize = 16;
 /// How long a list waits for stats. A replica that has just started counts its records first.
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn color_json(info: &ColorInfo) -> Value {
-    json!({
+fn color_json(info: &ColorInfo, labels: &Labels) -> Value {
+    let mut color = json!({
         "name": info.name,
         // A string, since it may exceed JavaScript's exact integers.
         "id": info.color.0.to_string(),
@@ -33,14 +34,21 @@ fn color_json(info: &ColorInfo) -> Value {
         "shards": info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>(),
         "max_age_secs": info.retention.max_age_secs,
         "max_bytes": info.retention.max_bytes,
-    })
+    });
+    if !labels.is_empty() {
+        color["labels"] = json!(labels);
+    }
+    color
 }
 
-async fn with_stats(client: &Client, info: &ColorInfo) -> Result<Value, Problem> {
+async fn with_labels(client: &Client, info: &ColorInfo) -> Result<Value, Problem> {
+    Ok(color_json(info, &client.labels_of(&info.name, info.color).await?))
+}
+
+async fn stats_json(client: &Client, info: &ColorInfo) -> Result<Value, Problem> {
     let log = client.log(info)?;
-    let mut color = color_json(info);
     let stats = log.stats().await?;
-    color["stats"] = json!({
+    Ok(json!({
         "tail": Number(log.tail().await?),
         "count": stats.count,
         "bytes": stats.bytes,
@@ -48,8 +56,7 @@ async fn with_stats(client: &Client, info: &ColorInfo) -> Result<Value, Problem>
         "last": stats.last.map(Number),
         "first_time": stats.first_time.and_then(time),
         "last_time": stats.last_time.and_then(time),
-    });
-    Ok(color)
+    }))
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
@@ -70,7 +77,9 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = infos.get(limit).and(infos.get(limit - 1)).map(|last| last.name.clone());
     infos.truncate(limit);
-    let mut colors: Vec<Value> = infos.iter().map(color_json).collect();
+    let mut labels = client.labels_of_page(after, &infos).await?;
+    let mut colors: Vec<Value> =
+        infos.iter().map(|info| color_json(info, &labels.remove(&info.color).unwrap_or_default())).collect();
     if has_stats {
         add_stats(client, &infos, &mut colors).await;
     }
@@ -93,8 +102,8 @@ async fn add_group_stats(client: &Client, mut group: Vec<(&ColorInfo, &mut Value
         let mut requests = Vec::new();
         for (info, color) in chunk {
             requests.push(async move {
-                if let Ok(full) = with_stats(client, info).await {
-                    **color = full;
+                if let Ok(stats) = stats_json(client, info).await {
+                    color["stats"] = stats;
                 }
             });
         }
@@ -106,7 +115,10 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     call.query(&[])?;
     let client = &call.caller.reader.client;
     let _turn = call.caller.turn_to_scan().await?;
-    call.answer(&with_stats(client, &client.color_info(call.color()).await?).await?)
+    let info = client.color_info(call.color()).await?;
+    let mut color = with_labels(client, &info).await?;
+    color["stats"] = stats_json(client, &info).await?;
+    call.answer(&color)
 }
 
 #[derive(Deserialize, Default)]
@@ -118,6 +130,7 @@ struct Settings {
     max_age_secs: BoundChange,
     #[serde(default, deserialize_with = "bound")]
     max_bytes: BoundChange,
+    labels: Option<Labels>,
 }
 
 fn bound<'de, D: Deserializer<'de>>(from: D) -> Result<BoundChange, D::Error> {
@@ -129,30 +142,39 @@ impl Settings {
         RetentionChange { max_age_secs: self.max_age_secs, max_bytes: self.max_bytes }
     }
 
-    fn matches(&self, info: &ColorInfo) -> bool {
+    fn matches(&self, info: &ColorInfo, labels: &Labels) -> bool {
         self.owner.as_ref().is_none_or(|owner| *owner == info.owner)
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
             && self.retention().apply(info.retention) == info.retention
+            && self.labels.iter().flatten().all(|(name, value)| labels.get(name) == Some(value))
     }
+}
+
+fn check_labels(labels: &Labels) -> Result<(), Problem> {
+    labels::check(labels).map_err(|why| Problem::bad_request(why).next_step("Send fewer, shorter or other labels."))
 }
 
 pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     call.query(&[])?;
     let settings: Settings = if call.body.is_empty() { Settings::default() } else { call.json()? };
+    settings.labels.iter().try_for_each(check_labels)?;
     let client = &call.caller.reader.client;
     // An existing color must not lose records to a retention that was meant for a new one.
     let (status, info) = match client.color_info(call.color()).await {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(call.color()).width(settings.width).retention(settings.retention());
             spec.owner.clone_from(&settings.owner);
+            spec.labels = settings.labels.clone().unwrap_or_default();
             (StatusCode::CREATED, client.ensure_color(spec).await?)
         }
         found => (StatusCode::OK, found?),
     };
-    if status == StatusCode::OK && !settings.matches(&info) {
-        return Err(Problem::new(Code::COLOR_EXISTS, format!("the color already exists, as {}", color_json(&info))));
+    let labels = client.labels_of(&info.name, info.color).await?;
+    let color = color_json(&info, &labels);
+    if status == StatusCode::OK && !settings.matches(&info, &labels) {
+        return Err(Problem::new(Code::COLOR_EXISTS, format!("the color already exists, as {color}")));
     }
-    Ok((status, call.answer(&color_json(&info))?).into_response())
+    Ok((status, call.answer(&color)?).into_response())
 }
 
 pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
@@ -162,7 +184,33 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
         let problem = Problem::bad_request("the owner and the width of a color are fixed at its creation");
         return Err(problem.next_step("Leave them out, or create another color."));
     }
-    call.answer(&color_json(&call.caller.reader.client.set_retention(call.color(), settings.retention()).await?))
+    if settings.labels.is_some() {
+        return Err(Problem::bad_request("PATCH does not change labels").next_step("Use POST …/labels."));
+    }
+    let client = &call.caller.reader.client;
+    let info = client.set_retention(call.color(), settings.retention()).await?;
+    call.answer(&with_labels(client, &info).await?)
+}
+
+pub(crate) async fn replace_labels(call: Call) -> Result<Response, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Change {
+        expected: Labels,
+        labels: Labels,
+    }
+    call.query(&[])?;
+    let Change { expected, labels } = call.json()?;
+    [&expected, &labels].into_iter().try_for_each(check_labels)?;
+    let log = call.caller.reader.client.existing_color(call.color()).await?;
+    match log.replace_labels(&expected, &labels).await? {
+        LabelOutcome::Replaced => call.answer(&json!({ "labels": labels })),
+        LabelOutcome::Conflict(current) => {
+            let detail = format!("the labels of color '{}' are not the expected ones", call.color());
+            let step = "Apply the change to `labels`, and send it again with those as `expected`.";
+            Err(Problem::new(Code::CONDITION_FAILED, detail).next_step(step).with_labels(&current))
+        }
+    }
 }
 
 pub(crate) async fn delete(call: Call) -> Result<StatusCode, Problem> {

@@ -35,6 +35,7 @@ fn routes() -> Router {
         .route("/v1/colors/{color}/tail", get(read::tail))
         .route("/v1/colors/{color}/follow", get(follow::follow))
         .route("/v1/colors/{color}/trim", post(colors::trim))
+        .route("/v1/colors/{color}/labels", post(colors::replace_labels))
         .route("/v1/atomic", post(append::atomic::append))
         .route("/v1/status", get(status))
         .route(OPENAPI_PATH, get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))

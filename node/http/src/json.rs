@@ -88,6 +88,16 @@ impl<'de> Visitor<'de> for DataVisitor {
     }
 }
 
+/// A header of a record.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Header {
+    pub(crate) name: String,
+    /// Required, so that an undefined variable cannot become a null.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub(crate) value: Option<Data>,
+}
+
 /// A record in a response.
 #[derive(Serialize)]
 pub(crate) struct StoredRecord {
@@ -95,6 +105,8 @@ pub(crate) struct StoredRecord {
     time: Option<String>,
     data: Data,
     tags: Vec<Data>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<Header>,
     #[serde(skip_serializing_if = "Option::is_none")]
     traceparent: Option<String>,
 }
@@ -102,11 +114,16 @@ pub(crate) struct StoredRecord {
 impl StoredRecord {
     pub(crate) fn new(number: SeqNum, record: &Record) -> Self {
         let tags = record.tags().iter().filter(|tag| !idempotency::is_key(tag));
+        let header = |(name, value): (&str, Option<&[u8]>)| Header {
+            name: name.to_owned(),
+            value: value.map(|value| Data(Bytes::copy_from_slice(value))),
+        };
         Self {
             number: Number(number),
             time: record.time().and_then(time),
             data: Data(record.payload().clone()),
             tags: tags.map(|tag| Data(tag.as_bytes().clone())).collect(),
+            headers: record.headers().map(header).collect(),
             traceparent: record.trace_context().map(|context| context.to_string()),
         }
     }
@@ -119,6 +136,8 @@ pub(crate) struct NewRecord {
     pub(crate) data: Data,
     #[serde(default)]
     pub(crate) tags: Vec<Data>,
+    #[serde(default)]
+    pub(crate) headers: Vec<Header>,
     pub(crate) traceparent: Option<String>,
     #[serde(default, rename = "number")]
     _number: IgnoredAny,

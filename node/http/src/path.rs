@@ -21,6 +21,8 @@ pub(crate) fn encode_slashes(method: &Method, uri: &Uri) -> Option<Uri> {
     let (parent, last) = path.rsplit_once('/')?;
     let name = match parent.strip_suffix("/records") {
         _ if ACTIONS.contains(&last) => parent,
+        // With any other method, `a/labels` is a color.
+        _ if last == "labels" && method == Method::POST => parent,
         Some(name) => name,
         // A color itself takes no POST, so this is a misspelled route.
         None if method == Method::POST => return None,

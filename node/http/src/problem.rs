@@ -5,8 +5,8 @@ use std::fmt::Display;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flexlog_client::{
-    AccessRefusal, AppendError, AppendRefusal, ColorError, ConnectError, Failure, ReadError, RecordError, SeqNum,
-    StatusError, TrimError,
+    AccessRefusal, AppendError, AppendRefusal, ColorError, ConnectError, Failure, Labels, ReadError, RecordError,
+    SeqNum, StatusError, TrimError,
 };
 use serde_json::{Value, json};
 
@@ -44,13 +44,13 @@ codes! {
     METHOD_NOT_ALLOWED = "method_not_allowed", METHOD_NOT_ALLOWED, "Use a method that the header Allow names.";
     BODY_TIMEOUT = "body_timeout", REQUEST_TIMEOUT, "Send the request again, faster or in smaller parts.";
     COLOR_EXISTS = "color_exists", CONFLICT,
-        "Change its retention with PATCH. For another owner or width, choose another name.";
+        "Use PATCH for its retention, and POST …/labels for labels. For another owner or width, choose another name.";
     BEYOND_TAIL = "beyond_tail", CONFLICT, "Name a number below `tail`.";
     TRIMMED = "trimmed", GONE, "GET …/records begins with the first record that is left.";
     CONDITION_FAILED = "condition_failed", PRECONDITION_FAILED,
         "Read the newer records, then append again on the condition that holds now.";
     TOO_LARGE = "too_large", PAYLOAD_TOO_LARGE,
-        "Split it: a record has up to 1 MiB, and an append up to 4096 records and 4 MiB.";
+        "Split it: a record has up to 1 MiB with its headers, and an append up to 4096 records and 4 MiB.";
     UNSUPPORTED_ENCODING = "unsupported_encoding", UNSUPPORTED_MEDIA_TYPE, "Send it uncompressed, or with gzip.";
     KEY_REUSED = "key_reused", UNPROCESSABLE_ENTITY,
         "Use a new Idempotency-Key for each append, and the same one only for its retries.";
@@ -71,7 +71,7 @@ pub struct Problem {
     pub(crate) is_retryable: bool,
     pub(crate) is_outcome_unknown: bool,
     /// An extra field of the response: its name and value.
-    number: Option<(&'static str, SeqNum)>,
+    extra: Option<Box<(&'static str, Value)>>,
     progress: Option<Progress>,
 }
 
@@ -87,7 +87,7 @@ enum Progress {
 impl Problem {
     pub(crate) fn new(code: Code, detail: impl Display) -> Self {
         let is_retryable = [Code::BODY_TIMEOUT, Code::OVER_LIMIT, Code::UNAVAILABLE, Code::TIMEOUT].contains(&code);
-        Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, number: None, progress: None }
+        Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, extra: None, progress: None }
     }
 
     /// A retryable problem with status 503: the log is currently unreachable.
@@ -122,7 +122,11 @@ impl Problem {
     }
 
     pub(crate) fn with(self, field: &'static str, number: SeqNum) -> Self {
-        Self { number: Some((field, number)), ..self }
+        Self { extra: Some(Box::new((field, number.to_string().into()))), ..self }
+    }
+
+    pub(crate) fn with_labels(self, labels: &Labels) -> Self {
+        Self { extra: Some(Box::new(("labels", json!(labels)))), ..self }
     }
 
     /// Prefixes the detail with the part of the request that it concerns.
@@ -156,8 +160,8 @@ impl Problem {
             "retryable": self.is_retryable,
             "outcome_unknown": self.is_outcome_unknown,
         });
-        if let Some((field, number)) = self.number {
-            object[field] = number.to_string().into();
+        if let Some((field, value)) = self.extra.as_deref() {
+            object[field] = value.clone();
         }
         match self.progress {
             Some(Progress::Refused(position)) => object["record"] = position.into(),
@@ -231,9 +235,8 @@ impl From<AppendError> for Problem {
         match &error {
             AppendError::Invalid { source, .. } => source.clone().into(),
             AppendError::NoSession { why, .. } => why.into(),
-            AppendError::ConditionFailed { last, .. } => {
-                Self { number: last.map(|last| ("met", last)), ..of(Code::CONDITION_FAILED) }
-            }
+            AppendError::ConditionFailed { last: Some(last), .. } => of(Code::CONDITION_FAILED).with("met", *last),
+            AppendError::ConditionFailed { last: None, .. } => of(Code::CONDITION_FAILED),
             AppendError::Full { .. } | AppendError::Refused { why: AppendRefusal::Full, .. } => of(Code::FULL),
             AppendError::Refused { why, .. } => match why {
                 AppendRefusal::NoSuchColor => of(Code::NO_SUCH_COLOR),

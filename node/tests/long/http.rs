@@ -6,6 +6,7 @@ mod curl;
 mod description;
 mod docs;
 mod followers;
+mod headers;
 mod keys;
 mod ports;
 mod rights;

@@ -11,6 +11,8 @@ use crate::problem::Problem;
 
 /// The maximum number of records in a request that may be split.
 pub(super) const MAX_RECORDS: usize = 200_000;
+/// The most bytes of headers, and of tags beyond each record's eighth, in a request that may be split.
+pub(super) const MAX_EXTENSION_BYTES: usize = 16 << 20;
 /// The approximate memory of a parsed record, apart from its payload.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 256;
 /// How long a part after the first is retried. A client that repeated the request would duplicate the earlier parts.

@@ -51,7 +51,7 @@ impl Events {
 
     pub(super) fn record(&mut self, number: SeqNum, record: &Record) {
         // A large record would otherwise fill the buffer exactly, and its last fields would double it.
-        self.0.reserve(record.payload().len() + 256);
+        self.0.reserve(record.read_len() + 256);
         self.push(None, Some(number), &StoredRecord::new(number, record));
     }
 

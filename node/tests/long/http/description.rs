@@ -94,6 +94,10 @@ fn the_server_has_the_methods_and_parameters_that_are_described_and_no_others() 
     for (template, route) in DESCRIPTION["paths"].as_object().unwrap() {
         let path = template.replace("{color}", "a").replace("{number}", "1.0");
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            // With another method, this is the path of the color `a/labels`.
+            if template.ends_with("/labels") && method != "POST" {
+                continue;
+            }
             let answer = node.send(method, &format!("{path}?typo=1"), "");
             let Some(operation) = route.get(method.to_lowercase()) else {
                 answer.problem("method_not_allowed");

@@ -60,8 +60,8 @@ fn a_key_goes_with_conditions_and_not_with_wide_colors() {
     node.send("PUT", "/v1/colors/wide", r#"{"width":2}"#).ok();
     append("ann", "/v1/colors/wide/records").problem("unsupported");
     append(&"k".repeat(256), "/v1/colors/a/records").problem("bad_request");
-    let eight: String = (0..8).map(|n| format!("&tag={n}")).collect();
-    append("eve", &format!("/v1/colors/a/records?{eight}")).problem("bad_request");
+    let most: String = (0..64).map(|n| format!("&tag={n}")).collect();
+    append("eve", &format!("/v1/colors/a/records?{most}")).problem("bad_request");
     node.post("/v1/colors/a/records?tag=idempotency-key:0", "x").problem("bad_request");
 }
 
