@@ -15,8 +15,9 @@ use serde_json::json;
 
 use super::lines::{Lines, sentence};
 use super::output::Output;
+use super::printed::Header;
 use super::progress::Progress;
-use super::source::{Form, Input, Item, LineFormat, Source};
+use super::source::{Additions, Form, Input, Item, LineFormat, Source};
 use super::{CONNECT_TIMEOUT, Common, Stop, amount, at_once, number, tags};
 
 /// Colors of an input that are remembered; others are looked up again.
@@ -45,9 +46,12 @@ pub(crate) struct AppendArgs {
     /// Fail if the color does not exist.
     #[arg(long)]
     no_create: bool,
-    /// Give every record this tag; up to 8 times.
+    /// Give every record this tag; up to 64 times.
     #[arg(long = "tag", value_name = "TAG", value_parser = tags::known)]
     tags: Vec<Tag>,
+    /// Give every record this header; may be repeated, also with one name.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
+    headers: Vec<Header>,
     /// Print no numbers.
     #[arg(long, short)]
     quiet: bool,
@@ -76,6 +80,13 @@ struct Only {
     /// Append only if the color's next number is N.
     #[arg(long, value_name = "N", value_parser = if_tail)]
     if_tail: Option<Condition>,
+}
+
+fn header(text: &str) -> Result<Header, String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), Some(value.into()))),
+        _ => Err("write the header's name and its value: NAME=VALUE".to_owned()),
+    }
 }
 
 fn if_last(text: &str) -> Result<Condition, String> {
@@ -120,7 +131,7 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     // A bar would be in the way of numbers on the same terminal, and of what is typed there.
     let is_alone = (args.quiet || !io::stdout().is_terminal()) && !source.is_terminal;
     let (has_bar, size) = (!args.no_progress && io::stderr().is_terminal() && is_alone, source.size);
-    let mut input = source.read(form, args.tags.clone());
+    let mut input = source.read(form, Additions { tags: args.tags.clone(), headers: args.headers.clone() });
     let mut numbers = Numbers::new(args);
     if let Some(color) = &args.color {
         // What cannot be appended leaves no color behind.
@@ -335,14 +346,16 @@ async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Nu
 /// and so do traced ones. `may_group` is false for a wide color, whose lines go to its shards in turn.
 fn group_from(first: Item, rest: &mut Peekable<impl Iterator<Item = Item>>, may_group: bool) -> Vec<Item> {
     let is_plain = |item: &Item| may_group && item.record.tags().is_empty() && item.record.trace_context().is_none();
-    let mut bytes = first.bytes;
+    // Headers from the command line are not part of the input.
+    let size = |item: &Item| item.bytes.max(item.record.read_len() as u64);
+    let mut bytes = size(&first);
     let mut group = vec![first];
     while group.len() < MAX_GROUP_LINES
         && is_plain(&group[0])
         && let Some(next) =
-            rest.next_if(|next| is_plain(next) && next.color == group[0].color && bytes + next.bytes <= MAX_GROUP_BYTES)
+            rest.next_if(|next| is_plain(next) && next.color == group[0].color && bytes + size(next) <= MAX_GROUP_BYTES)
     {
-        bytes += next.bytes;
+        bytes += size(&next);
         group.push(next);
     }
     group

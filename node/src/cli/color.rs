@@ -2,15 +2,17 @@
 
 pub(super) mod delete;
 pub(super) mod info;
+mod labels;
 mod relocate;
 mod tails;
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 use flexlog_client::{ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
-use flexlog_protocol::{SeqNum, Tag};
+use flexlog_protocol::{Labels, SeqNum, Tag};
 use serde_json::{Value, json};
 
 use self::tails::Tails;
@@ -43,6 +45,8 @@ pub(crate) enum ColorCommand {
     Create(CreateArgs),
     /// Change how long a color's records are kept.
     Set(SetArgs),
+    /// Show or change a color's labels.
+    Labels(labels::LabelsArgs),
     /// Move a color to another owner or other shards while it is in use. It keeps its records and numbers.
     Move(relocate::MoveArgs),
     /// Delete a color with its records, tags and cursors, for good.
@@ -91,6 +95,9 @@ pub(crate) struct CreateArgs {
     /// How many shards it is on [default: 1].
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
     width: Option<u32>,
+    /// Give it this label; may be repeated.
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = labels::parse)]
+    labels: Vec<(String, String)>,
     #[command(flatten)]
     bounds: Bounds,
     #[command(flatten)]
@@ -131,6 +138,7 @@ pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
     match command {
         ColorCommand::Create(args) => create(args).await,
         ColorCommand::Set(args) => set(args).await,
+        ColorCommand::Labels(args) => labels::run(args).await,
         ColorCommand::Move(args) => relocate::run(args).await,
         ColorCommand::Delete(args) => delete::run(args).await,
         ColorCommand::List(args) => run_colors(args).await,
@@ -146,17 +154,21 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
         Err(error) if error.is_no_such_color() => {
             let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
             spec.owner.clone_from(&args.owner);
+            spec.labels = args.labels.iter().cloned().collect();
             let created = client.ensure_color(spec).await?;
-            return print(&args.common, &created);
+            return print(&args.common, &created, &client.labels_of(&created.name, created.color).await?);
         }
         found => found?,
     };
+    let labels = client.labels_of(&info.name, info.color).await?;
     let why = if !is_there(&args, &info) {
         format!("{}: to change that, use `flexlog color move`", place(&info))
     } else if change.apply(info.retention) != info.retention {
         format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
+    } else if let Some((name, value)) = args.labels.iter().find(|(name, value)| labels.get(name) != Some(value)) {
+        format!("without the label {name}={value}: to change that, use `flexlog color labels`")
     } else {
-        return print(&args.common, &info);
+        return print(&args.common, &info, &labels);
     };
     Err(Stop::Failed(format!("color '{}' is there already, {why}", info.name)))
 }
@@ -176,13 +188,22 @@ fn place(info: &ColorInfo) -> String {
 
 async fn set(args: SetArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
-    let info = args.common.connect().await?.set_retention(&args.color, args.bounds.change()).await?;
-    print(&args.common, &info)
+    let client = args.common.connect().await?;
+    let info = client.set_retention(&args.color, args.bounds.change()).await?;
+    print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
 
-fn print(common: &Common, info: &ColorInfo) -> Result<(), Stop> {
+fn print(common: &Common, info: &ColorInfo, labels: &Labels) -> Result<(), Stop> {
     let line = format!("{}  ({}, {})", info.name, place(info), in_words(&info.retention));
-    common.output().result(&as_json(info), [line])
+    common.output().result(&with_labels(info, labels), [line])
+}
+
+fn with_labels(info: &ColorInfo, labels: &Labels) -> Value {
+    let mut object = as_json(info);
+    if !labels.is_empty() {
+        object["labels"] = json!(labels);
+    }
+    object
 }
 
 fn as_json(info: &ColorInfo) -> Value {
@@ -205,12 +226,17 @@ pub(crate) async fn run_colors(common: Common) -> Result<(), Stop> {
     let mut output = common.output();
     let mut last = None;
     loop {
-        let page = client.colors_after(last).await.map_err(not_listed)?;
+        let page = client.colors_after(last.clone()).await.map_err(not_listed)?;
         let Some(info) = page.last() else { break };
-        last = Some(info.name.clone());
+        let after = last.replace(info.name.clone());
+        let mut labels = if output.is_json() {
+            client.labels_of_page(after, &page).await.map_err(not_listed)?
+        } else {
+            BTreeMap::new()
+        };
         for (info, tail) in page.iter().zip(tails.of(&page).await?) {
             if output.is_json() {
-                let mut object = as_json(info);
+                let mut object = with_labels(info, &labels.remove(&info.color).unwrap_or_default());
                 object["tail"] = tail.ok().map(|tail| tail.to_string()).into();
                 output.object(&object)?;
             } else {

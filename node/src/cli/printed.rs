@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// How the payload and the tags of a line are written.
+/// How the payload, the tags and the values of headers of a line are written.
 #[derive(Clone, Copy, Default, Deserialize, Serialize)]
 enum Encoding {
     #[default]
@@ -20,7 +20,8 @@ enum Encoding {
 impl Encoding {
     /// Text, where that loses nothing.
     fn of(record: &Record) -> Self {
-        let mut parts = record.tags().iter().map(Tag::as_bytes).chain([record.payload()]);
+        let parts = record.tags().iter().map(Tag::as_bytes).chain([record.payload()]).map(AsRef::as_ref);
+        let mut parts = parts.chain(record.headers().filter_map(|(_, value)| value));
         if parts.all(|part| str::from_utf8(part).is_ok()) { Self::Utf8 } else { Self::Base64 }
     }
 
@@ -46,11 +47,19 @@ pub(super) fn record(number: SeqNum, record: &Record, as_text: bool) -> Value {
     if !record.tags().is_empty() {
         object["tags"] = record.tags().iter().map(|tag| encoding.encode(tag.as_bytes())).collect();
     }
+    if record.headers().next().is_some() {
+        let header = |(name, value)| json!({ "name": name, "value": value });
+        let encoded = record.headers().map(|(name, value)| (name, value.map(|value| encoding.encode(value))));
+        object["headers"] = encoded.map(header).collect();
+    }
     if as_text {
         object["encoding"] = json!(encoding);
     }
     object
 }
+
+/// A header's name and value.
+pub(crate) type Header = (String, Option<Vec<u8>>);
 
 /// A line that was printed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,6 +71,7 @@ pub(crate) enum Printed {
         trace: Option<TraceContext>,
         payload: Vec<u8>,
         tags: Vec<Tag>,
+        headers: Vec<Header>,
     },
     /// What was before it is gone.
     Trimmed,
@@ -77,6 +87,8 @@ enum Object {
         #[serde(default)]
         tags: Vec<String>,
         #[serde(default)]
+        headers: Vec<HeaderObject>,
+        #[serde(default)]
         encoding: Encoding,
         color: Option<String>,
         time: Option<String>,
@@ -89,16 +101,33 @@ enum Object {
     },
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HeaderObject {
+    name: String,
+    value: Option<String>,
+}
+
+impl HeaderObject {
+    fn decode(self, encoding: Encoding) -> Option<Header> {
+        let Some(value) = self.value else { return Some((self.name, None)) };
+        Some((self.name, Some(encoding.decode(value)?)))
+    }
+}
+
 impl Printed {
     /// Reads a line; `None` where it is not one that is printed for a record.
     pub(crate) fn read(line: &[u8]) -> Option<Self> {
         let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
         match serde_json::from_slice(line).ok()? {
-            Object::Record { number, payload, tags, encoding, color, time, traceparent } if is_number(&number) => {
+            Object::Record { number, payload, tags, headers, encoding, color, time, traceparent }
+                if is_number(&number) =>
+            {
                 let time = time.map(|time| time.parse()).transpose().ok()?;
                 let trace = traceparent.map(|trace| trace.parse()).transpose().ok()?;
                 let tags = tags.into_iter().map(|tag| Tag::new(encoding.decode(tag)?).ok()).collect::<Option<_>>()?;
-                Some(Self::Record { color, time, trace, payload: encoding.decode(payload)?, tags })
+                let headers = headers.into_iter().map(|header| header.decode(encoding)).collect::<Option<_>>()?;
+                Some(Self::Record { color, time, trace, payload: encoding.decode(payload)?, tags, headers })
             }
             Object::Trimmed { trimmed, .. } if is_number(&trimmed) => Some(Self::Trimmed),
             _ => None,
@@ -113,11 +142,16 @@ mod tests {
     #[test]
     fn what_is_printed_is_read_again_and_nothing_else_is() {
         let tags = [Tag::new("a b").unwrap(), Tag::new(vec![0, 255]).unwrap()];
+        let headers = [("a", Some(&b"YQ=="[..])), ("a", None), ("", Some(b"\xff"))];
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.map(<[u8]>::to_vec)));
         for (payload, as_text) in [(&b"\0\xff\n"[..], false), (b"\0\xff\n", true), (b"YQ==", true)] {
-            for tags in (0..=tags.len()).map(|count| tags[..count].to_vec()) {
-                let line = record(SeqNum::MIN, &Record::with_tags(payload, tags.clone()).unwrap(), as_text).to_string();
+            for (tag_count, header_count) in [(0, 0), (1, 0), (2, 0), (1, 2), (0, 3)] {
+                let tags = tags[..tag_count].to_vec();
+                let headers = headers[..header_count].to_vec();
+                let given = Record::with_tags(payload, tags.clone()).unwrap().with_headers(headers.clone()).unwrap();
+                let line = record(SeqNum::MIN, &given, as_text).to_string();
                 let expected =
-                    Printed::Record { color: None, time: None, trace: None, payload: payload.to_vec(), tags };
+                    Printed::Record { color: None, time: None, trace: None, payload: payload.to_vec(), tags, headers };
                 assert_eq!(Printed::read(line.as_bytes()), Some(expected), "{line}");
             }
         }

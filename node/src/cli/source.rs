@@ -8,13 +8,14 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
-use flexlog_protocol::{Record, Tag};
+use flexlog_protocol::{Record, RecordError, Tag};
 use flexlog_tree_config::text::Text;
 use tokio::sync::mpsc;
 
 pub(crate) use self::parser::LineFormat;
 use self::parser::Parser;
 use super::Stop;
+use super::printed::Header;
 
 /// Records that the reader may be ahead of the log, in batches of [`BATCH`].
 const BATCHES_AHEAD: usize = 16;
@@ -31,6 +32,24 @@ pub(crate) struct Item {
     pub(crate) line: u64,
     /// How much of the input it took.
     pub(crate) bytes: u64,
+}
+
+/// The tags and headers that the command line adds to every record.
+pub(crate) struct Additions {
+    pub(crate) tags: Vec<Tag>,
+    pub(crate) headers: Vec<Header>,
+}
+
+impl Additions {
+    /// A record with its own tags and headers, and then these.
+    fn record(&self, payload: Vec<u8>, own_tags: &[Tag], own_headers: &[Header]) -> Result<Record, RecordError> {
+        let more = self.tags.iter().filter(|tag| !own_tags.contains(tag));
+        let record = Record::with_tags(payload, own_tags.iter().chain(more).cloned().collect())?;
+        if own_headers.is_empty() && self.headers.is_empty() {
+            return Ok(record);
+        }
+        record.with_headers(own_headers.iter().chain(&self.headers).map(|(name, value)| (name, value.as_ref())))
+    }
 }
 
 /// Some records, or why there are no more.
@@ -103,14 +122,14 @@ impl Source {
         text.map_err(|error| Stop::Failed(format!("{}. Give a text file in UTF-8", Fault::Read(error).about(&name))))
     }
 
-    /// Reads on a thread of its own, since files and terminals block. Each record has these tags.
-    pub(crate) fn read(self, form: Form, tags: Vec<Tag>) -> Input {
+    /// Reads on a thread of its own, since files and terminals block.
+    pub(crate) fn read(self, form: Form, additions: Additions) -> Input {
         let (to, batches) = mpsc::channel(BATCHES_AHEAD);
         let Self { name, input, .. } = self;
         std::thread::spawn(move || {
             let last = match form {
-                Form::Whole => Some(read_bytes(&name, input, tags)),
-                _ => read_lines(input, Parser::new(form, tags), &to).err().map(|fault| Err(fault.about(&name))),
+                Form::Whole => Some(read_bytes(&name, input, &additions)),
+                _ => read_lines(input, Parser::new(form, additions), &to).err().map(|fault| Err(fault.about(&name))),
             };
             // The command may have ended.
             let _ = last.map(|last| to.blocking_send(last));
@@ -119,7 +138,7 @@ impl Source {
     }
 }
 
-fn read_bytes(name: &str, input: impl Read, tags: Vec<Tag>) -> Batch {
+fn read_bytes(name: &str, input: impl Read, additions: &Additions) -> Batch {
     let mut bytes = Vec::new();
     input.take(MAX_RECORD_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| Fault::Read(error).about(name))?;
     if bytes.len() > MAX_RECORD_BYTES {
@@ -127,7 +146,7 @@ fn read_bytes(name: &str, input: impl Read, tags: Vec<Tag>) -> Batch {
             "{name} is larger than a record may be, {MAX_RECORD_BYTES} bytes: split it, or append it line by line without --raw"
         ));
     }
-    let record = Record::with_tags(bytes, tags).map_err(|error| format!("{name}: {error}"))?;
+    let record = additions.record(bytes, &[], &[]).map_err(|error| format!("{name}: {error}"))?;
     Ok(vec![Item { bytes: record.payload().len() as u64, record, color: None, line: 1 }])
 }
 

@@ -40,6 +40,11 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
     }
     flexlog(1, &["append", "orders"], "tea\n").unwrap();
     assert_eq!(flexlog(2, &["read", "orders"], "").unwrap(), "tea\n");
+    // These make a node ask all others for their version.
+    flexlog(1, &["append", "orders", "--header", "k=v"], "cake\n").unwrap();
+    flexlog(0, &["color", "labels", "orders", "--set", "team=shop"], "").unwrap();
+    assert!(flexlog(2, &["read", "orders", "--json"], "").unwrap().contains("headers"));
+    assert_eq!(flexlog(2, &["color", "labels", "orders"], "").unwrap(), "team=shop\n");
 
     let first = cluster_id(0);
     flexlog(2, &["cluster", "init"], "").unwrap();

@@ -8,7 +8,7 @@ use flexlog_protocol::quota::QuotaRequest;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::{as_json, in_words, place};
+use super::{in_words, place, with_labels};
 use crate::cli::terminal::{DIM, PLAIN};
 use crate::cli::{Common, Stop, moment};
 
@@ -29,9 +29,10 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     let (stats, tail) = (log.stats().await?, log.tail().await?);
     // An older node does not count tags, and denies the request while rights are on.
     let tags = log.quota(QuotaRequest::Tags).await.ok().flatten();
+    let labels = client.labels_of(&info.name, info.color).await?;
     let mut output = args.common.output();
     if output.is_json() {
-        let mut object = as_json(&info);
+        let mut object = with_labels(&info, &labels);
         for (name, value) in [
             ("tail", json!(tail.to_string())),
             ("count", json!(stats.count)),
@@ -60,6 +61,10 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     ] {
         output.field(DIM, format!("{name:<11}"), "")?;
         output.field(PLAIN, value, "\n")?;
+    }
+    for (name, value) in &labels {
+        output.field(DIM, format!("{:<11}", "label"), "")?;
+        output.field(PLAIN, format!("{name}={value}"), "\n")?;
     }
     output.flush()
 }

@@ -44,7 +44,8 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
     if let Some(transfer) = mover::request(&cluster, color, target).await? {
         mover::wait(&cluster, &transfer).await?;
     }
-    super::print(&args.common, &cluster.client().color_info(color).await?)
+    let info = cluster.client().color_info(color).await?;
+    super::print(&args.common, &info, &cluster.client().labels_of(color, info.color).await?)
 }
 
 async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {

@@ -4,11 +4,11 @@ use std::io::{BufRead, Read as _};
 use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
+use flexlog_protocol::Record;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
-use flexlog_protocol::{Record, Tag};
 use jiff::Timestamp;
 
-use super::{Fault, Form, Item};
+use super::{Additions, Fault, Form, Item};
 use crate::cli::note;
 use crate::cli::printed::Printed;
 
@@ -24,7 +24,7 @@ pub(crate) enum LineFormat {
     Bytes,
     /// Split at LF or CRLF, drop a byte order mark, and convert UTF-16 to UTF-8.
     Text,
-    /// The output of `read --json`: each line becomes its record again, with tags and time.
+    /// The output of `read --json`: each line becomes its record again, with tags, headers and time.
     Json,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Parser {
     ends_with_crlf: Option<bool>,
     /// All lines so far were blank or comments.
     is_in_preamble: bool,
-    tags: Vec<Tag>,
+    additions: Additions,
     /// The number of the last line read, from 1.
     line: u64,
     /// The notes already printed.
@@ -44,13 +44,13 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    pub(super) fn new(form: Form, tags: Vec<Tag>) -> Self {
+    pub(super) fn new(form: Form, additions: Additions) -> Self {
         let format = match form {
             Form::Whole => Some(LineFormat::Bytes),
             Form::Lines(format) => Some(format),
             Form::Detected { may_be_json } => (!may_be_json).then_some(LineFormat::Text),
         };
-        Self { form, format, ends_with_crlf: None, is_in_preamble: true, tags, line: 0, noted: Vec::new() }
+        Self { form, format, ends_with_crlf: None, is_in_preamble: true, additions, line: 0, noted: Vec::new() }
     }
 
     pub(super) fn keeps_bytes(&self) -> bool {
@@ -129,7 +129,7 @@ impl Parser {
                 );
             }
         }
-        Record::with_tags(bytes, self.tags.clone()).map_err(|error| error.to_string())
+        self.additions.record(bytes, &[], &[]).map_err(|error| error.to_string())
     }
 
     /// The line's record, and the color that it names.
@@ -141,13 +141,11 @@ impl Parser {
         }
         let printed = Printed::read(bytes)
             .ok_or("it is not what `read --json` prints: use --input text to append lines as they are")?;
-        let Printed::Record { color, time, trace, payload, tags } = printed else {
+        let Printed::Record { color, time, trace, payload, tags, headers } = printed else {
             self.note_conversion("lines that report a trim are skipped", KEEP_LINES);
             return Ok(None);
         };
-        let more = self.tags.iter().filter(|tag| !tags.contains(tag));
-        let tags: Vec<_> = tags.iter().chain(more).cloned().collect();
-        let record = Record::with_tags(payload, tags).map_err(|error| error.to_string())?;
+        let record = self.additions.record(payload, &tags, &headers).map_err(|error| error.to_string())?;
         let record = trace.into_iter().fold(record, Record::with_trace_context);
         Ok(Some((time.into_iter().try_fold(record, with_time)?, color)))
     }

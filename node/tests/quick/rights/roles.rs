@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use flexlog_client::{BoundChange, Record, RetentionChange, SeqNum};
+use flexlog_client::{BoundChange, ColorSpec, LabelOutcome, Labels, Record, RetentionChange, SeqNum};
 use flexlog_testkit::{free_addresses, json_lines};
 
 use super::{DENIED, UNAUTHENTICATED, Up, User, builder, next, up};
@@ -208,4 +208,30 @@ fn the_audit_log_says_who_did_what_and_sums_up_appends() {
     assert!(refused.len() >= 2 && refused.iter().all(|it| it["outcome"] == "denied"), "{refused:?}");
     let shown = admin.run("audit --refused");
     assert!(shown.contains("[2J") && !shown.contains('\u{1b}'), "{shown}");
+}
+
+#[tokio::test]
+async fn any_role_reads_labels_append_creates_with_them_and_admin_changes_them() {
+    let Some(up) = Up::start(&[]) else { return };
+    let admin = up.admin();
+    admin.run("color create secret --label hidden=yes");
+    let writer = admin.principal("writer", &["append shop/"]).client().await;
+    let reader = admin.principal("reader", &["read shop/"]).client().await;
+    let owner = admin.principal("owner", &["admin shop/"]).client().await;
+    let spec = |name| ColorSpec::new(name).label("team", "shop");
+    let labels = spec("").labels;
+    assert_eq!(reader.ensure_color(spec("shop/a")).await.unwrap_err().access_refusal(), DENIED);
+    assert_eq!(writer.ensure_color(spec("other")).await.unwrap_err().access_refusal(), DENIED);
+    let info = writer.ensure_color(spec("shop/a")).await.unwrap();
+    let record = Record::new("x").unwrap().with_headers([("k", Some("v"))]).unwrap();
+    writer.log(&info).unwrap().append_record(record).await.unwrap();
+    let secret = admin.client().await.color_info("secret").await.unwrap();
+    for client in [&writer, &reader] {
+        let log = client.log(&info).unwrap();
+        assert_eq!(log.labels().await.as_ref(), Ok(&labels));
+        assert_eq!(client.labels().await, Ok([(info.color, labels.clone())].into()));
+        assert_eq!(log.replace_labels(&labels, &Labels::new()).await.unwrap_err().access_refusal(), DENIED);
+        assert_eq!(client.log(&secret).unwrap().labels().await.unwrap_err().access_refusal(), DENIED);
+    }
+    assert_eq!(owner.log(&info).unwrap().replace_labels(&labels, &Labels::new()).await, Ok(LabelOutcome::Replaced));
 }
