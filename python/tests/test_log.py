@@ -39,6 +39,34 @@ def test_any_bytes_come_back_by_every_way(log: Log) -> None:
         assert [(record.number, record.data) for record in islice(records, len(numbers))] == expected
 
 
+def test_headers_and_64_tags_come_back_by_every_way(client: Client, log: Log) -> None:
+    headers = (("k", b"1"), ("", b""), ("a=b", None), ("k", b"\0\xff" * 100_000))
+    tags = tuple(map(str, range(64)))
+    first = log.read(log.append("a", tags=tags, headers=headers))
+    assert (first.headers, first.tags, first.header("k"), first.header("b")) == (headers, tags, headers[3][1], None)
+    log.append_batch([first, NewRecord("b", headers={"own": "é"})], headers={"all": None})
+    client.append_atomic({log.name: [first, "c"]})
+    expected = [headers, (*headers, ("all", None)), (("own", "é".encode()), ("all", None)), headers, ()]
+    assert [record.headers for record in log.records()] == expected
+    with closing(log.follow()) as records:
+        assert [record.headers for record in islice(records, 5)] == expected
+    with pytest.raises(flexlog.InvalidRequest, match="64 tags"):
+        log.append("a", tags=[*tags, "64"])
+    with pytest.raises(TypeError, match="list of"):
+        log.append("a", headers=["ab"])  # type: ignore[list-item]
+
+
+def test_labels_are_replaced_only_if_as_expected(client: Client, log: Log) -> None:
+    assert log.create(labels={"team": "a"}).labels == {"team": "a"}
+    with pytest.raises(flexlog.ConditionFailed) as failed:
+        log.replace_labels({}, {"team": "b"})
+    log.replace_labels(failed.value.labels, {"team": "c"})
+    assert log.labels() == {"team": "c"}
+    assert [color.labels for color in set(client.colors()) if color.name == log.name] == [{"team": "c"}]
+    log.replace_labels({"team": "c"}, {})
+    assert log.info().labels == {}
+
+
 @pytest.mark.parametrize("name", ["a/b", ".", "..", "50% + ?#&=", "<b>größe</b>", "%2F", "a/../b"])
 def test_any_name_is_a_color_of_its_own(client: Client, name: str) -> None:
     client.color(name).append(name)

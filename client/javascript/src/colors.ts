@@ -1,6 +1,6 @@
 // Descriptions and settings of colors, and their JSON.
 
-import { type RequestOptions, checkText } from "./input.js";
+import { type RequestOptions, checkText, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { decodeTime } from "./records.js";
 import { SeqNum, decodeSeqNum } from "./seq-num.js";
@@ -17,6 +17,9 @@ export interface Stats {
   tail: SeqNum;
 }
 
+/** The values of a color's labels, by their names. */
+export type Labels = Readonly<Record<string, string>>;
+
 /** Where a color is, and how long its records are kept. A bound is a bigint only if a number cannot hold it. */
 export interface Color {
   name: string;
@@ -24,6 +27,8 @@ export interface Color {
   shards: number[];
   maxAgeSeconds: number | bigint | undefined;
   maxBytes: number | bigint | undefined;
+  /** Absent if it has none. */
+  labels?: Labels;
   stats: Stats | undefined;
 }
 
@@ -38,6 +43,7 @@ export interface CreateOptions extends RetentionOptions {
   owner?: string | undefined;
   /** Its number of shards. */
   width?: number | undefined;
+  labels?: Labels | undefined;
 }
 
 /** `JSON.stringify` refuses a bigint, and writes NaN as null, which would remove a bound. */
@@ -48,10 +54,18 @@ function encodeInteger(value: number | bigint | null | undefined, option: string
   throw new RangeError(`the option '${option}' is ${String(value)}: pass a positive integer, as a number or a bigint`);
 }
 
-export function encodeSettings({ owner, width, maxAgeSeconds, maxBytes }: CreateOptions): string {
+/** `JSON.stringify` would drop a label whose value is undefined. */
+export function encodeLabels(labels: Labels, what: string): string {
+  const entries = entriesOf<string, string>(labels, what);
+  for (const [name, value] of entries) checkText(value, `the label '${checkText(name, "the name of a label")}'`);
+  return JSON.stringify(Object.fromEntries(entries));
+}
+
+export function encodeSettings({ owner, width, labels, maxAgeSeconds, maxBytes }: CreateOptions): string {
   const members = Object.entries({
     owner: owner === undefined ? undefined : JSON.stringify(checkText(owner, "the option 'owner'")),
     width: encodeInteger(width, "width"),
+    labels: labels === undefined ? undefined : encodeLabels(labels, "the option 'labels'"),
     max_age_secs: encodeInteger(maxAgeSeconds, "maxAgeSeconds"),
     max_bytes: encodeInteger(maxBytes, "maxBytes"),
   });
@@ -78,6 +92,7 @@ export function decodeColor(json: Json): Color {
     shards: [...json.shards],
     maxAgeSeconds: json.max_age_secs ?? undefined,
     maxBytes: json.max_bytes ?? undefined,
+    ...(json.labels && { labels: json.labels }),
     stats: json.stats ? decodeStats(json.stats) : undefined,
   };
 }

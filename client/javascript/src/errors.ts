@@ -1,5 +1,6 @@
 // An error class for each way in which a caller reacts to a problem of the API.
 
+import type { Labels } from "./colors.js";
 import { SeqNum, decodeSeqNum } from "./seq-num.js";
 
 /** The API's `application/problem+json`. The client describes its own failures in the same form. */
@@ -60,13 +61,18 @@ export class Trimmed extends FlexLogError {
   }
 }
 
-/** A condition of the append was false, and nothing was appended. */
+/** A condition was false, and nothing was changed. */
 export class ConditionFailed extends FlexLogError {
   override name = "ConditionFailed";
 
   /** The tag's last number, if it has one; for `ifTail`, the color's next number. */
   get met(): SeqNum | undefined {
     return decodeSeqNum(this.problem.met as string | undefined);
+  }
+
+  /** After `replaceLabels`, the color's current labels. */
+  get labels(): Labels {
+    return (this.problem.labels as Labels | undefined) ?? {};
   }
 }
 

@@ -1,7 +1,7 @@
 export type { Data } from "./bytes.js";
 export { Client } from "./client.js";
 export type { AtomicOptions, ClientOptions, ColorsOptions, Status } from "./client.js";
-export type { Color, CreateOptions, RetentionOptions, Stats } from "./colors.js";
+export type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
 export type { Logger } from "./connection.js";
 export {
   ConditionFailed,
@@ -19,6 +19,7 @@ export {
 } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { FollowOptions } from "./follow.js";
+export type { Header, NewHeaders } from "./headers.js";
 export type { RequestOptions } from "./input.js";
 export { Log } from "./log.js";
 export type { AppendOptions, LastNumbers, TagOptions } from "./log.js";

@@ -2,10 +2,11 @@
 
 import { type Bytes, type Data, optionalTag, toBytes, toTags } from "./bytes.js";
 import { interruptible } from "./cancellation.js";
-import type { Color, CreateOptions, RetentionOptions, Stats } from "./colors.js";
-import { decodeColor, decodeStats, encodeSettings } from "./colors.js";
+import type { Color, CreateOptions, Labels, RetentionOptions, Stats } from "./colors.js";
+import { decodeColor, decodeStats, encodeLabels, encodeSettings } from "./colors.js";
 import type { Connection } from "./connection.js";
 import { type FollowOptions, Follower } from "./follow.js";
+import type { NewHeaders } from "./headers.js";
 import { type RequestOptions, checkKey, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { Pager, type RecordsOptions, decodePage } from "./pages.js";
@@ -22,6 +23,8 @@ export type LastNumbers = Readonly<Record<string, LastNumber>> | ReadonlyMap<Dat
 export interface AppendOptions extends RequestOptions {
   /** The sub-streams that each record belongs to. */
   tags?: readonly Data[] | undefined;
+  /** Names and values beside the payload of each record, after its own. */
+  headers?: NewHeaders | undefined;
   /** Appends only if each of these tags has this last number. */
   ifLast?: LastNumbers | undefined;
   /** Appends only if the first record gets this number. */
@@ -36,7 +39,7 @@ export interface TagOptions extends RequestOptions {
   tag?: Data | undefined;
 }
 
-const APPEND_OPTIONS = ["tags", "ifLast", "ifTail", "idempotencyKey", "traceparent", "signal"] as const;
+const APPEND_OPTIONS = ["tags", "headers", "ifLast", "ifTail", "idempotencyKey", "traceparent", "signal"] as const;
 const RETENTION_OPTIONS = ["maxAgeSeconds", "maxBytes", "signal"] as const;
 
 function pathOf(name: string): string {
@@ -82,13 +85,15 @@ export class Log {
    */
   async append(data: Data, options: AppendOptions = {}): Promise<SeqNum> {
     const request = { ...this.#appendRequest("/records", options), body: toBytes(data, "a payload") };
+    // A query can hold neither null nor large values.
+    if (options.headers !== undefined) return (await this.appendBatch([data], options))[0]!;
     return this.#call(request, (json) => SeqNum.parse(json.number));
   }
 
   /** Appends up to 4096 records, of 4 MiB together, with consecutive numbers: all of them, or none. */
   async appendBatch(batch: Batch, options: AppendOptions = {}): Promise<SeqNum[]> {
     const request = this.#appendRequest("/batch", options);
-    const records = encodeBatch(batch);
+    const records = encodeBatch(batch, options.headers);
     if (records.length === 0) return [];
     return this.#call({ ...request, body: JSON.stringify({ records }) }, decodeNumbers);
   }
@@ -166,7 +171,7 @@ export class Log {
 
   /** Creates the color, unless it exists as asked. */
   async create(options: CreateOptions = {}): Promise<Color> {
-    checkMembers(options, ["owner", "width", ...RETENTION_OPTIONS], "create");
+    checkMembers(options, ["owner", "width", "labels", ...RETENTION_OPTIONS], "create");
     return this.#call({ method: "PUT", path: "", body: encodeSettings(options), signal: options.signal }, decodeColor);
   }
 
@@ -175,6 +180,24 @@ export class Log {
     checkMembers(options, RETENTION_OPTIONS, "setRetention");
     const body = encodeSettings(options);
     return this.#call({ method: "PATCH", path: "", body, signal: options.signal }, decodeColor);
+  }
+
+  /** The color's labels. */
+  async labels(options: RequestOptions = {}): Promise<Labels> {
+    return (await this.info(options)).labels ?? {};
+  }
+
+  /**
+   * Replaces the color's labels if they equal `expected`: a compare-and-set.
+   *
+   * @throws `ConditionFailed` with the current `labels` if nothing was changed.
+   */
+  async replaceLabels(expected: Labels, labels: Labels, options: RequestOptions = {}): Promise<void> {
+    checkMembers(options, ["signal"], "replaceLabels");
+    const body = `{"expected":${encodeLabels(expected, "'expected'")},"labels":${encodeLabels(labels, "'labels'")}}`;
+    // A second attempt would fail because of the first.
+    const request = { method: "POST", path: "/labels", body, isUnsafeToRepeat: true, signal: options.signal } as const;
+    await this.#call(request, (json) => Object.keys(json.labels));
   }
 
   /** Deletes the color and its records. */

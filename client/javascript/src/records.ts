@@ -1,20 +1,22 @@
 // Records and batches, and their JSON.
 
 import { type Bytes, type Data, type JsonBytes, decodeBytes, isData, toBase64, toBytes, toTags } from "./bytes.js";
+import { type Header, type NewHeaders, decodeHeaders, encodeHeaders } from "./headers.js";
 import { checkMembers, checkTraceparent, listOf, typeOf } from "./input.js";
 import { type Json, parseJson } from "./json.js";
 import { SeqNum } from "./seq-num.js";
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** A record of a batch that has tags or a trace context of its own. */
+/** A record of a batch that has tags, headers or a trace context of its own. */
 export interface NewRecord {
   data: Data;
   tags?: readonly Data[] | undefined;
+  headers?: NewHeaders | undefined;
   traceparent?: string | undefined;
 }
 
-/** A `LogRecord` is appended with its payload, tags and trace context. */
+/** A `LogRecord` is appended with its payload, tags, headers and trace context. */
 export type Batch = Iterable<Data | NewRecord | LogRecord> & object;
 
 /** A record of the log. */
@@ -23,6 +25,8 @@ export class LogRecord {
   readonly data: Bytes;
   /** Each is a string if it is printable text, and otherwise bytes. */
   readonly tags: readonly (string | Bytes)[];
+  /** In the order in which they were given. */
+  readonly headers: readonly Header[];
   /** When it was appended, if that is known. */
   readonly time: Date | undefined;
   /** The W3C trace context of its append. */
@@ -33,8 +37,14 @@ export class LogRecord {
     this.number = SeqNum.parse(json.number);
     this.data = decodeBytes(json.data);
     this.tags = json.tags.map((tag: JsonBytes) => (typeof tag === "string" ? tag : decodeBytes(tag)));
+    this.headers = decodeHeaders(json.headers);
     this.time = decodeTime(json.time);
     this.traceparent = json.traceparent;
+  }
+
+  /** The value of the last header with this name, if there is one. */
+  header(name: string): Bytes | null | undefined {
+    return new Map(this.headers).get(name);
   }
 
   /** The payload as UTF-8. Throws a `TypeError` for other bytes. */
@@ -56,22 +66,27 @@ export function decodeTime(text: string | null): Date | undefined {
   return text === null ? undefined : new Date(text);
 }
 
-function encodeRecord(record: Data | NewRecord | LogRecord): object {
-  if (isData(record)) return encodeRecord({ data: record });
+function encodeRecord(record: Data | NewRecord | LogRecord, sharedHeaders: object[]): object {
+  if (isData(record)) return encodeRecord({ data: record }, sharedHeaders);
   if (typeOf(record) !== "Object" || !("data" in record)) {
     const expected = "a string, as from JSON.stringify, bytes, or { data, tags }";
     throw new TypeError(`a record of the batch is of type ${typeOf(record)} and has no 'data': pass ${expected}`);
   }
-  if (!(record instanceof LogRecord)) checkMembers(record, ["data", "tags", "traceparent"], "a record");
+  if (!(record instanceof LogRecord)) checkMembers(record, ["data", "tags", "headers", "traceparent"], "a record");
+  const headers = [...encodeHeaders(record.headers), ...sharedHeaders];
   return {
     data: { base64: toBase64(toBytes(record.data, "a payload")) },
     tags: toTags(record.tags).map((tag) => ({ base64: toBase64(tag) })),
+    // Older nodes refuse the field, even if it is empty.
+    headers: headers.length === 0 ? undefined : headers,
     traceparent: checkTraceparent(record.traceparent),
   };
 }
 
-export function encodeBatch(batch: Batch): object[] {
-  return listOf(batch, "a batch").map(encodeRecord);
+/** Each record gets `headers` after its own. */
+export function encodeBatch(batch: Batch, headers?: NewHeaders): object[] {
+  const sharedHeaders = encodeHeaders(headers);
+  return listOf(batch, "a batch").map((record) => encodeRecord(record, sharedHeaders));
 }
 
 /** The numbers of an appended batch. */

@@ -89,6 +89,8 @@ class Log(_Facade[AsyncLog]):
     stats = _call(AsyncLog.stats)
     create = _call(AsyncLog.create)
     set_retention = _call(AsyncLog.set_retention)
+    labels = _call(AsyncLog.labels)
+    replace_labels = _call(AsyncLog.replace_labels)
     delete = _call(AsyncLog.delete)
 
 

@@ -42,12 +42,17 @@ class Trimmed(Error):
 
 
 class ConditionFailed(Error):
-    """A condition of the append was false, and nothing was appended."""
+    """A condition was false, and nothing was changed."""
 
     @property
     def met(self) -> SeqNum | None:
         """The tag's last number, None if it has none; for `if_tail`, the color's next number."""
         return number_of(self.problem.get("met"))
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """After `replace_labels`, the color's current labels."""
+        return dict(self.problem.get("labels", {}))
 
 
 class Unauthenticated(Error):

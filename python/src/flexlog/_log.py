@@ -15,7 +15,7 @@ from ._connection import ClusterCheck, Connection, Request, backoff, logger
 from ._errors import Error, InvalidRequest, error, error_of
 from ._events import Event, Parser
 from ._pool import ClosedError
-from ._values import Color, Data, Json, NewRecord, Record, SeqNum, Stats, Tag
+from ._values import Color, Data, Headers, Json, NewRecord, Record, SeqNum, Stats, Tag
 
 try:
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
@@ -48,6 +48,7 @@ class AsyncLog:
         data: Data,
         *,
         tags: Iterable[Tag] = (),
+        headers: Headers = (),
         if_last: LastNumbers | None = None,
         if_tail: SeqNum | str | None = None,
         idempotency_key: str | None = None,
@@ -56,8 +57,9 @@ class AsyncLog:
         """Appends a record, and returns its number once it is on all replicas.
 
         Args:
-            data: Up to 1 MiB.
-            tags: The sub-streams that it belongs to.
+            data: Up to 1 MiB, together with the headers.
+            tags: The sub-streams that it belongs to, up to 64.
+            headers: Names and values beside the payload: a dict, or pairs. A value may be None.
             if_last: Only if each of these tags has this last number; None for a tag without a record.
             if_tail: Only if the record gets this number.
             idempotency_key: An append with a key that the color has seen appends nothing and returns the first number.
@@ -68,6 +70,11 @@ class AsyncLog:
             ConditionFailed: Nothing was appended.
             OutcomeUnknown: The record may be in the log. After any other `Error` it is not.
         """
+        if headers and (pairs := values.to_headers(headers)):
+            # A query can hold neither null nor large values.
+            request = self._append("batch", tags, if_last, if_tail, idempotency_key, traceparent)
+            request.json = {"records": values.batch_to_json([NewRecord(data)], pairs)}
+            return SeqNum.parse((await self._connection.call(request))["first"])
         request = self._append("records", tags, if_last, if_tail, idempotency_key, traceparent)
         request.content = values.to_bytes(data)
         answer = await self._connection.send(request)
@@ -80,6 +87,7 @@ class AsyncLog:
         records: Iterable[Data | NewRecord | Record],
         *,
         tags: Iterable[Tag] = (),
+        headers: Headers = (),
         if_last: LastNumbers | None = None,
         if_tail: SeqNum | str | None = None,
         idempotency_key: str | None = None,
@@ -87,9 +95,9 @@ class AsyncLog:
     ) -> list[SeqNum]:
         """Appends up to 4096 records, of 4 MiB together, with consecutive numbers: all of them, or none.
 
-        `tags` are added to each record's own. All else is as for `append`.
+        `tags` and `headers` are added to each record's own. All else is as for `append`.
         """
-        batch = values.batch_to_json(records)
+        batch = values.batch_to_json(records, headers)
         if not batch:
             return []
         request = self._append("batch", tags, if_last, if_tail, idempotency_key, traceparent)
@@ -293,11 +301,13 @@ class AsyncLog:
         width: int | None = None,
         max_age: timedelta | None = None,
         max_bytes: int | None = None,
+        labels: Mapping[str, str] | None = None,
     ) -> Color:
         """Creates the color, unless it exists as asked. `width` is its number of shards."""
         spec = {"owner": owner, "width": width, "max_age_secs": _seconds(max_age), "max_bytes": max_bytes}
         given = {name: value for name, value in spec.items() if value is not None}
-        return values.color_of(await self._connection.call(Request("PUT", self._path, json=given)))
+        body = {**given, "labels": dict(labels)} if labels else given
+        return values.color_of(await self._connection.call(Request("PUT", self._path, json=body)))
 
     async def set_retention(
         self, *, max_age: timedelta | EllipsisType | None = ..., max_bytes: int | EllipsisType | None = ...
@@ -306,6 +316,20 @@ class AsyncLog:
         bounds = {"max_age_secs": ... if max_age is ... else _seconds(max_age), "max_bytes": max_bytes}
         given = {name: value for name, value in bounds.items() if value is not ...}
         return values.color_of(await self._connection.call(Request("PATCH", self._path, json=given)))
+
+    async def labels(self) -> dict[str, str]:
+        """The color's labels."""
+        return dict((await self._get("")).get("labels", {}))
+
+    async def replace_labels(self, expected: Mapping[str, str], labels: Mapping[str, str]) -> None:
+        """Replaces the color's labels if they equal `expected`: a compare-and-set.
+
+        Raises:
+            ConditionFailed: Nothing was changed. Its `labels` are the current ones.
+        """
+        body = {"expected": dict(expected), "labels": dict(labels)}
+        # A second attempt would fail because of the first.
+        await self._connection.call(Request("POST", f"{self._path}/labels", json=body, is_idempotent=False))
 
     async def delete(self) -> None:
         """Deletes the color and its records."""

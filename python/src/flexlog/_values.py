@@ -6,7 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -14,6 +14,8 @@ Json = Mapping[str, Any]
 Data = str | bytes | bytearray | memoryview
 """A payload. Text is stored as UTF-8."""
 Tag = str | bytes
+Headers = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
+"""Names and values. In a list of pairs a name may repeat."""
 
 _NUMBER = re.compile(r"([0-9]+)\.([0-9]+)")
 
@@ -50,11 +52,12 @@ class SeqNum:
 
 @dataclass(frozen=True, slots=True)
 class NewRecord:
-    """A record of a batch that has tags or a trace context of its own."""
+    """A record of a batch that has tags, headers or a trace context of its own."""
 
     data: Data
     tags: Sequence[Tag] = ()
     traceparent: str | None = None
+    headers: Headers = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +72,12 @@ class Record:
     """When it was appended, if that is known."""
     traceparent: str | None
     """The W3C trace context of its append."""
+    headers: tuple[tuple[str, bytes | None], ...] = ()
+    """Names and values, in the order in which they were given."""
+
+    def header(self, name: str) -> bytes | None:
+        """The value of the last header with this name; None if there is none, or its value is null."""
+        return dict(self.headers).get(name)
 
     @property
     def text(self) -> str:
@@ -104,6 +113,7 @@ class Color:
     max_age: timedelta | None
     max_bytes: int | None
     stats: Stats | None
+    labels: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 def to_number(number: SeqNum | str) -> SeqNum:
@@ -114,7 +124,8 @@ def to_number(number: SeqNum | str) -> SeqNum:
 
 def to_bytes(data: Data) -> bytes:
     if not isinstance(data, Data):
-        raise TypeError(f"payloads and tags are str or bytes, not {type(data).__name__}: encode it, as with json.dumps")
+        kind = type(data).__name__
+        raise TypeError(f"payloads, tags and header values are str or bytes, not {kind}: encode it, as with json.dumps")
     return data.encode() if isinstance(data, str) else bytes(data)
 
 
@@ -124,20 +135,33 @@ def to_tags(tags: Iterable[Tag]) -> list[bytes]:
     return [to_bytes(tag) for tag in tags]
 
 
+def to_headers(headers: Headers) -> list[tuple[str, bytes | None]]:
+    pairs = list(headers.items() if isinstance(headers, Mapping) else headers)
+    if not all(isinstance(pair, tuple | list) and len(pair) == 2 and isinstance(pair[0], str) for pair in pairs):
+        raise TypeError("headers are a dict, or a list of (name, value): each name is a str")
+    return [(name, None if value is None else to_bytes(value)) for name, value in pairs]
+
+
 def to_time(time: datetime) -> str:
     """A time without a zone is local, as everywhere in `datetime`."""
     return time.astimezone().isoformat()
 
 
-def batch_to_json(records: Iterable[Data | NewRecord | Record]) -> list[Json]:
+def batch_to_json(records: Iterable[Data | NewRecord | Record], headers: Headers = ()) -> list[Json]:
+    """Each record gets `headers` after its own."""
+    shared = to_headers(headers)
+
     def encoded(data: bytes) -> Json:
         return {"base64": base64.b64encode(data).decode()}
 
     def one(record: Data | NewRecord | Record) -> Json:
         if not isinstance(record, NewRecord | Record):
             record = NewRecord(record)
-        trace = {"traceparent": record.traceparent} if record.traceparent else {}
-        return {"data": encoded(to_bytes(record.data)), "tags": [encoded(tag) for tag in to_tags(record.tags)], **trace}
+        more: dict[str, object] = {"traceparent": record.traceparent} if record.traceparent else {}
+        # Older nodes refuse the field, even if it is empty.
+        if pairs := to_headers(record.headers) + shared:
+            more["headers"] = [{"name": name, "value": None if it is None else encoded(it)} for name, it in pairs]
+        return {"data": encoded(to_bytes(record.data)), "tags": [encoded(tag) for tag in to_tags(record.tags)], **more}
 
     if isinstance(records, Data):
         raise TypeError("a batch is a list of records: use append for one")
@@ -165,6 +189,10 @@ def _bytes_of(value: str | Json) -> str | bytes:
     return value if isinstance(value, str) else base64.b64decode(value["base64"])
 
 
+def _header_of(header: Json) -> tuple[str, bytes | None]:
+    return header["name"], None if header["value"] is None else to_bytes(_bytes_of(header["value"]))
+
+
 def record_of(value: Json) -> Record:
     return Record(
         number=SeqNum.parse(value["number"]),
@@ -172,6 +200,7 @@ def record_of(value: Json) -> Record:
         tags=tuple(_bytes_of(tag) for tag in value["tags"]),
         time=_time_of(value["time"]),
         traceparent=value.get("traceparent"),
+        headers=tuple(map(_header_of, value.get("headers", ()))),
     )
 
 
@@ -195,4 +224,5 @@ def color_of(value: Json) -> Color:
         max_age=None if value["max_age_secs"] is None else timedelta(seconds=value["max_age_secs"]),
         max_bytes=value["max_bytes"],
         stats=stats_of(value["stats"]) if value.get("stats") else None,
+        labels=value.get("labels", {}),
     )

@@ -41,6 +41,39 @@ export const LOG: Cases = {
     assert.closeTo(read[0]!.time!.getTime(), Date.now(), 600_000);
   },
 
+  async "headers and 64 tags come back by every way"({ client, log }) {
+    const headers = [
+      ["k", Uint8Array.of(49)],
+      ["", Uint8Array.of()],
+      ["a=b", null],
+      ["k", Uint8Array.of(0, 255)],
+    ] as const;
+    // A browser's idempotency key is the last of the 64.
+    const tags = Array.from({ length: 63 }, (_, index) => String(index));
+    const first = await log.read(await log.append("a", { tags, headers, idempotencyKey: "key" }));
+    assert.deepEqual([first.tags, first.header("k"), first.header("a=b")], [tags, headers[3][1], null]);
+    await log.appendBatch([first, { data: "b", headers: { own: "1" } }], { headers: new Map([["all", null]]) });
+    await client.appendAtomic({ [log.name]: [first, "c"] });
+    const all = ["all", null];
+    const expected: unknown[] = [headers, [...headers, all], [["own", Uint8Array.of(49)], all], headers, []];
+    for (const records of [await take(log.records()), await take(log.follow(), 5)]) {
+      const found: unknown[] = records.map((record) => record.headers);
+      assert.deepEqual(found, expected);
+    }
+    await fails(log.append("a", { tags: [...tags, "63", "64"] }), InvalidRequest, /tags/);
+    await fails(log.append("a", { headers: { k: undefined as never } }), TypeError, /header 'k'/);
+  },
+
+  async "labels are replaced only if they are as expected"({ log }) {
+    assert.deepEqual((await log.create({ labels: { team: "a" } })).labels, { team: "a" });
+    const { labels } = await fails(log.replaceLabels({}, { team: "b" }), ConditionFailed);
+    await log.replaceLabels(labels, { team: "c" });
+    assert.deepEqual(await log.labels(), { team: "c" });
+    await fails(log.replaceLabels({ team: "c" }, { team: undefined as never }), TypeError, /label 'team'/);
+    await log.replaceLabels({ team: "c" }, {});
+    assert.deepEqual(await log.labels(), {});
+  },
+
   async "64-bit numbers stay exact"(kit) {
     const { log } = kit;
     const [nine, ten, below, max] = ["1.9", "1.10", "4294967295.4294967294", MAX_NUMBER].map(SeqNum.parse);
