@@ -6,7 +6,7 @@
 import { bytesOf, colorPath, follow, get } from "./api.js";
 import { retention } from "./colors.js";
 import { badge, button, empty, field, figures, h, update } from "./dom.js";
-import { colorName, count, counted, moment, size, UNKNOWN } from "./format.js";
+import { colorName, count, counted, moment, size, UNKNOWN, visible } from "./format.js";
 import { recordItem, tagText } from "./record.js";
 
 /** @import { Bytes, Color, LogRecord, Page } from "./types.js" */
@@ -38,6 +38,13 @@ function facts(color) {
     ["Next number", stats?.tail ?? UNKNOWN],
     ["Keeps", color ? retention(color) : UNKNOWN],
   ]);
+}
+
+/** @param {Color} color */
+function labelRow({ labels }) {
+  if (!labels) return null;
+  const chips = Object.entries(labels).map((label) => h("bdi", { class: "chip" }, visible(label.join("="))));
+  return h("div", { class: "row", role: "group", "aria-label": "Labels" }, h("small", {}, "Labels"), ...chips);
 }
 
 /** The records that are shown. */
@@ -88,7 +95,8 @@ function tagOf(params) {
 /** Fills the view, and returns its header. @param {View} view @param {string} name */
 export function color(view, name) {
   const [path, list, turn] = [colorPath(name), new List(name), view.turns()];
-  const [about, summary, nothing] = [h("small", { class: "end long" }), h("div", {}, facts(null)), h("div")];
+  const [about, nothing] = [h("small", { class: "end long" }), h("div")];
+  const summary = h("div", { class: "stack" }, facts(null));
   const state = h("span", { role: "status" });
   let tag = tagOf(view.params);
   let [isLive, isConnected, hasNewer, skippedAt] = [true, false, false, -Infinity];
@@ -192,7 +200,7 @@ export function color(view, name) {
   view.repeat(3, async (signal) => {
     /** @type {Color} */
     const info = await get(path, {}, signal, 300);
-    update(summary, facts(info));
+    update(summary, facts(info), labelRow(info));
     update(about, `numbered by ${info.owner} · on ${info.shards.length === 1 ? `shard ${info.shards}` : counted(info.shards.length, "shard")}`);
     // The stream does not report trims of records that it has already delivered.
     const [oldest, first] = [list.items[0]?.number, info.stats?.first ?? info.stats?.tail];

@@ -2,15 +2,18 @@
 
 import { bytesOf } from "./api.js";
 import { colorLink } from "./colors.js";
-import { button, h } from "./dom.js";
+import { button, h, table } from "./dom.js";
 import { hex, hexDump, indented, moment, size, visible } from "./format.js";
 
-/** @import { Bytes, LogRecord } from "./types.js" */
+/** @import { Bytes, Header, LogRecord } from "./types.js" */
 
 const PREVIEW_LENGTH = 240;
 /** The displayed length of a payload. The download has all of it. */
 const TEXT_LENGTH = 65_536;
 const BINARY_LENGTH = 4096;
+/** A multiple of 4, so that base64 can be cut there. */
+const HEADER_LENGTH = 4096;
+const MAX_SHOWN_HEADERS = 100;
 
 /** @param {Bytes} tag */
 export function tagText(tag) {
@@ -24,8 +27,28 @@ function save(name, bytes) {
   URL.revokeObjectURL(href);
 }
 
+/** The beginning of a header's name or value. @param {Bytes | null} value */
+function headerText(value) {
+  if (value === null) return h("span", { class: "chip" }, "null");
+  const head = (/** @type {string} */ text) => text.slice(0, HEADER_LENGTH);
+  const whole = typeof value === "string" ? value : value.base64;
+  const text = tagText(typeof value === "string" ? head(whole) : { base64: head(whole) });
+  return h("bdi", { class: "mono long" }, text, whole.length > HEADER_LENGTH && "…");
+}
+
+/** @param {Header[]} headers */
+function headerTable(headers) {
+  const columns = [
+    { title: "Header", cell: (/** @type {Header} */ header) => headerText(header.name) },
+    { title: "Value", cell: (/** @type {Header} */ header) => headerText(header.value) },
+  ];
+  const shown = headers.slice(0, MAX_SHOWN_HEADERS);
+  const note = `Only ${shown.length} of ${headers.length} headers are shown.`;
+  return h("div", {}, table("Headers", columns, shown), shown.length < headers.length && h("small", {}, note));
+}
+
 /** @param {string} color @param {LogRecord} record */
-function detail(color, { number, data, tags, traceparent }) {
+function detail(color, { number, data, tags, headers, traceparent }) {
   const bytes = bytesOf(data);
   const isText = typeof data === "string";
   const isCut = isText ? data.length > TEXT_LENGTH : bytes.length > BINARY_LENGTH;
@@ -38,6 +61,7 @@ function detail(color, { number, data, tags, traceparent }) {
     "div",
     { class: "detail stack" },
     shown && h("pre", { class: isText ? null : "binary", tabindex: 0 }, shown),
+    headers && headerTable(headers),
     h(
       "div",
       { class: "row" },
@@ -68,5 +92,6 @@ export function recordItem(color, record) {
   );
   const details = h("details", {}, summary);
   details.addEventListener("toggle", () => details.append(detail(color, record)), { once: true });
-  return { element: h("li", {}, details), number, length: bytes.length };
+  const length = bytes.length + (record.headers ? JSON.stringify(record.headers).length : 0);
+  return { element: h("li", {}, details), number, length };
 }

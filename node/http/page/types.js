@@ -2,7 +2,18 @@
 // `docs/reference/json.md`.
 
 /** @typedef {string | { base64: string }} Bytes */
-/** @typedef {{ number: string, time: string | null, data: Bytes, tags: Bytes[], traceparent?: string }} LogRecord */
+/** @typedef {{ name: string, value: Bytes | null }} Header */
+
+/**
+ * @typedef {object} LogRecord
+ * @property {string} number
+ * @property {string | null} time
+ * @property {Bytes} data
+ * @property {Bytes[]} tags
+ * @property {Header[]} [headers]
+ * @property {string} [traceparent]
+ */
+
 /** @typedef {{ records: LogRecord[], more: boolean, next: string }} Page */
 
 /**
@@ -22,6 +33,7 @@
  * @property {number[]} shards
  * @property {number | null} max_age_secs
  * @property {number | null} max_bytes
+ * @property {Record<string, string>} [labels]
  * @property {Stats} [stats]
  */
 

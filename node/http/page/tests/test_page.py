@@ -234,6 +234,21 @@ def test_what_users_wrote_stays_text(page: Page, node: Node, client: Client) -> 
     assert other.evaluate(slip) == "TypeError"
 
 
+def test_headers_and_labels_stay_text(page: Page, node: Node, client: Client) -> None:
+    log = client.color("labeled")
+    log.create(labels={"<b>": MARKUP, "long": "x" * 300})
+    headers = [(MARKUP, MARKUP), ("k", None), ("k", b"\0\xff"), ("large", "v" * 500_000)]
+    log.append("with headers", headers=headers, tags=[f"tag-{nth}" for nth in range(64)])
+    page.goto(f"{node.url}/#/colors?name=labeled")
+    expect(page.get_by_role("group", name="Labels")).to_contain_text(f"<b>={MARKUP}")
+    page.locator("summary").click()
+    table = page.get_by_role("table", name="Headers")
+    expect(table.locator("tbody th")).to_have_text([MARKUP, "k", "k", "large"])
+    expect(table.locator("td")).to_have_text([MARKUP, "null", "0x00ff", "v" * 4096 + "…"])
+    expect(page.locator("main img, main script, main b")).to_have_count(0)
+    check_looks(page, "headers")
+
+
 def test_records_are_followed_filtered_and_paged_within_bounds(page: Page, node: Node, client: Client) -> None:
     def newest_first(numbers: range) -> list[str]:
         return [str(number) for number in reversed(numbers)]
