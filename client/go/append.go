@@ -18,6 +18,12 @@ func newBatch(records []Record, conditions []Condition) *C.flexlog_batch {
 		for _, tag := range record.Tags {
 			C.flexlog_batch_tag(batch, tagData(tag), C.size_t(len(tag)))
 		}
+		for _, header := range record.Headers {
+			name := (*C.char)(unsafe.Pointer(unsafe.StringData(header.Name)))
+			// This is nil only for a nil slice.
+			value := unsafe.Pointer(unsafe.SliceData(header.Value))
+			C.flexlog_batch_header(batch, name, C.size_t(len(header.Name)), value, C.size_t(len(header.Value)))
+		}
 	}
 	for _, condition := range conditions {
 		number := C.uint64_t(condition.number)

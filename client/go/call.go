@@ -48,6 +48,7 @@ type result struct {
 	// record has the number and the data of any result.
 	record  Record
 	numbers []SeqNum
+	labels  Labels
 	client  *C.flexlog_client
 	log     *C.flexlog_log
 }
@@ -112,7 +113,7 @@ func (c *call) poll() (result, error) {
 
 func (c *call) decode(polled *C.flexlog_result) (result, error) {
 	if polled.status < 0 {
-		return result{}, &Error{
+		return result{labels: labelsOf(polled)}, &Error{
 			Kind:           kindOf(polled.status),
 			Message:        C.GoString(polled.message),
 			Retryable:      bool(polled.retryable),
@@ -120,13 +121,20 @@ func (c *call) decode(polled *C.flexlog_result) (result, error) {
 			Number:         SeqNum(polled.number),
 		}
 	}
-	decoded := result{status: polled.status, client: polled.client, log: polled.log}
+	decoded := result{status: polled.status, client: polled.client, log: polled.log, labels: labelsOf(polled)}
 	decoded.record.Number = SeqNum(polled.number)
 	if polled.data != nil {
 		decoded.record.Data = C.GoBytes(unsafe.Pointer(polled.data), C.int(polled.size))
 	}
 	for _, tag := range unsafe.Slice(polled.tags, polled.tag_count) {
 		decoded.record.Tags = append(decoded.record.Tags, C.GoStringN(tag.data, C.int(tag.size)))
+	}
+	for _, view := range unsafe.Slice(polled.headers, polled.header_count) {
+		header := Header{Name: C.GoStringN(view.name, C.int(view.name_size))}
+		if view.value != nil {
+			header.Value = C.GoBytes(unsafe.Pointer(view.value), C.int(view.value_size))
+		}
+		decoded.record.Headers = append(decoded.record.Headers, header)
 	}
 	if polled.time_ns != 0 {
 		decoded.record.Time = time.Unix(int64(polled.time_ns/1e9), int64(polled.time_ns%1e9))

@@ -125,16 +125,16 @@ func (c *Client) start(ctx context.Context, what string, effect effect, request 
 
 // Color returns the log of the named color, which is created if there is none.
 func (c *Client) Color(ctx context.Context, name string) (*Log, error) {
-	return c.color(ctx, name, writes)
+	return c.color(ctx, name, writes, nil)
 }
 
 // ExistingColor returns the log of the named color, or [ErrNoSuchColor].
 func (c *Client) ExistingColor(ctx context.Context, name string) (*Log, error) {
-	return c.color(ctx, name, reads)
+	return c.color(ctx, name, reads, nil)
 }
 
-func (c *Client) color(ctx context.Context, name string, effect effect) (*Log, error) {
-	texts, err := newTexts(name, []string{"create", strconv.FormatBool(effect == writes)})
+func (c *Client) color(ctx context.Context, name string, effect effect, options []string) (*Log, error) {
+	texts, err := newTexts(name, append(options, "create", strconv.FormatBool(effect == writes)))
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func newTexts(name string, options []string) (texts, error) {
 	for _, text := range append([]string{name}, options...) {
 		if strings.ContainsRune(text, 0) {
 			all.free()
-			return nil, newError(ErrInvalid, "%q or one of its options has a NUL byte: remove it", name)
+			return nil, newError(ErrInvalid, "%q or one of its options or labels has a NUL byte: remove it", name)
 		}
 		all = append(all, C.CString(text))
 	}

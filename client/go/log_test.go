@@ -84,6 +84,45 @@ func TestRecordsComeBackAsAppended(t *testing.T) {
 	equal(t, must(log.Tag("").ReadNext(ctx, 0)).Number.String(), "1.1")
 }
 
+func TestHeadersAndSixtyFourTagsComeBack(t *testing.T) {
+	_, log := start(t)
+	sent := flexlog.Record{Data: []byte("a"), Headers: []flexlog.Header{
+		{Name: "k", Value: []byte("1")}, {Name: "", Value: []byte{}}, {Name: "é"}, {Name: "k", Value: []byte("\x00\xff")},
+	}}
+	for i := 0; i < 64; i++ {
+		sent.Tags = append(sent.Tags, strconv.Itoa(i))
+	}
+	sent.Number = must(log.AppendBatch(ctx, []flexlog.Record{sent}))
+	read := must(log.Tag("63").ReadNext(ctx, 0))
+	sent.Time = read.Time
+	equal(t, read, sent)
+	equal(t, read.Header("k"), []byte("\x00\xff"))
+	for _, invalid := range []flexlog.Record{
+		{Tags: append(sent.Tags, "64")},
+		{Headers: []flexlog.Header{{Name: "\xff"}}},
+		{Data: []byte("a"), Headers: []flexlog.Header{{Value: make([]byte, 1<<20-8)}}},
+	} {
+		fails(t, flexlog.ErrInvalid, errorOf(log.AppendBatch(ctx, []flexlog.Record{invalid})))
+	}
+}
+
+func TestLabelsAreReplacedOnlyIfAsExpected(t *testing.T) {
+	client, plain := start(t)
+	equal(t, must(plain.Labels(ctx)), flexlog.Labels{})
+	first, second := flexlog.Labels{"team": "a=b", "empty": ""}, flexlog.Labels{"team": "c"}
+	must(client.ColorWithLabels(ctx, "labeled", first))
+	log := must(client.ColorWithLabels(ctx, "labeled", second))
+	current, err := log.ReplaceLabels(ctx, nil, second)
+	fails(t, flexlog.ErrConditionFailed, err)
+	equal(t, current, first)
+	equal(t, must(log.ReplaceLabels(ctx, current, second)), second)
+	equal(t, must(log.Labels(ctx)), second)
+	for _, invalid := range []flexlog.Labels{{"a=b": ""}, {"a": "\x00"}, {"a": strings.Repeat("v", 1024)}} {
+		fails(t, flexlog.ErrInvalid, errorOf(log.ReplaceLabels(ctx, second, invalid)))
+		fails(t, flexlog.ErrInvalid, errorOf(client.ColorWithLabels(ctx, "other", invalid)))
+	}
+}
+
 func TestReadsSayWhyThereIsNoRecord(t *testing.T) {
 	_, log := start(t)
 	first := must(log.Append(ctx, []byte("a"), "ann"))

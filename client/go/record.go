@@ -33,15 +33,35 @@ func ParseSeqNum(text string) (SeqNum, error) {
 	return SeqNum(epoch<<32 | counter), nil
 }
 
-// A Record is a payload, and the tags under which it can be found.
+// A Record is a payload, its headers, and the tags under which it can be found.
 type Record struct {
 	Data []byte
-	// Tags may hold any bytes.
+	// Tags may hold any bytes. A record has up to 64.
 	Tags []string
 	// Number is set by reads, and ignored by appends.
 	Number SeqNum
 	// Time is when the record was appended, by its writer's clock. It is set by reads, and ignored by appends.
 	Time time.Time
+	// Headers keep their order, and count towards the record's size.
+	Headers []Header
+}
+
+// A Header is a name and a value beside a record's payload.
+type Header struct {
+	// Name is UTF-8, and may repeat.
+	Name string
+	// Value is nil for null, which differs from an empty value.
+	Value []byte
+}
+
+// Header returns the value of the last header with this name, or nil if there is none.
+func (r Record) Header(name string) []byte {
+	for i := len(r.Headers) - 1; i >= 0; i-- {
+		if r.Headers[i].Name == name {
+			return r.Headers[i].Value
+		}
+	}
+	return nil
 }
 
 // A Condition must hold when an append is numbered. Otherwise the append fails with [ErrConditionFailed].

@@ -13,10 +13,21 @@ pub struct Batch {
     error: Option<Error>,
 }
 
-/// A record that may still get tags.
+/// A record that may still get tags and headers.
 struct Draft {
     payload: Bytes,
     tags: Vec<Tag>,
+    headers: Vec<(String, Option<Bytes>)>,
+}
+
+impl Draft {
+    fn record(&self) -> Result<Record, Error> {
+        let record = Record::with_tags(self.payload.clone(), self.tags.clone())?;
+        if self.headers.is_empty() {
+            return Ok(record);
+        }
+        Ok(record.with_headers(self.headers.iter().map(|(name, value)| (name, value.as_ref())))?)
+    }
 }
 
 impl Batch {
@@ -25,12 +36,19 @@ impl Batch {
     }
 
     pub(crate) fn add(&mut self, payload: Bytes) {
-        self.drafts.push(Draft { payload, tags: Vec::new() });
+        self.drafts.push(Draft { payload, tags: Vec::new(), headers: Vec::new() });
     }
 
     pub(crate) fn tag(&mut self, tag: Tag) -> Result<(), Error> {
         let no_record = || Error::invalid("the batch has no record to tag: call flexlog_batch_add first");
         self.drafts.last_mut().ok_or_else(no_record)?.tags.push(tag);
+        Ok(())
+    }
+
+    pub(crate) fn header(&mut self, name: &[u8], value: Option<Bytes>) -> Result<(), Error> {
+        let name = str::from_utf8(name).map_err(|_| Error::invalid("the name of a header is not UTF-8: convert it"))?;
+        let no_record = || Error::invalid("the batch has no record for the header: call flexlog_batch_add first");
+        self.drafts.last_mut().ok_or_else(no_record)?.headers.push((name.to_owned(), value));
         Ok(())
     }
 
@@ -48,7 +66,7 @@ impl Batch {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        self.drafts.iter().map(|draft| Ok(Record::with_tags(draft.payload.clone(), draft.tags.clone())?)).collect()
+        self.drafts.iter().map(Draft::record).collect()
     }
 
     pub(crate) fn conditions(&self) -> &[Condition] {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use flexlog_client::ColorSpec;
+
 use crate::batch::Batch;
 use crate::call::Call;
 use crate::closing::Closing;
@@ -48,15 +50,16 @@ impl Client {
     }
 
     pub(crate) fn color(&self, name: &str, settings: &[Setting<'_>]) -> Result<Call, Error> {
-        let creates = options::creates_color(settings)?;
+        let labels = options::new_color_labels(settings)?;
         let client = self.inner.clone();
         let name = name.to_owned();
         let found = self.runtime.spawn(async move {
-            if creates {
-                Ok(client.color(&name).await?)
-            } else {
-                client.existing_color(&name).await.map_err(|error| Error::from(error).without_effect())
-            }
+            let Some(labels) = labels else {
+                return client.existing_color(&name).await.map_err(|error| Error::from(error).without_effect());
+            };
+            let mut spec = ColorSpec::new(name);
+            spec.labels = labels;
+            Ok(client.log(&client.ensure_color(spec).await?)?)
         });
         let closing = self.closing.clone();
         let runtime = Arc::clone(&self.runtime);

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use flexlog_client::{
     AccessRefusal, AppendError, AppendRefusal, AtomicAppendError, AuxError, ColorError, ConnectError, CredentialsError,
-    Failure, ReadError, RecordError, SeqNum, SubscribeError, TrimError,
+    Failure, Labels, ReadError, RecordError, SeqNum, SubscribeError, TrimError,
 };
 
 use crate::result::Status;
@@ -18,11 +18,20 @@ pub(crate) struct Error {
     pub is_outcome_unknown: bool,
     /// The number that a false condition met.
     pub number: Option<SeqNum>,
+    /// The labels that a compare-and-set met.
+    pub labels: Option<Labels>,
 }
 
 impl Error {
     pub(crate) fn new(status: Status, message: impl Display) -> Self {
-        Self { status, message: message.to_string(), is_retryable: false, is_outcome_unknown: false, number: None }
+        Self {
+            status,
+            message: message.to_string(),
+            is_retryable: false,
+            is_outcome_unknown: false,
+            number: None,
+            labels: None,
+        }
     }
 
     pub(crate) fn invalid(message: impl Display) -> Self {
@@ -109,6 +118,7 @@ macro_rules! from_client_error {
                     is_retryable: error.is_retryable(),
                     is_outcome_unknown: error.is_outcome_unknown(),
                     number,
+                    labels: None,
                 }
             }
         }

@@ -115,6 +115,7 @@ pub extern "C" fn flexlog_close(client: Option<Box<Client>>) {
 /// Looks up the color `name`. The result has `log`. `options` has the form of those of `flexlog_connect`:
 ///
 ///   create  whether a missing color is created: "true", the default, or "false"
+///   label   "NAME=VALUE": a label that the color gets if it is created; may be repeated
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn flexlog_color(
     client: Option<&Client>,
@@ -125,6 +126,28 @@ pub unsafe extern "C" fn flexlog_color(
         // SAFETY: the header's contract.
         let (name, settings) = unsafe { (pointers::text("name", name)?, pointers::settings(options)?) };
         required("client", client)?.color(name, &settings)
+    })
+}
+
+/// Reads the color's labels. The result has `labels`.
+#[unsafe(no_mangle)]
+pub extern "C" fn flexlog_labels(log: Option<&Log>) -> Box<Call> {
+    on_log(log, |log| Ok(log.labels()))
+}
+
+/// Replaces the color's labels if they equal `expected`. Both lists have names and values in turn, ended by NULL; NULL
+/// is an empty list. Otherwise the result is `FLEXLOG_CONDITION_FAILED`, and has the current `labels`.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn flexlog_replace_labels(
+    log: Option<&Log>,
+    expected: *const *const c_char,
+    labels: *const *const c_char,
+) -> Box<Call> {
+    on_log(log, |log| {
+        // SAFETY: the header's contract.
+        let (expected, labels) =
+            unsafe { (pointers::labels("expected", expected)?, pointers::labels("labels", labels)?) };
+        Ok(log.replace_labels(expected, labels))
     })
 }
 
@@ -153,6 +176,24 @@ pub unsafe extern "C" fn flexlog_batch_add(batch: Option<&mut Batch>, data: *con
 pub unsafe extern "C" fn flexlog_batch_tag(batch: Option<&mut Batch>, tag: *const c_void, tag_size: usize) {
     // SAFETY: the header's contract.
     on_batch(batch, |batch| batch.tag(unsafe { pointers::tag(tag, tag_size) }?));
+}
+
+/// Adds a header to the record that was added last. The name is UTF-8, and may repeat. A NULL value with the size 0 is
+/// null, which differs from an empty value.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn flexlog_batch_header(
+    batch: Option<&mut Batch>,
+    name: *const c_char,
+    name_size: usize,
+    value: *const c_void,
+    value_size: usize,
+) {
+    on_batch(batch, |batch| {
+        // SAFETY: the header's contract.
+        let (name, bytes) =
+            unsafe { (pointers::array("name", name.cast(), name_size)?, pointers::bytes("value", value, value_size)?) };
+        batch.header(name, (!value.is_null()).then_some(bytes))
+    });
 }
 
 /// Adds the condition that the tag's last number is `last`, or with 0 that the tag never had a record.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_client::{Bytes, Condition, Event, Pending, Record, SeqNum, Subscription, Tag};
+use flexlog_client::{Bytes, Condition, Event, LabelOutcome, Labels, Pending, Record, SeqNum, Subscription, Tag};
 
 use crate::batch::Batch;
 use crate::call::Call;
@@ -112,6 +112,25 @@ impl Log {
                 tagged.trim(upto).await?;
             }
             Ok(Outcome::bare(Status::Ok))
+        })
+    }
+
+    pub(crate) fn labels(&self) -> Call {
+        self.spawn(|log| async move {
+            let labels = log.labels().await.map_err(|error| Error::from(error).without_effect())?;
+            Ok(Outcome::content(Content::labels(&labels)))
+        })
+    }
+
+    pub(crate) fn replace_labels(&self, expected: Labels, labels: Labels) -> Call {
+        self.spawn(|log| async move {
+            let LabelOutcome::Conflict(current) = log.replace_labels(&expected, &labels).await? else {
+                return Ok(Outcome::bare(Status::Ok));
+            };
+            let color = log.name();
+            let message =
+                format!("the labels of color '{color}' are not the expected ones: retry with the current ones");
+            Err(Error { labels: Some(current), ..Error::new(Status::ConditionFailed, message) })
         })
     }
 

@@ -5,7 +5,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 use std::time::Duration;
 
-use flexlog_client::{Authority, ClientBuilder, Credentials};
+use flexlog_client::{Authority, ClientBuilder, Credentials, Labels};
 
 use crate::error::Error;
 
@@ -82,16 +82,21 @@ pub(crate) fn client_builder(settings: &[Setting<'_>]) -> Result<ClientBuilder, 
     }
 }
 
-/// Whether a missing color is to be created.
-pub(crate) fn creates_color(settings: &[Setting<'_>]) -> Result<bool, Error> {
+/// The labels with which a missing color is to be created; `None` if it is not to be created.
+pub(crate) fn new_color_labels(settings: &[Setting<'_>]) -> Result<Option<Labels>, Error> {
     let mut creates = true;
+    let mut labels = Labels::new();
     for setting in settings {
         match setting.name {
             "create" => creates = setting.value.parse().map_err(|_| setting.invalid("true or false"))?,
-            _ => return Err(setting.unknown("create")),
+            "label" => {
+                let (name, value) = setting.value.split_once('=').ok_or_else(|| setting.invalid("NAME=VALUE"))?;
+                labels.insert(name.to_owned(), value.to_owned());
+            }
+            _ => return Err(setting.unknown("create or label")),
         }
     }
-    Ok(creates)
+    Ok(creates.then_some(labels))
 }
 
 #[cfg(test)]

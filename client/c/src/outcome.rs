@@ -1,8 +1,9 @@
 //! What a request yields, before it is laid out for C.
 
+use std::ffi::CString;
 use std::pin::Pin;
 
-use flexlog_client::{Bytes, NextOutcome, PrevOutcome, ReadOutcome, Record, SeqNum};
+use flexlog_client::{Bytes, Labels, NextOutcome, PrevOutcome, ReadOutcome, Record, SeqNum};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -27,8 +28,18 @@ pub(crate) enum Content {
     Record(Record),
     Value(Bytes),
     Numbers(Vec<u64>),
+    /// Names and values in turn.
+    Labels(Vec<CString>),
     Client(Box<Client>),
     Log(Box<Log>),
+}
+
+impl Content {
+    /// No label has a NUL character.
+    pub(crate) fn labels(labels: &Labels) -> Self {
+        let texts = labels.iter().flat_map(|(name, value)| [name, value]);
+        Self::Labels(texts.map(|text| CString::new(text.as_str()).unwrap_or_default()).collect())
+    }
 }
 
 impl Outcome {

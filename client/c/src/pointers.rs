@@ -5,7 +5,7 @@
 use std::ffi::{CStr, c_char, c_void};
 use std::slice;
 
-use flexlog_client::{Bytes, Tag};
+use flexlog_client::{Bytes, Labels, Tag};
 
 use crate::error::Error;
 use crate::options::Setting;
@@ -79,6 +79,25 @@ pub(crate) unsafe fn text<'a>(argument: &str, start: *const c_char) -> Result<&'
 /// # Safety
 /// `list` is NULL, or a NULL-terminated array of strings as for [`text`].
 pub(crate) unsafe fn settings<'a>(list: *const *const c_char) -> Result<Vec<Setting<'a>>, Error> {
+    // SAFETY: the caller's promise.
+    unsafe { pairs("options", "option", list) }
+}
+
+/// Copies a list of labels.
+///
+/// # Safety
+/// As [`settings`].
+pub(crate) unsafe fn labels(argument: &str, list: *const *const c_char) -> Result<Labels, Error> {
+    // SAFETY: the caller's promise.
+    let pairs = unsafe { pairs(argument, "label", list) }?;
+    Ok(pairs.iter().map(|label| (label.name.to_owned(), label.value.to_owned())).collect())
+}
+
+/// Borrows a list of names and values. `noun` says what a pair is.
+///
+/// # Safety
+/// As [`settings`].
+unsafe fn pairs<'a>(argument: &str, noun: &str, list: *const *const c_char) -> Result<Vec<Setting<'a>>, Error> {
     let mut settings = Vec::new();
     if list.is_null() {
         return Ok(settings);
@@ -88,12 +107,12 @@ pub(crate) unsafe fn settings<'a>(list: *const *const c_char) -> Result<Vec<Sett
         .map(|index| unsafe { *list.add(index) })
         .take_while(|string| !string.is_null())
         // SAFETY: the caller's promise.
-        .map(|string| unsafe { text("options", string) })
+        .map(|string| unsafe { text(argument, string) })
         .collect::<Result<_, _>>()?;
     for pair in strings.chunks(2) {
         let &[name, value] = pair else {
             let name = pair[0];
-            return Err(Error::invalid(format_args!("the value of the option '{name}' is NULL: set it, or omit both")));
+            return Err(Error::invalid(format_args!("the value of the {noun} '{name}' is NULL: set it, or omit both")));
         };
         settings.push(Setting { name, value });
     }

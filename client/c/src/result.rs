@@ -64,6 +64,19 @@ pub struct TagView {
     pub size: usize,
 }
 
+/// A header of a record. Its name and value are not NUL-terminated.
+#[repr(C)]
+pub struct HeaderView {
+    /// The name, in UTF-8.
+    pub name: *const c_char,
+    /// The length of `name`.
+    pub name_size: usize,
+    /// The value's bytes; NULL if the value is null.
+    pub value: *const c_char,
+    /// The length of `value`.
+    pub value_size: usize,
+}
+
 /// A result of a call. It and its buffers are valid until the call is next waited for, polled or freed. Fields that do
 /// not apply are zero. Later versions may add fields at the end.
 #[repr(C)]
@@ -94,6 +107,14 @@ pub struct ResultView {
     pub client: *mut Client,
     /// The new log of `flexlog_color`. It outlives the call: pass it to `flexlog_log_free` once.
     pub log: *mut Log,
+    /// A record's headers, in the order in which they were added.
+    pub headers: *const HeaderView,
+    /// The length of `headers`.
+    pub header_count: usize,
+    /// A color's labels: names and values in turn, ended by NULL.
+    pub labels: *const *const c_char,
+    /// The number of labels, which is half the number of strings in `labels`.
+    pub label_count: usize,
 }
 
 impl ResultView {
@@ -112,6 +133,10 @@ impl ResultView {
             numbers: ptr::null(),
             client: ptr::null_mut(),
             log: ptr::null_mut(),
+            headers: ptr::null(),
+            header_count: 0,
+            labels: ptr::null(),
+            label_count: 0,
         }
     }
 }
@@ -122,11 +147,20 @@ pub(crate) struct Published {
     message: Option<CString>,
     content: Content,
     tags: Vec<TagView>,
+    headers: Vec<HeaderView>,
+    labels: Vec<*const c_char>,
 }
 
 impl Published {
     pub(crate) fn new() -> Self {
-        Self { view: ResultView::new(Status::Pending, c""), message: None, content: Content::Nothing, tags: Vec::new() }
+        Self {
+            view: ResultView::new(Status::Pending, c""),
+            message: None,
+            content: Content::Nothing,
+            tags: Vec::new(),
+            headers: Vec::new(),
+            labels: Vec::new(),
+        }
     }
 
     pub(crate) fn view(&self) -> &ResultView {
@@ -149,6 +183,15 @@ impl Published {
                 self.tags.extend(tags.map(|tag| TagView { data: address_of(tag), size: tag.len() }));
                 self.view.tags = if self.tags.is_empty() { ptr::null() } else { self.tags.as_ptr() };
                 self.view.tag_count = self.tags.len();
+                self.headers.clear();
+                self.headers.extend(record.headers().map(|(name, value)| HeaderView {
+                    name: address_of(name.as_bytes()),
+                    name_size: name.len(),
+                    value: value.map_or(ptr::null(), address_of),
+                    value_size: value.map_or(0, <[u8]>::len),
+                }));
+                self.view.headers = if self.headers.is_empty() { ptr::null() } else { self.headers.as_ptr() };
+                self.view.header_count = self.headers.len();
                 self.view.data = address_of(record.payload());
                 self.view.size = record.payload().len();
                 let time = record.time().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -159,12 +202,18 @@ impl Published {
                 self.view.size = value.len();
             }
             Content::Numbers(numbers) => self.view.numbers = numbers.as_ptr(),
+            Content::Labels(texts) => {
+                self.labels = texts.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect();
+                self.view.labels = self.labels.as_ptr();
+                self.view.label_count = texts.len() / 2;
+            }
             Content::Nothing | Content::Client(_) | Content::Log(_) => {}
         }
     }
 
     pub(crate) fn set_error(&mut self, error: &Error) {
-        self.set(error.status, error.number.unwrap_or(SeqNum::MIN), Content::Nothing);
+        let content = error.labels.as_ref().map_or(Content::Nothing, Content::labels);
+        self.set(error.status, error.number.unwrap_or(SeqNum::MIN), content);
         let message = CString::new(error.message.replace('\0', "\\0")).unwrap_or_default();
         self.view.message = self.message.insert(message).as_ptr();
         self.view.retryable = error.is_retryable;

@@ -113,6 +113,42 @@ static void null_and_negative_arguments_are_errors(void) {
     flexlog_close(client);
 }
 
+static void a_null_value_differs_from_an_empty_one(void) {
+    flexlog_client *client = connect_client();
+    flexlog_log *log = color(client, "headers");
+    flexlog_batch *batch = flexlog_batch_new();
+    flexlog_batch_add(batch, "a", 1);
+    flexlog_batch_header(batch, "k", 1, NULL, 0);
+    flexlog_batch_header(batch, "k", 1, "", 0);
+    flexlog_call *read = flexlog_read(log, EXPECT(FLEXLOG_OK, flexlog_append_batch(log, batch)).number);
+    const flexlog_result *record = flexlog_wait(read, FLEXLOG_FOREVER);
+    CHECK(record->header_count == 2 && record->headers[1].name_size == 1 && record->headers[1].name[0] == 'k');
+    CHECK(record->headers[0].value == NULL && record->headers[1].value != NULL && record->headers[1].value_size == 0);
+    flexlog_call_free(read);
+    flexlog_batch_header(batch, "k", 1, NULL, 1);
+    REFUSED(FLEXLOG_INVALID, "'value'", flexlog_append_batch(log, batch));
+    flexlog_batch_free(batch);
+    flexlog_log_free(log);
+    flexlog_close(client);
+}
+
+static void the_labels_of_a_conflict_can_be_expected(void) {
+    flexlog_client *client = connect_client();
+    REFUSED(FLEXLOG_INVALID, "NAME=VALUE", flexlog_color(client, "labeled", (const char *[]){"label", "a", NULL}));
+    const char *options[] = {"label", "a=b=c", NULL};
+    flexlog_log *log = EXPECT(FLEXLOG_OK, flexlog_color(client, "labeled", options)).log;
+    REFUSED(FLEXLOG_INVALID, "label 'a'", flexlog_replace_labels(log, NULL, (const char *[]){"a", NULL}));
+    flexlog_call *replace = flexlog_replace_labels(log, NULL, NULL);
+    const flexlog_result *conflict = flexlog_wait(replace, FLEXLOG_FOREVER);
+    CHECK(conflict->status == FLEXLOG_CONDITION_FAILED && conflict->label_count == 1 && !conflict->labels[2]);
+    CHECK(strcmp(conflict->labels[0], "a") == 0 && strcmp(conflict->labels[1], "b=c") == 0);
+    EXPECT(FLEXLOG_OK, flexlog_replace_labels(log, conflict->labels, NULL));
+    flexlog_call_free(replace);
+    CHECK(EXPECT(FLEXLOG_OK, flexlog_labels(log)).label_count == 0);
+    flexlog_log_free(log);
+    flexlog_close(client);
+}
+
 static void post(void *semaphore) {
     sem_post(semaphore);
 }
@@ -221,6 +257,8 @@ int main(int argc, char **argv) {
     address = argv[1];
     invalid_options_are_named();
     null_and_negative_arguments_are_errors();
+    a_null_value_differs_from_an_empty_one();
+    the_labels_of_a_conflict_can_be_expected();
     a_call_outlasts_a_timeout_and_wakes_its_poller();
     handles_are_freed_in_any_order();
     signals_go_to_the_programs_threads();

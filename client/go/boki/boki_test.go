@@ -92,6 +92,18 @@ func TestReadsFollowTagsAndTakeAnyNumber(t *testing.T) {
 	}
 }
 
+func TestAnEntryHasUpToSixtyFourTags(t *testing.T) {
+	f := start(t)
+	var tags []uint64
+	for tag := uint64(1); tag <= 64; tag++ {
+		tags = append(tags, tag)
+	}
+	f.expect(f.append(tags...))(f.SharedLogCheckTail(ctx, 64))
+	if _, err := f.SharedLogAppend(ctx, append(tags, 65), nil); !errors.Is(err, flexlog.ErrInvalid) {
+		t.Errorf("got %v for 65 tags", err)
+	}
+}
+
 func TestABlockingReadWaitsForItsEntryOrItsContext(t *testing.T) {
 	f := start(t)
 	first := f.append(1)
