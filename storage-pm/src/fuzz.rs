@@ -23,6 +23,12 @@ fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
     bytes
 }
 
+fn extended_record() -> Record {
+    let tags = (0..64).map(|nth| Tag::new(vec![nth]).expect("short")).collect();
+    let headers = [("k", Some("v")), ("k", None), ("", Some(""))];
+    Record::with_tags("payload", tags).and_then(|record| record.with_headers(headers)).expect("small")
+}
+
 /// The body of a staged append, or of copied records.
 fn records(kind: Kind) -> Vec<u8> {
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
@@ -32,6 +38,7 @@ fn records(kind: Kind) -> Vec<u8> {
     let records = vec![
         Record::with_tags("payload", vec![tag.clone()]).expect("small").with_attributes(attributes),
         Record::new(vec![7; 100]).expect("small"),
+        extended_record(),
     ];
     let (token, condition) = match kind {
         Kind::Copied => (codec::copied_token(SeqNum::new(Epoch(3), 4)), None),
@@ -86,6 +93,22 @@ fn a_decoded_shard_log_entry_round_trips() {
             assert_eq!(again, body);
             assert_eq!(codec::entry_len(&decoded), body.len());
         }
+    });
+}
+
+#[test]
+fn a_record_with_headers_round_trips_and_any_change_is_detected() {
+    let record = extended_record();
+    let mut good = Vec::new();
+    codec::put_record_head(&mut good, &record);
+    good.extend_from_slice(record.payload());
+    assert_eq!(good.len(), record.stored_len());
+    bolero::check!().with_type::<(Option<(u16, u8)>, Option<u16>)>().for_each(|(change, len)| {
+        let mut bytes = good.clone();
+        change.iter().for_each(|(at, to)| bytes[usize::from(*at) % good.len()] = *to);
+        len.iter().for_each(|len| bytes.truncate(usize::from(*len) % good.len()));
+        let expected = (bytes == good).then_some(&record);
+        assert_eq!(codec::decode_record(bytes.into(), record.full_crc()).as_ref(), expected);
     });
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A backend provides a [`Fixture`], and [`all`] runs each check on a fresh store. A failed check panics.
 
+mod labels;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
     color_limit(create().await.store()).await;
     color_retention(&mut create().await).await;
     color_deletion(&mut create().await).await;
+    labels::labels(&mut create().await).await;
     store_opening(&mut create().await).await;
     trees::large_trees(&mut create().await).await;
     trees::adoption(&mut create().await).await;

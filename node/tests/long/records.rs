@@ -5,6 +5,7 @@ mod archive;
 mod backup;
 mod deletion;
 mod forgetting;
+mod headers;
 mod moves;
 mod positions;
 mod recreation;

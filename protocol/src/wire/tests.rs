@@ -38,7 +38,7 @@ fn tag() -> impl Strategy<Value = Tag> {
     vec(any::<u8>(), 0..65).prop_map(|bytes| Tag::new(bytes).unwrap())
 }
 
-pub(super) fn attributes() -> impl Strategy<Value = Attributes> {
+fn attributes() -> impl Strategy<Value = Attributes> {
     any::<(Option<u64>, Option<([u8; 16], [u8; 8], u8)>)>().prop_map(|(time, trace)| Attributes {
         time: time.and_then(UnixNanos::from_raw),
         trace: trace.and_then(|(trace, parent, flags)| TraceContext::new(trace, parent, flags)).map(Box::new),
@@ -50,9 +50,13 @@ pub(super) fn in_full(messages: &impl std::fmt::Debug) -> String {
     format!("{messages:?}")
 }
 
-fn record() -> impl Strategy<Value = Record> {
-    (vec(any::<u8>(), 0..300), vec(tag(), 0..9), attributes())
-        .prop_map(|(payload, tags, attributes)| Record::with_tags(payload, tags).unwrap().with_attributes(attributes))
+pub(super) fn record() -> impl Strategy<Value = Record> {
+    let tags = prop_oneof![16 => vec(tag(), 0..9), 1 => vec(tag(), 9..64), 1 => vec(tag(), 64)];
+    let header = (".{0,4}", proptest::option::of(vec(any::<u8>(), 0..150)));
+    let headers = prop_oneof![Just(Vec::new()), vec(header, 1..4)];
+    (vec(any::<u8>(), 0..300), tags, headers, attributes()).prop_map(|(payload, tags, headers, attributes)| {
+        Record::with_tags(payload, tags).unwrap().with_headers(headers).unwrap().with_attributes(attributes)
+    })
 }
 
 fn session() -> impl Strategy<Value = SessionId> {
@@ -553,7 +557,10 @@ fn hostile_requests_are_refused_with_a_reason() {
     refused(with(proto::Record { time: 1, full_crc: record.crc, ..record.clone() }), "checksum");
     refused(with(proto::Record { full_crc: 1, ..record.clone() }), "checksum");
     refused(with(proto::Record { trace_context: vec![1; 24].into(), ..record.clone() }), "25 bytes");
-    refused(with(proto::Record { tags: vec![Bytes::new(); 9], ..record.clone() }), "9 tags");
+    refused(with(proto::Record { tags: vec![Bytes::new(); 65], ..record.clone() }), "65 tags");
+    for headers in [&b"\x01"[..], b"\0\0\0\0\0\0\0\0"] {
+        refused(with(proto::Record { headers: headers.into(), ..record.clone() }), "checksum");
+    }
     refused(with(proto::Record { tags: vec![vec![0; 65].into()], ..record.clone() }), "tag has 65 bytes");
     refused(with(proto::Record { payload: vec![0; (1 << 20) + 1].into(), ..record.clone() }), "limit is 1048576");
     let none = proto::OneAppend { records: vec![], ..one(1) };

@@ -66,6 +66,13 @@ pub fn with_attributes(record: Record) -> Record {
     record.with_attributes(Attributes { time, trace })
 }
 
+/// Adds headers, and tags up to the limit. The tags repeat, since each distinct one is read after every crash.
+pub fn with_extensions(record: Record) -> Record {
+    let added = (record.tags().len() as u8..64).map(|nth| Tag::new(vec![b't' + nth % 2]).unwrap());
+    let record = added.fold(record, |record, tag| record.with_tag(tag).unwrap());
+    record.with_headers([("k", Some("v")), ("k", None)]).unwrap()
+}
+
 /// A record whose contents are derived from `n`.
 fn record(n: u32) -> Record {
     let tags = (0..n % 3).map(|i| Tag::new(vec![i as u8; i as usize]).unwrap()).collect();
@@ -386,7 +393,9 @@ impl World {
             let len = if self.below(6) == 0 { 0 } else { self.below(max_bytes) };
             let payload: Vec<u8> = (0..len).map(|_| self.draw.draw() as u8).collect();
             let tags = (0..self.below(3)).map(|i| Tag::new(vec![i as u8; 1 + i as usize]).unwrap()).collect();
-            records.push(with_attributes(Record::with_tags(payload, tags).unwrap()));
+            let record = Record::with_tags(payload, tags).unwrap();
+            let is_extended = records.is_empty() && record.crc() >> 28 == 0;
+            records.push(with_attributes(if is_extended { with_extensions(record) } else { record }));
         }
         self.seq += 1;
         let number = SeqNum::new(Epoch(1), self.below(50) as u32);
@@ -791,7 +800,10 @@ impl World {
         let payload = |len: &usize| vec![self.seq as u8 | 1; *len];
         let tags = |nth: u8| (0..=nth % 2).map(|i| Tag::new(vec![b't' + i]).unwrap()).collect();
         let records = (0..).zip(lens).map(|(nth, len)| Record::with_tags(payload(len), tags(nth)).unwrap());
-        let records = records.map(with_attributes).collect();
+        let mut records: Vec<Record> = records.map(with_attributes).collect();
+        if let [_, .., last] = &mut records[..] {
+            *last = with_extensions(last.clone());
+        }
         let condition = Some(Condition::Tail(SeqNum::new(Epoch(1), 3)));
         let append = Append::new(token(self.seq), Color(color), condition, records).unwrap();
         let result = self.store.stage(&append);

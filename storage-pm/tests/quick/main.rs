@@ -13,6 +13,7 @@ mod ssd_common;
 
 mod catch_up;
 mod devices;
+mod extended_records;
 mod final_trims;
 mod identity;
 mod inspect;

@@ -541,6 +541,25 @@ fn with_attributes(record: Record) -> Record {
     record.with_attributes(Attributes { time, trace })
 }
 
+/// Gives some short records headers, and some more than eight tags. They too follow from the checksum.
+fn with_extensions(mut record: Record) -> Option<Record> {
+    let crc = record.crc();
+    if record.payload().len() >= 64 {
+        return Some(record);
+    }
+    if crc >> 8 & 7 == 0 {
+        let value = crc.to_le_bytes();
+        record = record.with_headers([("k", Some(&value[..])), ("k", None), ("", Some(&[]))]).ok()?;
+    }
+    if crc >> 12 & 15 == 0 {
+        // The tags that readers ask for come last, beyond the eighth.
+        let own = record.tags().iter().cloned();
+        let tags = (b'0'..=b'8').filter_map(|name| Tag::new(vec![name]).ok()).chain(own).collect();
+        record = Record::with_tags(record.payload().clone(), tags).ok()?.with_headers(record.headers()).ok()?;
+    }
+    Some(record)
+}
+
 pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
     let count = world.chooser.pick(&[1, 1, 1, 1, 2, 3, 5]);
     let mut records = Vec::new();
@@ -558,7 +577,7 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
         payload.truncate(len as usize);
         let tags = if world.chooser.one_in(6) { world.chooser.between(1, 3) } else { 0 };
         let record = Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?;
-        records.push(with_attributes(record));
+        records.push(with_attributes(with_extensions(record)?));
     }
     Some(records)
 }

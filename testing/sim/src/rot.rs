@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use flexlog_protocol::record::headers;
 use flexlog_protocol::{Color, Record, SeqNum, Token};
 use flexlog_replica::Damage;
 use flexlog_storage_pm::ssd::Folder;
@@ -338,10 +339,11 @@ impl World {
     }
 }
 
-/// A record's bytes that only its own checksum covers: its attributes and tags, where it has some, and its payload.
+/// A record's bytes that only its own checksum covers: its attributes, headers and tags, if any, and its payload.
 fn encoded(record: &Record) -> Vec<u8> {
     let mut bytes = Vec::new();
     record.attributes().encode(|piece| bytes.extend_from_slice(piece));
+    headers::encode_section(record.encoded_headers(), |piece| bytes.extend_from_slice(piece));
     if !(bytes.is_empty() && record.tags().is_empty()) {
         bytes.push(record.tags().len() as u8);
         for tag in record.tags() {

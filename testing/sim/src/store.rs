@@ -111,8 +111,8 @@ impl LogStore for Observed {
         let (mut from, mut bytes) = (0, 0);
         let result = self.write(copy_of(records.len()), Some(Bug::LosesCopies), |store| {
             for (at, record) in records.iter().enumerate() {
-                bytes += record.payload().len();
-                if records.get(at + 1).is_none_or(|next| bytes + next.payload().len() > COPIED_BYTES) {
+                bytes += record.read_len();
+                if records.get(at + 1).is_none_or(|next| bytes + next.read_len() > COPIED_BYTES) {
                     store.copy(color, number(from), &records[from..=at])?;
                     (from, bytes) = (at + 1, 0);
                 }

@@ -207,6 +207,17 @@ mod tests {
     }
 
     #[test]
+    fn headers_and_the_most_tags_fit_into_an_input() {
+        let consumer = Consumer::named("color", "f").batch(1);
+        let tags = [&[1; 64][..]; 64];
+        let headers = [("large", Some(vec![b'v'; 900_000]))];
+        let records = [record(b"text", &tags).with_headers(headers).unwrap(), record(&vec![b'x'; 1 << 20], &tags)];
+        let inputs: Vec<_> = round(&consumer, 2, &records).into_iter().flat_map(|(_, inputs)| inputs).collect();
+        assert_eq!((inputs[0].text.as_deref(), inputs[0].tags.len()), (Some("text"), 64));
+        assert_eq!((inputs[1].omitted, inputs[1].tags.len()), (Some(1 << 20), 64));
+    }
+
+    #[test]
     fn a_payload_is_text_or_base64_or_reported_as_omitted() {
         let consumer = Consumer::named("color", "f").batch(1);
         let input = |payload: &[u8]| round(&consumer, 1, &[record(payload, &[])]).remove(0).1.remove(0);

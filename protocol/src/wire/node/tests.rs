@@ -11,7 +11,7 @@ use crate::ids::{Color, Epoch, Position, ReplicaId, ShardId, View, ViewNumber};
 use crate::peer::{ColorEnd, Range, Staged};
 use crate::record::{Condition, Tag};
 use crate::wire::convert::MAX_ITEMS;
-use crate::wire::tests::{attributes, in_full};
+use crate::wire::tests::{in_full, record};
 use crate::wire::{MAX_SEQ, note};
 
 fn number() -> impl Strategy<Value = SeqNum> {
@@ -173,8 +173,7 @@ fn to_leader() -> impl Strategy<Value = ToLeader> {
 
 fn append() -> impl Strategy<Value = Append> {
     let tag = || vec(any::<u8>(), 0..65).prop_map(|bytes| Tag::new(bytes).unwrap());
-    let record = (vec(any::<u8>(), 0..100), vec(tag(), 0..9), attributes())
-        .prop_map(|(payload, tags, attributes)| Record::with_tags(payload, tags).unwrap().with_attributes(attributes));
+    let record = record();
     let condition = option::of(prop_oneof![
         (tag(), option::of(number())).prop_map(|(tag, last)| Condition::Tag { tag, last }),
         number().prop_map(Condition::Tail),
