@@ -11,6 +11,7 @@ mod cache;
 mod catchup;
 mod chance;
 mod changes;
+mod clients;
 mod cluster;
 mod cluster_append;
 #[cfg(feature = "peers")]
@@ -123,6 +124,8 @@ enum What {
     Catchup(catchup::CatchupArgs),
     /// An ordered writer, beside appends without a condition.
     Writer(writer::WriterArgs),
+    /// Appends by the C library and the Go package, beside the Rust client.
+    Clients(clients::ClientsArgs),
     /// Functions that run exactly once, beside Restate, DBOS, and a runtime that logs everything.
     Functions(functions::FunctionsArgs),
     /// The causal cache under SwiftCloud's workloads and YCSB, with injected delays, beside its targets.
@@ -193,6 +196,7 @@ fn main() -> ExitCode {
         What::Tiers(args) => tiers::run(&args),
         What::Open(args) => tiers::open_and_tell(&args),
         What::Writer(args) => writer::run(&args),
+        What::Clients(args) => clients::run(&args),
         What::Functions(args) => functions::run(&args),
         What::FunctionsWorker { folder } => functions::serve(&folder),
         What::Cache(args) => cache::run(&args),
