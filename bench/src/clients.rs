@@ -166,7 +166,7 @@ async fn measure_rust(log: &Log, work: &Work) -> Outcome<Figures> {
 }
 
 /// Every turn starts with an empty store.
-async fn trim_all(log: &Log) -> Outcome<()> {
+pub(crate) async fn trim_all(log: &Log) -> Outcome<()> {
     log.trim(log.tail().await?.below().ok_or("the client has appended nothing")?).await?;
     Ok(())
 }

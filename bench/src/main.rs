@@ -21,6 +21,7 @@ mod edge;
 mod etcd;
 mod failover;
 mod functions;
+mod kafka;
 mod measure;
 mod memory;
 mod nodes;
@@ -126,6 +127,8 @@ enum What {
     Writer(writer::WriterArgs),
     /// Appends by the C library and the Go package, beside the Rust client.
     Clients(clients::ClientsArgs),
+    /// Produces by librdkafka's `rdkafka_performance`, beside appends of the native client.
+    Kafka(kafka::KafkaArgs),
     /// Functions that run exactly once, beside Restate, DBOS, and a runtime that logs everything.
     Functions(functions::FunctionsArgs),
     /// The causal cache under SwiftCloud's workloads and YCSB, with injected delays, beside its targets.
@@ -197,6 +200,7 @@ fn main() -> ExitCode {
         What::Open(args) => tiers::open_and_tell(&args),
         What::Writer(args) => writer::run(&args),
         What::Clients(args) => clients::run(&args),
+        What::Kafka(args) => kafka::run(&args),
         What::Functions(args) => functions::run(&args),
         What::FunctionsWorker { folder } => functions::serve(&folder),
         What::Cache(args) => cache::run(&args),

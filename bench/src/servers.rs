@@ -164,6 +164,13 @@ impl Process {
         Ok(self)
     }
 
+    /// The rest of its next line that begins with `word`.
+    pub(crate) fn announced(&self, word: &str) -> Outcome<String> {
+        let mut lines = std::iter::from_fn(|| self.lines.recv_timeout(PATIENCE).ok());
+        let rest = lines.find_map(|line| line.strip_prefix(word).map(str::to_owned));
+        Ok(rest.ok_or_else(|| format!("`bench {}` did not print '{word}'", self.what))?)
+    }
+
     /// Has a worker begin something.
     pub(crate) fn begin(&mut self, what: &impl serde::Serialize) -> Outcome<()> {
         let stdin = self.child.stdin.as_mut().ok_or("a worker has no standard input")?;

@@ -3,10 +3,11 @@
 import { get, Problem } from "./api.js";
 import * as cluster from "./cluster.js";
 import { badge, h, notice, update } from "./dom.js";
+import { lags } from "./kafka.js";
 import { nodes } from "./nodes.js";
 import { clusterRates, note, ownRates } from "./rates.js";
 
-/** @import { Recent, Status } from "./types.js" */
+/** @import { Kafka, Recent, Status } from "./types.js" */
 /** @import { View } from "./view.js" */
 
 /** What a node waits for before it serves, such as a cluster. @param {AbortSignal} signal */
@@ -26,8 +27,9 @@ export function overview(view) {
   const details = h("details", { class: "reveal", hidden: true }, h("summary", {}, h("span", {}, "Sequencers and shards")), tree);
   view.body.append(troubles, parts, details);
   view.repeat(2, async (signal) => {
-    /** @type {[Status, Recent] | string} */
-    const answer = await Promise.all([get("v1/status", {}, signal), get("metrics/recent", {}, signal)]).catch(async (error) => {
+    const ask = (/** @type {string} */ path) => get(path, {}, signal);
+    /** @type {[Status, Recent, Kafka] | string} */
+    const answer = await Promise.all([ask("v1/status"), ask("metrics/recent"), ask("metrics/kafka")]).catch(async (error) => {
       const awaited = error instanceof Problem && error.code === "unavailable" && (await startingProblem(signal));
       if (awaited) return awaited;
       if (!signal.aborted) update(health);
@@ -39,7 +41,7 @@ export function overview(view) {
       update(troubles, notice("warn", "This node does not serve yet:", answer));
       return update(parts);
     }
-    const [status, recent] = answer;
+    const [status, recent, kafka] = answer;
     details.hidden = !status.nodes;
     const isOneProcess = status.positions.every((position) => !position.address);
     note(status);
@@ -57,6 +59,7 @@ export function overview(view) {
       cluster.totals(status),
       !isOneProcess && section("Rates of the cluster, while this page is open", clusterRates()),
       recent.shards.length > 0 && section(isOneProcess ? "Rates" : own, ownRates(recent.samples)),
+      kafka.lags.length > 0 && section("Kafka consumer groups", lags(kafka)),
       ...(status.nodes ? [] : layout),
       !isOneProcess && !status.nodes && section("Processes", cluster.processes(status)),
     );

@@ -133,4 +133,11 @@
 
 /** @typedef {{ shards: number[], samples: Sample[] }} Recent */
 
+/** @typedef {{ group: string, topic: string, members: number, partitions: number, lag: number }} Lag */
+
+/**
+ * The lags of consumer groups, largest first, and the number of smaller ones that are left out.
+ * @typedef {{ lags: Lag[], omitted: number }} Kafka
+ */
+
 export {};

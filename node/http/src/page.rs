@@ -23,7 +23,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css; charset=utf-8": "style.css";
     "text/javascript; charset=utf-8": "api.js", "chart.js", "cluster.js", "color.js", "colors.js", "dom.js", "format.js",
-        "main.js", "nodes.js", "overview.js", "rates.js", "record.js", "view.js";
+        "kafka.js", "main.js", "nodes.js", "overview.js", "rates.js", "record.js", "view.js";
 };
 
 /// Serves the page at `/`, and its files below `/page/`.

@@ -1,6 +1,7 @@
 """librdkafka's own integration tests. `$LIBRDKAFKA` is its folder, with the tests built."""
 
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -52,6 +53,5 @@ def runs(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReques
 @pytest.mark.parametrize("test", TESTS)
 def test_passes(runs: dict[str, Future[Run]], test: str) -> None:
     done = runs[test].result()
-    passed = [line for line in done.stdout.splitlines() if f"| {test}_" in line and "PASSED" in line]
     assert done.returncode == 0, done.stdout[-6000:]
-    assert passed, f"it was skipped: {done.stdout[-3000:]}"
+    assert re.search(rf" {test}_\w+ +\| +PASSED", done.stdout), f"it was skipped: {done.stdout[-3000:]}"

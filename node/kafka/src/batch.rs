@@ -29,7 +29,8 @@ pub(crate) const MAX_BATCH_BYTES: usize = 32 << 20;
 /// The most records of a batch.
 const MAX_BATCH_RECORDS: usize = 200_000;
 /// The memory that a decoded record takes besides its bytes, with the headers that the gateway adds.
-const RECORD_OVERHEAD_BYTES: usize = 192;
+const RECORD_OVERHEAD_BYTES: usize = 192 + ADDED_HEADER_BYTES;
+const ADDED_HEADER_BYTES: usize = 80;
 
 const FORMAT: u8 = 2;
 const FORMAT_AT: usize = 16;
@@ -100,9 +101,10 @@ impl Batch {
 
     /// An upper bound of the memory that decoding takes, in bytes.
     pub fn memory_bound(&self) -> usize {
-        // A decompressor keeps a window beside its output, and headers are copied.
-        let bytes = if self.is_compressed() { MAX_BATCH_BYTES } else { self.body.len() };
-        2 * bytes + self.count * RECORD_OVERHEAD_BYTES
+        // A decompressor keeps a window beside its output. Headers are copied, and grow up to fourfold.
+        let bytes =
+            if self.is_compressed() { 2 * MAX_BATCH_BYTES } else { (5 * self.body.len()).min(2 * MAX_BATCH_BYTES) };
+        bytes + self.count * RECORD_OVERHEAD_BYTES
     }
 
     /// Decodes the records, and returns them with the memory that they take.
@@ -146,7 +148,7 @@ impl Batch {
         if !rest.is_empty() {
             return Err(Malformed("it is longer than its records").into());
         }
-        Ok((records, body.len() + header_bytes + self.count * RECORD_OVERHEAD_BYTES))
+        Ok((records, body.len() + header_bytes + self.count * (RECORD_OVERHEAD_BYTES - ADDED_HEADER_BYTES)))
     }
 }
 

@@ -15,6 +15,7 @@ mod examples;
 mod failover;
 mod greedy;
 mod http;
+mod kafka;
 mod kill;
 mod layers;
 mod medium;

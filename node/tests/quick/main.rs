@@ -13,6 +13,7 @@ mod headers;
 mod input;
 mod inspect;
 mod json;
+mod kafka;
 mod labels;
 mod links;
 mod rights;

@@ -27,7 +27,7 @@ fn largest(headers: &HeaderMap, wanted: impl Fn(&Lag) -> bool) -> (Vec<Lag>, usi
 
 pub(super) async fn lags(headers: HeaderMap) -> Json<Value> {
     let (lags, omitted) = largest(&headers, |_| true);
-    Json(json!({ "enabled": metrics::is_enabled(), "lags": lags, "omitted": omitted }))
+    Json(json!({ "lags": lags, "omitted": omitted }))
 }
 
 pub(super) fn export(mut families: Families, headers: &HeaderMap) -> Families {

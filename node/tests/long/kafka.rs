@@ -1,0 +1,183 @@
+//! Kafka ports on several nodes, and what their topics and groups survive.
+
+#[path = "../common/kafka.rs"]
+mod client;
+
+use flexlog_testkit::nodes::{Nodes, Plan};
+use flexlog_testkit::{Server, free_addresses, json_lines, memory_folder, turn, until};
+
+use self::client::*;
+
+const NOT_COORDINATOR: i16 = 16;
+
+/// A cluster, and the addresses of its Kafka ports.
+fn cluster(count: usize) -> (Nodes, Vec<String>) {
+    let (nodes, addresses) = (Plan::new(count).prepare(), free_addresses(count));
+    for (node, address) in addresses.iter().enumerate() {
+        nodes.add_options(node, &["--kafka", address]);
+        nodes.restart(node);
+    }
+    nodes.all().for_each(|node| nodes.wait_until_listening(node));
+    nodes.run(&["cluster", "init", "--timeout", "5m"]);
+    nodes.wait_until_settled();
+    for address in &addresses {
+        until("all brokers are known", || {
+            Kafka::connect(address).call(9, &metadata_request("")).brokers.len() == count
+        });
+    }
+    (nodes, addresses)
+}
+
+/// The index of a group's coordinator, as the port at `address` sees it.
+fn coordinator(addresses: &[String], address: &str, group: &str) -> usize {
+    let found = Kafka::connect(address).call(3, &FindCoordinatorRequest::default().with_key(s(group)));
+    addresses.iter().position(|address| *address == format!("{}:{}", found.host, found.port)).unwrap()
+}
+
+#[test]
+fn one_batch_at_three_gateways_at_once_is_stored_once() {
+    let _turn = turn();
+    let (_nodes, addresses) = cluster(3);
+    let mut gateways = Vec::from_iter(addresses.iter().map(|address| Kafka::connect(address)));
+    gateways[0].create("t");
+    let mut next = 0;
+    let mut told = Vec::new();
+    for count in [1, 5000, 3, 9000].repeat(3) {
+        let request = produce_request("t", batch((9, 0, next), next..next + count));
+        gateways.iter_mut().for_each(|kafka| kafka.send(9, &request));
+        for kafka in &mut gateways {
+            let offset = kafka.produced().or_else(|_| {
+                until("a retry succeeds", || {
+                    Some(kafka.produce("t", batch((9, 0, next), next..next + count))).filter(Result::is_ok)
+                })
+            });
+            // Void numbers between the parts of a batch leave it without a base offset.
+            told.extend(offset.ok().filter(|offset| *offset >= 0).map(|offset| (offset, next.to_string())));
+        }
+        next += count;
+    }
+    let stored = gateways[0].read_all("t");
+    assert!(stored.iter().map(|(_, value)| value.clone()).eq((0..next).map(|n| n.to_string())));
+    assert!(told.len() >= 18 && told.iter().all(|record| stored.binary_search(record).is_ok()), "{told:?}");
+    assert!(gateways[1].read_all("t") == stored);
+}
+
+#[test]
+fn a_group_survives_its_coordinators_without_a_rebalance() {
+    let _turn = turn();
+    let (nodes, addresses) = cluster(3);
+    let first = coordinator(&addresses, &addresses[0], "g");
+    let mut kafka = Kafka::connect(&addresses[first]);
+    kafka.create("t");
+    let member = kafka.call(3, &join_request("g", "")).member_id.to_string();
+    assert_eq!(kafka.call(3, &sync_request("g", &member, 1)).error_code, 0);
+    let commit =
+        |offset| commit_request("g", "t", offset, "").with_member_id(s(&member)).with_generation_id_or_member_epoch(1);
+    assert_eq!(kafka.commit(&commit(1)), Ok(()));
+    let other = &addresses[(first + 1) % 3];
+    assert_eq!(Kafka::connect(other).commit(&commit(9)), Err(NOT_COORDINATOR));
+
+    nodes.freeze(first);
+    let second =
+        until("another node coordinates", || Some(coordinator(&addresses, other, "g")).filter(|it| *it != first));
+    let mut successor = Kafka::connect(&addresses[second]);
+    assert_eq!(until("it has the offset", || successor.committed("g", "t")), 1);
+    until("the member commits there", || successor.commit(&commit(2)));
+    // A rebalance that the frozen coordinator does not know of.
+    assert_eq!(successor.call(3, &join_request("g", &member)).generation_id, 2);
+    assert_eq!(successor.call(3, &sync_request("g", &member, 2)).error_code, 0);
+    kafka.send(8, &commit(3));
+    nodes.thaw(first);
+    assert_ne!(
+        kafka.receive::<OffsetCommitRequest>(8).topics[0].partitions[0].error_code,
+        0,
+        "a stale commit is stored"
+    );
+    assert_eq!(until("the first node coordinates again", || kafka.committed("g", "t")), 2);
+
+    nodes.stop(&[first]);
+    assert_eq!(until("the successor takes over", || successor.committed("g", "t")), 2);
+    let heartbeat = HeartbeatRequest::default().with_group_id(s("g")).with_member_id(s(&member)).with_generation_id(2);
+    assert_eq!(successor.call(4, &heartbeat).error_code, 0);
+}
+
+#[test]
+fn offsets_producers_and_groups_survive_a_move_and_a_restore() {
+    let _turn = turn();
+    let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+    let options = ["--kafka", &address, "--shards", "2", "--segment", "8MiB", "--area-limit", "64MiB"];
+    let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options);
+    let mut kafka = Kafka::connect(&address);
+    kafka.create("t");
+    for (round, shard) in [(0, "1"), (1, "2"), (2, "1")] {
+        assert_eq!(kafka.produce("t", batch((9, 0, 2 * round), [2 * round, 2 * round + 1])), Ok((2 * round).into()));
+        server.run(&["color", "move", "t", "--shard", shard]);
+    }
+    kafka.call(2, &delete_records_request("t", 3));
+    kafka.commit(&commit_request("g", "t", 5, "")).unwrap();
+    let backups = folder.path().join("backups").display().to_string();
+    server.run(&["backup", &backups]);
+
+    // Its gateways have their own color already, and so has a backup of it.
+    let (nodes, _) = cluster(1);
+    nodes.run(&["restore", &backups]);
+    nodes.run(&["backup", &backups]);
+    drop(nodes);
+    let (nodes, addresses) = cluster(1);
+    nodes.run(&["restore", &backups, "--id", "2"]);
+    let mut kafka = Kafka::connect(&addresses[0]);
+    assert_eq!((kafka.read_all("t"), kafka.committed("g", "t")), (dense(3, 3..6), Ok(5)));
+    assert_eq!([4, 6].map(|first| kafka.produce("t", batch((9, 0, first), [first, first + 1]))), [Ok(4), Ok(6)]);
+}
+
+#[test]
+fn the_color_of_the_groups_is_trimmed_and_keeps_idle_ones() {
+    let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+    let start = || {
+        Server::start_at(
+            folder.path(),
+            "127.0.0.1:0",
+            &["--kafka", &address, "--area-limit", "64MiB", "--segment", "8MiB"],
+        )
+    };
+    let server = start();
+    let mut kafka = Kafka::connect(&address);
+    kafka.create("t");
+    kafka.commit(&commit_request("idle", "t", 7, "")).unwrap();
+    for offset in 0..400 {
+        kafka.commit(&commit_request("busy", "t", offset, &"m".repeat(4000))).unwrap();
+    }
+    let records = || json_lines(&server.run(&["read", "kafka.groups", "--json"])).len();
+    until("the first commits are trimmed", || records() < 200);
+    server.kill();
+    let _server = start();
+    assert_eq!(["idle", "busy"].map(|group| Kafka::connect(&address).committed(group, "t")), [Ok(7), Ok(399)]);
+}
+
+#[test]
+fn a_rate_limit_delays_a_producer() {
+    let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+    let server = Server::start_at(
+        folder.path(),
+        "127.0.0.1:0",
+        &["--kafka", &address, "--area-limit", "64MiB", "--segment", "8MiB"],
+    );
+    let admin = server.run(&["rights", "enable"]);
+    let run = |words: &str| server.run(&[&Vec::from_iter(words.split(' '))[..], &["--token", admin.trim()]].concat());
+    run("role grant shop append t");
+    run("limit set --principal shop --rate 100");
+    let login = SaslAuthenticateRequest::default().with_auth_bytes(format!("\0\0{}", run("token create shop")).into());
+    let mut kafka = Kafka::connect(&address);
+    kafka.call(1, &SaslHandshakeRequest::default().with_mechanism(s("PLAIN")));
+    assert_eq!(kafka.call(2, &login).error_code, 0);
+    kafka.create("t");
+    let started = std::time::Instant::now();
+    // The role `append` suffices for an idempotent producer, and does not allow it to read.
+    assert_eq!(
+        [0, 100, 200, 300].map(|first| kafka.produce("t", batch((9, 0, first), 0..100))),
+        [0, 100, 200, 300].map(Ok)
+    );
+    assert!(started.elapsed().as_secs_f64() > 1.5, "{:?}", started.elapsed());
+    let topic_authorization_failed = Err(29);
+    assert_eq!(kafka.fetch("t", 0), topic_authorization_failed);
+}

@@ -1,0 +1,113 @@
+//! The Kafka port of a `flexlog up`, request by request. `ci/kafka` tests it with whole clients.
+
+#[path = "../common/kafka.rs"]
+mod client;
+mod hostile;
+mod offsets;
+mod producers;
+mod versions;
+
+use std::process::Command;
+
+use flexlog_testkit::{Server, binary, free_addresses, memory_folder, outcome};
+use tempfile::TempDir;
+
+use self::client::*;
+
+struct Up {
+    server: Server,
+    address: String,
+    folder: TempDir,
+}
+
+impl Up {
+    fn start() -> Self {
+        Self::start_in(memory_folder(), free_addresses(1).remove(0))
+    }
+
+    fn start_in(folder: TempDir, address: String) -> Self {
+        let options = ["--kafka", &address, "--http", "none", "--segment", "8MiB", "--area-limit", "64MiB"];
+        Self { server: Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options), address, folder }
+    }
+
+    /// After `kill -9`.
+    fn restart(self) -> Self {
+        self.server.kill();
+        Self::start_in(self.folder, self.address)
+    }
+
+    fn connect(&self) -> Kafka {
+        Kafka::connect(&self.address)
+    }
+
+    /// Connects, and creates the topic `t`.
+    fn with_topic(&self) -> Kafka {
+        let mut kafka = self.connect();
+        kafka.create("t");
+        kafka
+    }
+}
+
+#[test]
+fn a_fetch_waits_for_a_record_of_any_client() {
+    let up = Up::start();
+    up.server.run_with(&["append", "a color"], b"first\n");
+    let mut kafka = up.connect();
+    kafka.send(12, &fetch_request("a color", 1).with_max_wait_ms(60_000));
+    up.server.run_with(&["append", "a color"], b"second\n");
+    let response = kafka.receive::<FetchRequest>(12);
+    assert_eq!(
+        (records_of(&response), response.responses[0].partitions[0].high_watermark),
+        (Ok(dense(1, ["second"])), 2)
+    );
+    assert_eq!(kafka.fetch("a color", 3), Err(OFFSET_OUT_OF_RANGE));
+
+    assert_eq!(kafka.produce("a color", batch(NO_PRODUCER, ["third"])), Ok(2));
+    assert_eq!(up.server.run(&["tail", "a color"]), "first\nsecond\nthird\n");
+    // One record always fits, and no more than that.
+    assert_eq!(records_of(&kafka.call(12, &fetch_request("a color", 0).with_max_bytes(1))), Ok(dense(0, ["first"])));
+}
+
+#[test]
+fn a_group_continues_after_a_restart_without_a_rebalance() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    let joined = kafka.call(3, &join_request("g", ""));
+    let (member, generation) = (joined.member_id.to_string(), joined.generation_id);
+    assert_eq!(kafka.call(3, &sync_request("g", &member, generation)).assignment, "a");
+    let commit = |offset, generation| {
+        commit_request("g", "t", offset, "").with_member_id(s(&member)).with_generation_id_or_member_epoch(generation)
+    };
+    assert_eq!(kafka.commit(&commit(5, generation)), Ok(()));
+
+    let up = up.restart();
+    let mut kafka = up.connect();
+    assert_eq!(kafka.committed("g", "t"), Ok(5));
+    assert_eq!(kafka.commit(&commit(6, generation)), Ok(()));
+    let (illegal_generation, unknown_member) = (Err(22), Err(25));
+    assert_eq!(kafka.commit(&commit(7, generation - 1)), illegal_generation);
+    assert_eq!(kafka.commit(&commit_request("g", "t", 7, "")), unknown_member);
+    assert_eq!(kafka.committed("g", "t"), Ok(6));
+
+    kafka.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![s("t")]));
+    assert_eq!(kafka.committed("g", "t"), Ok(-1), "a new topic of that name would be read from the middle");
+}
+
+#[test]
+fn a_color_with_the_name_of_an_internal_one_is_left_alone() {
+    let up = Up::start();
+    up.server.run_with(&["append", "kafka.groups"], b"mine\n");
+    let coordinator_not_available = Err(15);
+    assert_eq!(up.with_topic().commit(&commit_request("g", "t", 1, "")), coordinator_not_available);
+    assert_eq!(up.server.run(&["read", "kafka.groups"]), "mine\n");
+    assert!(up.server.terminate().1.contains("needs the name of the color 'kafka.groups'"));
+}
+
+#[test]
+fn a_port_beyond_loopback_needs_a_choice_of_access() {
+    let folder = memory_folder();
+    let mut command = Command::new(binary());
+    command.args(["up", "--listen", "127.0.0.1:0", "--kafka", "0.0.0.0:0", "--dir"]).arg(folder.path().join("data"));
+    let refusal = outcome(command, "").unwrap_err();
+    assert!(refusal.contains("0.0.0.0:0 is beyond loopback") && refusal.contains("--access rights"), "{refusal}");
+}

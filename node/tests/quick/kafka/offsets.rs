@@ -1,0 +1,56 @@
+//! Offsets stay dense, and stay the same.
+
+use super::*;
+
+#[test]
+fn offsets_survive_more_restarts_than_the_label_has_rows() {
+    let mut up = Up::start();
+    up.with_topic();
+    for round in 0..14 {
+        // Every other epoch passes without a request of a Kafka client.
+        if round % 2 == 0 {
+            assert_eq!(up.connect().produce("t", batch(NO_PRODUCER, [2 * round, 2 * round + 1])), Ok(2 * round));
+        } else {
+            up.server.run_with(&["append", "t"], format!("{}\n{}\n", 2 * round, 2 * round + 1).as_bytes());
+        }
+        up = up.restart();
+    }
+    let mut kafka = up.connect();
+    assert_eq!(kafka.read_all("t"), dense(0, 0..28));
+    assert_eq!(kafka.fetch("t", 3).unwrap()[0], (3, "3".to_owned()));
+
+    assert_eq!(kafka.call(2, &delete_records_request("t", 3)).topics[0].partitions[0].low_watermark, 3);
+    let up = up.restart();
+    let mut kafka = up.connect();
+    assert_eq!((kafka.fetch("t", 2), kafka.read_all("t")), (Err(OFFSET_OUT_OF_RANGE), dense(3, 3..28)));
+    kafka.call(2, &delete_records_request("t", LATEST));
+    assert_eq!([EARLIEST, LATEST].map(|which| kafka.offset("t", which)), [28, 28]);
+    assert_eq!((kafka.fetch("t", 28), kafka.produce("t", batch(NO_PRODUCER, [28]))), (Ok(Vec::new()), Ok(28)));
+}
+
+#[test]
+fn a_recreated_color_starts_at_zero() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    assert_eq!(kafka.produce("t", batch((9, 0, 0), 0..3)), Ok(0));
+    assert_eq!(kafka.read_all("t").len(), 3);
+    up.server.run(&["color", "delete", "t", "--yes"]);
+    up.server.run_with(&["append", "t"], b"new\n");
+    assert_eq!(kafka.read_all("t"), dense(0, ["new"]));
+    assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["next"])), Ok(1));
+}
+
+#[test]
+fn a_time_finds_the_first_record_that_is_not_earlier() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    // Several ranges of the index, with an early record whose time is late.
+    let time_of = |n: i64| if n == 5000 { 9500 } else { n };
+    kafka.produce("t", timed_batch(NO_PRODUCER, (0..10_000).map(|n| (String::new(), time_of(n))))).unwrap();
+    let largest = -3;
+    let times = [0, 4999, 5001, 9501, 10_000, largest];
+    assert_eq!(times.map(|time| kafka.offset("t", time)), [0, 4999, 5000, 9501, -1, 9999]);
+    kafka.produce("t", timed_batch(NO_PRODUCER, [(String::new(), 20_000)])).unwrap();
+    kafka.call(2, &delete_records_request("t", 5001));
+    assert_eq!(times.map(|time| kafka.offset("t", time)), [5001, 5001, 5001, 9501, 10_000, 10_000]);
+}
