@@ -1,14 +1,14 @@
 //! The living gateways of a cluster, which clients see as brokers.
 //!
 //! Each gateway appends a heartbeat to one color every second, and follows that color. It takes another for dead after
-//! four of its own heartbeats without one of that gateway's. So no clocks are compared, and the view stands still while
-//! the log is unavailable. Any gateway serves any partition, so views that differ for a moment do no harm.
+//! four of its own heartbeats without one of that gateway's, so no clocks are compared. Any gateway serves any
+//! partition, so views that differ for a moment do no harm.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flexlog_client::{BoundChange, Client, Event, Log, Record, RetentionChange, SeqNum};
 use flexlog_protocol::labels::TRANSIENT;
@@ -20,8 +20,9 @@ use crate::internal::{self, BROKERS};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 const MAX_MISSED_HEARTBEATS: u32 = 4;
-/// A starting gateway ignores heartbeats that are older than this by its own clock.
-const MAX_AGE_AT_START: Duration = Duration::from_secs(5);
+/// A starting gateway ignores heartbeats that are older than this by its own clock. One that has not seen its own for
+/// as long assumes that the others have taken over.
+const MAX_AGE: Duration = Duration::from_secs(5);
 const RETENTION_SECS: NonZeroU64 = NonZeroU64::new(60).unwrap();
 /// Twice the limit of nodes, since a node may come back with another address.
 const MAX_BROKERS: usize = 128;
@@ -85,8 +86,9 @@ impl View {
         self.all.len() == 1 || self.coordinator(group).id == self.own.id
     }
 
-    pub fn own(&self) -> &Broker {
-        &self.own
+    /// The broker for administrative requests. Any will do.
+    pub fn controller(&self) -> &Broker {
+        self.all.iter().find(|broker| broker.id == self.own.id).or(self.all.first()).unwrap_or(&self.own)
     }
 }
 
@@ -97,17 +99,20 @@ pub(crate) struct Brokers {
     others: RefCell<BTreeMap<i32, (Broker, u32)>>,
     /// Set once the first own heartbeat has come back, and with it all earlier ones.
     has_joined: SetOnce<()>,
+    last_own: Cell<Instant>,
     log: RefCell<Option<Log>>,
 }
 
 impl Brokers {
     pub fn new(own: Broker) -> Self {
-        Self { own, others: RefCell::default(), has_joined: SetOnce::new(), log: RefCell::default() }
+        Self { own, others: RefCell::default(), has_joined: SetOnce::new(), last_own: Instant::now().into(), log: RefCell::default() }
     }
 
     pub fn view(&self) -> View {
         let mut all = Vec::from_iter(self.others.borrow().values().map(|(broker, _)| broker.clone()));
-        all.insert(all.partition_point(|broker| broker.id < self.own.id), self.own.clone());
+        if all.is_empty() || self.is_member() {
+            all.insert(all.partition_point(|broker| broker.id < self.own.id), self.own.clone());
+        }
         View { all, own: self.own.clone() }
     }
 
@@ -115,8 +120,9 @@ impl Brokers {
         self.has_joined.wait().await;
     }
 
-    pub fn has_joined(&self) -> bool {
-        self.has_joined.initialized()
+    /// Whether this gateway knows the others, and they know it.
+    pub fn is_member(&self) -> bool {
+        self.has_joined.initialized() && self.last_own.get().elapsed() < MAX_AGE
     }
 
     pub async fn run(&self, client: &Client) -> Infallible {
@@ -152,7 +158,7 @@ impl Brokers {
             let Event::Record { number, record } = event else { continue };
             let age = record.time().and_then(|time| time.elapsed().ok()).unwrap_or_default();
             if let Some((broker, is_up)) = Broker::of_announcement(&record)
-                && (number >= start || age < MAX_AGE_AT_START)
+                && (number >= start || age < MAX_AGE)
             {
                 self.apply(broker, is_up);
             }
@@ -165,6 +171,7 @@ impl Brokers {
     fn apply(&self, broker: Broker, is_up: bool) {
         let mut others = self.others.borrow_mut();
         if broker.id == self.own.id {
+            self.last_own.set(Instant::now());
             others.retain(|_, (other, missed)| {
                 *missed += 1;
                 if *missed >= MAX_MISSED_HEARTBEATS {
@@ -199,6 +206,7 @@ mod tests {
     #[test]
     fn a_silent_broker_is_dropped_and_only_its_groups_move() {
         let brokers = Brokers::new(broker(1));
+        brokers.has_joined.set(()).unwrap();
         [2, 3].into_iter().for_each(|port| brokers.apply(broker(port), true));
         let before = brokers.view();
         for _ in 0..MAX_MISSED_HEARTBEATS {
@@ -212,6 +220,8 @@ mod tests {
             (0..300).map(|n| n.to_string()).filter(|group| before.coordinator(group) != after.coordinator(group));
         let moved = Vec::from_iter(moved);
         assert!((70..130).contains(&moved.len()) && moved.iter().all(|group| before.coordinator(group).port == 3));
+        brokers.last_own.set(Instant::now() - MAX_AGE);
+        assert_eq!(brokers.view().all, [broker(2)], "it is cut off");
         brokers.apply(broker(2), false);
         assert_eq!(brokers.view().all, [broker(1)]);
     }

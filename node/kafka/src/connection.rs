@@ -127,7 +127,8 @@ async fn read_requests(
                 if matches!(login, Login::Started { .. }) {
                     return Err(Malformed("it interrupts the login").into());
                 }
-                session.admit()?;
+                // A node that requires certificates refuses this, and the gateway's own client must not stand in.
+                session.admit()?.client().await.map_err(|error| End::Refused(error.message))?;
                 if session.is_outdated() {
                     return Err(End::Quiet);
                 }

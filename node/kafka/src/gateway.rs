@@ -52,11 +52,11 @@ impl Gateway {
         )
     }
 
-    /// Tells which groups this gateway coordinates: none until it knows the other gateways.
+    /// Tells which groups this gateway coordinates: none while it is out of touch with the others.
     pub fn coordinated(&self) -> impl Fn(&str) -> bool + use<> {
         let view = self.brokers((Ipv4Addr::LOCALHOST, 0).into());
-        let has_joined = self.brokers.as_ref().is_none_or(Brokers::has_joined);
-        move |group| has_joined && view.coordinates(group)
+        let is_member = self.brokers.as_ref().is_none_or(Brokers::is_member);
+        move |group| is_member && view.coordinates(group)
     }
 
     async fn run(self: &Rc<Self>, listener: TcpListener) -> Infallible {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args};
 use flexlog_client::Client;
 use flexlog_kafka::{Config, MAX_PARTITIONS};
@@ -35,6 +36,7 @@ pub(super) struct KafkaArgs {
     kafka_partitions: u32,
     /// Whether a Kafka client creates a missing topic by using it.
     #[arg(long, env = "FLEXLOG_KAFKA_AUTO_CREATE", value_name = "BOOL", default_value = "true", action = ArgAction::Set)]
+    #[arg(value_parser = BoolishValueParser::new())]
     kafka_auto_create: bool,
 }
 

@@ -103,6 +103,20 @@ fn a_color_with_the_name_of_an_internal_one_is_left_alone() {
     assert!(up.server.terminate().1.contains("needs the name of the color 'kafka.groups'"));
 }
 
+#[cfg(feature = "quic")]
+#[test]
+fn a_cluster_that_requires_certificates_answers_nothing_while_rights_are_off() {
+    let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+    let certs = folder.path().join("certs");
+    flexlog_testkit::cluster::make_certificates(&certs, &["root".to_owned()], &[]);
+    let options = ["--kafka", &address, "--certs", certs.to_str().unwrap(), "--segment", "8MiB", "--area-limit", "64MiB"];
+    let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options);
+    let mut kafka = Kafka::connect(&address);
+    kafka.send(9, &MetadataRequest::default().with_topics(None));
+    assert!(kafka.read_frame().is_err());
+    assert!(server.terminate().1.contains("a certificate is required"));
+}
+
 #[test]
 fn a_port_beyond_loopback_needs_a_choice_of_access() {
     let folder = memory_folder();

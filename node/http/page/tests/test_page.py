@@ -2,6 +2,8 @@
 
 import os
 import re
+import socket
+import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,7 +14,7 @@ from chromium import browser
 from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, expect
 
 from flexlog import Client, NewRecord
-from nodes import Node, cluster, serve, up
+from nodes import Node, cluster, free_address, serve, up
 
 __all__ = ["browser"]
 
@@ -247,6 +249,26 @@ def test_headers_and_labels_stay_text(page: Page, node: Node, client: Client) ->
     expect(table.locator("td")).to_have_text([MARKUP, "null", "0x00ff", "v" * 4096 + "…"])
     expect(page.locator("main img, main script, main b")).to_have_count(0)
     check_looks(page, "headers")
+
+
+def test_the_lag_of_kafka_groups_shows_as_text(page: Page, tmp_path: Path) -> None:
+    def text(value: str) -> bytes:
+        return struct.pack(">h", len(value)) + value.encode()
+
+    # OffsetCommit in version 0: the offset 1 in partition 0.
+    commit = struct.pack(">hhi", 8, 0, 0) + text("") + text(MARKUP) + struct.pack(">i", 1) + text("orders")
+    commit += struct.pack(">iiq", 1, 0, 1) + text("")
+    host, port = free_address().split(":")
+    with up(tmp_path, "--kafka", f"{host}:{port}") as node, Client(node.url) as client:
+        for _ in range(3):
+            client.color("orders").append("tea")
+        with socket.create_connection((host, int(port))) as kafka:
+            kafka.sendall(struct.pack(">i", len(commit)) + commit)
+            assert kafka.recv(1024).endswith(b"\0\0")
+        page.goto(node.url)
+        row = page.get_by_role("table", name="Consumer groups").locator("tbody tr > *")
+        expect(row).to_have_text([MARKUP, "orders", "0", "1", "2"])
+        check_looks(page, "kafka")
 
 
 def test_records_are_followed_filtered_and_paged_within_bounds(page: Page, node: Node, client: Client) -> None:

@@ -35,7 +35,7 @@ pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) 
     w.throttle(3).array(&brokers.all, |w, broker| {
         w.i32(broker.id).string(&broker.host).i32(broker.port.into()).since(1, |w| w.nullable_string(None))
     });
-    w.since(2, |w| w.string(&session.gateway.client.cluster().to_string())).since(1, |w| w.i32(brokers.own().id));
+    w.since(2, |w| w.string(&session.gateway.client.cluster().to_string())).since(1, |w| w.i32(brokers.controller().id));
     w.array(topics, |w, (name, count)| {
         w.code(&count).string(&name).since(1, |w| w.bool(false));
         w.array(0..count.unwrap_or(0), |w, index| {

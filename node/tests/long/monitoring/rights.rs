@@ -17,7 +17,7 @@ async fn metrics_need_a_role_and_count_what_is_refused_for_rights() {
     for path in ["/health", "/ready"] {
         assert_eq!((port.get(path).unwrap().0, ask(path, "wrong").0), (200, 200));
     }
-    for path in ["/metrics", "/metrics/recent"] {
+    for path in ["/metrics", "/metrics/recent", "/metrics/kafka"] {
         let (status, body) = port.get(path).unwrap();
         assert!(status == 401 && body.contains("give a token"), "{status} {body}");
         assert_eq!((ask(path, "wrong").0, ask(path, &token).0), (401, 403));
