@@ -18,6 +18,7 @@ mod repository;
 mod restore;
 mod select;
 mod take;
+mod topics;
 mod verify;
 
 use std::time::Duration;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, LabelOutcome, Labels, Log, RetentionChange};
+use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Failure, LabelOutcome, Labels, Log, RetentionChange};
 use flexlog_protocol::labels;
 use futures::future::join_all;
 use serde::{Deserialize, Deserializer};
@@ -151,7 +151,11 @@ impl Settings {
 }
 
 fn check_labels(labels: &Labels) -> Result<(), Problem> {
-    labels::check(labels).map_err(|why| Problem::bad_request(why).next_step("Send fewer, shorter or other labels."))
+    let problem = |why| match why {
+        Failure::Unsupported(what) => Problem::bad_request(format!("a color cannot have {what}")),
+        why => Problem::bad_request(why),
+    };
+    labels::check(labels).map_err(|why| problem(why).next_step("Send fewer, shorter or other labels."))
 }
 
 pub(crate) async fn create(call: Call) -> Result<Response, Problem> {

@@ -54,7 +54,7 @@ apis! {
     Produce = 0, 0..=9, flexible 9;
     Fetch = 1, 4..=12, flexible 12;
     ListOffsets = 2, 0..=7, flexible 6;
-    Metadata = 3, 0..=9, flexible 9;
+    Metadata = 3, 0..=10, flexible 9;
     OffsetCommit = 8, 0..=8, flexible 8;
     OffsetFetch = 9, 0..=7, flexible 6;
     FindCoordinator = 10, 0..=3, flexible 3;
@@ -77,6 +77,7 @@ apis! {
     DeleteGroups = 42, 0..=2, flexible 2;
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     OffsetDelete = 47, 0..=0, flexible i16::MAX;
+    DescribeCluster = 60, 0..=0, flexible 0;
 }
 
 impl Key {
@@ -160,6 +161,7 @@ pub(crate) async fn handle(session: &Rc<Session>, request: Request) -> Decoded<R
         Key::Fetch => reserved = fetch::fetch(session, r, w).await?,
         Key::ListOffsets => list_offsets::list_offsets(session, r, w).await?,
         Key::Metadata => metadata::metadata(session, r, w).await?,
+        Key::DescribeCluster => metadata::describe_cluster(session, w),
         Key::FindCoordinator => metadata::find_coordinator(session, r, w)?,
         Key::JoinGroup => membership::join(session, client_id, r, w).await?,
         Key::SyncGroup => membership::sync(session, r, w).await?,

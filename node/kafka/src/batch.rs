@@ -41,8 +41,10 @@ const HEADER_BYTES: usize = 61;
 const COMPRESSION_BITS: i16 = 0x07;
 const TRANSACTION_BITS: i16 = 0x30;
 
+/// On any other code librdkafka retries for ever, and shows no message.
 pub(crate) fn no_transactions() -> Error {
-    Code::UNSUPPORTED_VERSION.because("transactions are not supported: remove transactional.id from the producer")
+    let why = "transactions are not supported: remove transactional.id from the producer";
+    Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(why)
 }
 
 /// A batch whose header and checksum are verified.

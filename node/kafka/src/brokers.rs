@@ -105,7 +105,13 @@ pub(crate) struct Brokers {
 
 impl Brokers {
     pub fn new(own: Broker) -> Self {
-        Self { own, others: RefCell::default(), has_joined: SetOnce::new(), last_own: Instant::now().into(), log: RefCell::default() }
+        Self {
+            own,
+            others: RefCell::default(),
+            has_joined: SetOnce::new(),
+            last_own: Instant::now().into(),
+            log: RefCell::default(),
+        }
     }
 
     pub fn view(&self) -> View {

@@ -43,6 +43,14 @@ enum End {
     Refused(String),
 }
 
+impl End {
+    fn refusing(frame: &[u8], why: Malformed) -> Self {
+        let Some(&[a, b, c, d]) = frame.first_chunk() else { return why.into() };
+        let (key, version) = (i16::from_be_bytes([a, b]), i16::from_be_bytes([c, d]));
+        Self::Refused(format!("a request with the API key {key} and version {version} is refused: {}", why.0))
+    }
+}
+
 impl From<io::Error> for End {
     fn from(_: io::Error) -> Self {
         Self::Quiet
@@ -122,7 +130,7 @@ async fn read_requests(
         let response: Owed = if login == (Login::Started { is_bare: true }) {
             Box::pin(std::future::ready(Ok(api::sasl::authenticate_bare(session, &frame))))
         } else {
-            let request = api::Request::parse(frame)?;
+            let request = api::Request::parse(frame.clone()).map_err(|why| End::refusing(&frame, why))?;
             if !request.key.is_login() {
                 if matches!(login, Login::Started { .. }) {
                     return Err(Malformed("it interrupts the login").into());

@@ -1,10 +1,12 @@
 //! Topics as colors. Partition 0 of the topic `t` is the color `t`, and partition `n` is `t/n`.
 //!
 //! The number of partitions is a label of `t`, so a color without labels is a topic with one. That label is written
-//! after the other colors exist, and `t` is deleted after them, so that an interrupted change can be repeated.
+//! after the other colors exist, and replaced before they are deleted. So clients see a topic whole or not at all, and
+//! an interrupted change can be repeated.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +22,8 @@ use crate::partition::Partition;
 pub const MAX_PARTITIONS: u32 = 1024;
 /// The label with a topic's number of partitions.
 const PARTITIONS: &str = "kafka.partitions";
+/// Replaces that label while the partitions are being deleted.
+const DELETING: &str = "kafka.deleting";
 /// The label with a random id, by which a creator recognizes its own topic.
 const ID: &str = "kafka.id";
 /// The label of a further partition, which is not a topic itself.
@@ -29,25 +33,59 @@ const MAX_NAME_BYTES: usize = 249;
 /// How long a cached configuration is used, and how long an unused topic stays cached.
 const REFRESH_AFTER: Duration = Duration::from_secs(30);
 const EVICT_AFTER: Duration = Duration::from_secs(3600);
-/// The most colors that one request changes at once.
-const CHANGES_AT_ONCE: usize = 16;
+/// The most colors that one request changes at once. The metadata takes changes one by one, so more would only wait.
+const CHANGES_AT_ONCE: usize = 4;
+/// How often the change of one color is tried while the log is unavailable.
+const ATTEMPTS: usize = 3;
 
 fn color_of(topic: &str, index: u32) -> String {
     if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") }
 }
 
-/// The number of partitions of the topic whose color has these labels; `None` if that color is no topic.
-fn partitions_of(labels: &Labels) -> Option<u32> {
-    let count = labels.get(PARTITIONS).and_then(|count| count.parse().ok()).unwrap_or(1);
-    (!internal::is_internal(labels) && !labels.contains_key(PARTITION)).then(|| u32::clamp(count, 1, MAX_PARTITIONS))
+fn count_in(labels: &Labels, label: &str) -> u32 {
+    labels.get(label).and_then(|count| count.parse().ok()).unwrap_or(1).clamp(1, MAX_PARTITIONS)
+}
+
+/// Fails for a color that is not the first of a topic. A partition that is restored under another name is one.
+fn check_first(name: &str, labels: &Labels) -> Result<()> {
+    let is_partition =
+        name.rsplit_once('/').is_some_and(|(_, index)| labels.get(PARTITION).is_some_and(|it| it == index));
+    if is_partition || internal::is_internal(labels) {
+        return Err(
+            Code::INVALID_TOPIC.because(format_args!("the color '{name}' is part of another topic, or internal"))
+        );
+    }
+    Ok(())
+}
+
+/// The number of partitions of the topic whose first color has this name and these labels.
+fn partitions_of(name: &str, labels: &Labels) -> Result<u32> {
+    check_first(name, labels)?;
+    if labels.contains_key(DELETING) {
+        return Err(Code::UNKNOWN_TOPIC_OR_PARTITION.because(format_args!("the topic '{name}' is being deleted")));
+    }
+    Ok(count_in(labels, PARTITIONS))
+}
+
+/// Changes the partitions with these indexes. `change` must be safe to repeat.
+async fn change_each(indexes: Range<u32>, change: impl AsyncFn(u32) -> Result<()>) -> Result<()> {
+    let with_retries = async |index| {
+        for _ in 1..ATTEMPTS {
+            match change(index).await {
+                Err(error) if error.is_unavailable() => {}
+                outcome => return outcome,
+            }
+        }
+        change(index).await
+    };
+    stream::iter(indexes).map(with_retries).buffer_unordered(CHANGES_AT_ONCE).try_collect().await
 }
 
 /// Checks the name of a new topic. Existing colors may have any name.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_legal) || matches!(name, "." | "..") {
-        let why =
-            format_args!("'{name}' cannot name a topic: use 1 to {MAX_NAME_BYTES} letters, digits, '.', '_' and '-'");
+        let why = format_args!("'{name}' cannot name a topic: use 1 to {MAX_NAME_BYTES} letters, digits and ._-/");
         return Err(Code::INVALID_TOPIC.because(why));
     }
     if [internal::BROKERS, internal::GROUPS].contains(&name) {
@@ -107,7 +145,10 @@ impl Topics {
     /// All topics with their numbers of partitions.
     pub async fn list(&self) -> Result<Vec<(String, u32)>> {
         let (colors, labels, none) = (self.client.colors().await?, self.client.labels().await?, Labels::new());
-        let topic = |info: ColorInfo| Some((info.name, partitions_of(labels.get(&info.color).unwrap_or(&none))?));
+        let topic = |info: ColorInfo| {
+            let count = partitions_of(&info.name, labels.get(&info.color).unwrap_or(&none)).ok()?;
+            Some((info.name, count))
+        };
         Ok(colors.into_iter().filter_map(topic).collect())
     }
 
@@ -144,13 +185,11 @@ impl Topics {
         let info = self.client.color_info(name).await?;
         let root = self.client.log(&info)?;
         let labels = root.labels().await?;
-        let no_topic =
-            || Code::INVALID_TOPIC.because(format_args!("the color '{name}' is part of another topic, or internal"));
         let config = TopicConfig::of(&labels, info.retention);
         Ok(Topic {
             name: name.to_owned(),
             root,
-            count: partitions_of(&labels).ok_or_else(no_topic)?.into(),
+            count: partitions_of(name, &labels)?.into(),
             max_batch_bytes: config.max_batch_bytes().into(),
             config: config.into(),
             refreshed: Instant::now().into(),
@@ -201,6 +240,10 @@ impl Topics {
 
     /// Creates a topic through a caller's client. Returns whether it is new.
     pub async fn create(&self, caller: &Client, name: &str, count: u32, config: &TopicConfig) -> Result<bool> {
+        match self.client.color_info(name).await {
+            Err(error) if error.is_no_such_color() => {}
+            found => return Ok(found.map(|_| false)?),
+        }
         self.create_partitions(caller, name, 1..count, config).await?;
         let id = uuid::Uuid::new_v4().simple().to_string();
         let mut spec = ColorSpec::new(name).label(PARTITIONS, count.to_string()).label(ID, &id);
@@ -218,7 +261,7 @@ impl Topics {
         &self,
         caller: &Client,
         topic: &str,
-        indexes: std::ops::Range<u32>,
+        indexes: Range<u32>,
         config: &TopicConfig,
     ) -> Result<()> {
         let create = async |index: u32| {
@@ -229,20 +272,21 @@ impl Topics {
                     format_args!("partition {index} needs the name of the color '{name}': choose another topic name");
                 return Err(Code::POLICY_VIOLATION.because(why));
             }
-            // A concurrent creator's topic may have this partition already.
-            if info.retention.is_unlimited() && self.read(topic).await.ok().is_none_or(|it| it.partitions() <= index) {
+            // It may be left from an interrupted creation, or belong to a concurrent creator's topic.
+            let differs = config.retention().apply(info.retention) != info.retention;
+            if differs && self.read(topic).await.ok().is_none_or(|it| it.partitions() <= index) {
                 self.client.set_retention(&name, config.retention()).await?;
             }
             Ok(())
         };
-        stream::iter(indexes).map(create).buffer_unordered(CHANGES_AT_ONCE).try_collect().await
+        change_each(indexes, create).await
     }
 
     /// Raises the number of partitions.
     pub async fn grow(&self, caller: &Client, topic: &Topic, count: u32) -> Result<()> {
         self.create_partitions(caller, &topic.name, topic.partitions()..count, &topic.config()).await?;
         let raise = |labels: &mut Labels| {
-            labels.insert(PARTITIONS.to_owned(), partitions_of(labels).unwrap_or(1).max(count).to_string());
+            labels.insert(PARTITIONS.to_owned(), count_in(labels, PARTITIONS).max(count).to_string());
         };
         caller.existing_color(&topic.name).await?.update_labels(raise).await?;
         self.load(&topic.name).await.map(drop)
@@ -250,18 +294,30 @@ impl Topics {
 
     pub async fn configure(&self, caller: &Client, topic: &Topic, config: &TopicConfig) -> Result<()> {
         caller.existing_color(&topic.name).await?.update_labels(|labels| config.save_in(labels)).await?;
-        let retain =
-            async |index| caller.set_retention(&color_of(&topic.name, index), config.retention()).await.map(drop);
-        let changes = stream::iter(0..topic.partitions()).map(retain).buffer_unordered(CHANGES_AT_ONCE);
-        changes.try_collect::<()>().await?;
+        let retain = async |index| {
+            Ok(caller.set_retention(&color_of(&topic.name, index), config.retention()).await.map(drop)?)
+        };
+        change_each(0..topic.partitions(), retain).await?;
         self.load(&topic.name).await.map(drop)
     }
 
-    pub async fn delete(&self, caller: &Client, topic: &Topic) -> Result<()> {
-        let delete = async |index| caller.delete_color(&color_of(&topic.name, index)).await.map(drop);
-        stream::iter(1..topic.partitions()).map(delete).buffer_unordered(CHANGES_AT_ONCE).try_collect::<()>().await?;
-        delete(0).await?;
-        self.cached.borrow_mut().remove(&topic.name);
+    /// Deletes a topic, or the rest of one whose deletion was interrupted.
+    pub async fn delete(&self, caller: &Client, name: &str) -> Result<()> {
+        let root = caller.existing_color(name).await?;
+        check_first(name, &root.labels().await?)?;
+        let hide = |labels: &mut Labels| {
+            let count = count_in(labels, PARTITIONS).max(count_in(labels, DELETING));
+            if count > 1 {
+                labels.remove(PARTITIONS);
+                labels.insert(DELETING.to_owned(), count.to_string());
+            }
+        };
+        let count = count_in(&root.update_labels(hide).await?, DELETING);
+        self.cached.borrow_mut().remove(name);
+        let delete = async |index| Ok(caller.delete_color(&color_of(name, index)).await.map(drop)?);
+        change_each(1..count, delete).await?;
+        change_each(0..1, delete).await?;
+        self.cached.borrow_mut().remove(name);
         Ok(())
     }
 }

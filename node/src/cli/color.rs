@@ -146,6 +146,7 @@ pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
 }
 
 async fn create(args: CreateArgs) -> Result<(), Stop> {
+    labels::check_distinct(args.labels.iter().map(|(name, _)| name))?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     let change = args.bounds.change();
@@ -155,6 +156,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
             let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
             spec.owner.clone_from(&args.owner);
             spec.labels = args.labels.iter().cloned().collect();
+            labels::check(&args.color, &spec.labels)?;
             let created = client.ensure_color(spec).await?;
             return print(&args.common, &created, &client.labels_of(&created.name, created.color).await?);
         }

@@ -5,6 +5,7 @@ mod client;
 mod hostile;
 mod offsets;
 mod producers;
+mod topics;
 mod versions;
 
 use std::process::Command;
@@ -109,7 +110,8 @@ fn a_cluster_that_requires_certificates_answers_nothing_while_rights_are_off() {
     let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
     let certs = folder.path().join("certs");
     flexlog_testkit::cluster::make_certificates(&certs, &["root".to_owned()], &[]);
-    let options = ["--kafka", &address, "--certs", certs.to_str().unwrap(), "--segment", "8MiB", "--area-limit", "64MiB"];
+    let options =
+        ["--kafka", &address, "--certs", certs.to_str().unwrap(), "--segment", "8MiB", "--area-limit", "64MiB"];
     let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &options);
     let mut kafka = Kafka::connect(&address);
     kafka.send(9, &MetadataRequest::default().with_topics(None));

@@ -26,6 +26,11 @@ fn the_command_shows_sets_and_removes_labels() {
     assert!(fails("color labels a --set v=3 --if-none v", 1).contains("nothing was changed"));
     assert_eq!(run("color labels a --set v=2 --remove empty --if v=1"), "v=2\n");
     assert!(fails("color labels a --set v", 2).contains("NAME=VALUE"));
+    assert!(fails("color labels a --set v=3 --remove v", 2).contains("'v' is given twice"));
+    assert!(fails("color create c --label v=3 --label v=4", 2).contains("'v' is given twice"));
+    assert!(
+        fails(&format!("color labels a --set v={}", "x".repeat(1024)), 1).contains("'a' cannot have labels of 1025")
+    );
     assert!(fails("color labels absent", 1).contains("absent"));
 
     run("color create b");

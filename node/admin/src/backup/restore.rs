@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use flexlog_client::{ColorInfo, Failure};
 use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
-use flexlog_protocol::labels::TRANSIENT;
 use flexlog_protocol::transfer::Scope;
 use flexlog_protocol::{Record, SeqNum};
 use flexlog_tree_config::access::composed;
@@ -100,7 +99,6 @@ pub async fn restore_with(
     cluster.restore_epoch.checked = Some(choice.epoch);
     let cluster = &cluster;
     let mut entries = select::entries(repository, manifest, options, remark).await?;
-    entries.retain(|entry| !entry.labels.contains_key(TRANSIENT));
     let twins = select::remove_twins(&mut entries);
     let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
     let colors = cluster.client().colors().await?;

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::cursors_of;
+use flexlog_protocol::labels::TRANSIENT;
 use flexlog_tree_config::ColorName;
 use flexlog_tree_config::access::composed;
 
 use super::manifest::{Entry, Manifest};
+use super::topics::partition_suffixes;
 use super::{Error, Remarks, Repository, RestoreOptions};
 
 /// The id of the newest backup of `preferred`, or of any cluster if that has none. Says which it chose if the
@@ -57,13 +59,22 @@ pub(super) async fn entries(
     let known: BTreeSet<String> = present.iter().chain(older.keys()).cloned().collect();
 
     let mut wanted = BTreeSet::new();
+    // What each wanted color's name adds to the name that was given.
+    let mut suffixes = BTreeMap::new();
     for name in &options.names {
         let unknown = || Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`"));
         let name = resolve(&known, name).ok_or_else(unknown)?;
-        wanted.extend(resolve(&known, &cursors_of(&name)));
-        wanted.insert(name);
+        let partitions =
+            entries.iter().filter(|entry| entry.name == name).flat_map(|it| partition_suffixes(&it.labels));
+        for suffix in partitions.chain([String::new()]).flat_map(|suffix| [cursors_of(&suffix), suffix]) {
+            let found =
+                if suffix.is_empty() { Some(name.clone()) } else { resolve(&known, &format!("{name}{suffix}")) };
+            suffixes.extend(found.map(|found| (found, suffix)));
+        }
     }
+    wanted.extend(suffixes.keys().cloned());
     if options.names.is_empty() {
+        entries.retain(|entry| !entry.labels.contains_key(TRANSIENT));
         wanted.extend(present.iter().cloned().chain(omitted.iter().cloned()));
         if options.only_missing {
             wanted.extend(older.keys().cloned());
@@ -95,11 +106,12 @@ pub(super) async fn entries(
     }
 
     if let Some(new_name) = &options.new_name {
-        let [name] = &options.names[..] else {
+        if options.names.len() != 1 {
             return Err(Error::Impossible("--rename applies to one color: give exactly one --color".to_owned()));
-        };
+        }
         for entry in &mut entries {
-            entry.name = if composed(&entry.name) == composed(name) { new_name.clone() } else { cursors_of(new_name) };
+            // Any other has the cursors of a color from an older backup.
+            entry.name = suffixes.get(&entry.name).map_or_else(|| cursors_of(new_name), |it| format!("{new_name}{it}"));
             ColorName::new(entry.name.clone()).map_err(|error| Error::Impossible(format!("--rename: {error}")))?;
         }
     }

@@ -77,7 +77,16 @@ async fn back_up(
     // Checked before the cut, which pauses appends and locks out earlier releases.
     let mut names = Vec::new();
     for name in typed_names {
-        names.push(cluster.client().color_info(name).await?.name);
+        let info = cluster.client().color_info(name).await?;
+        for suffix in super::topics::partition_suffixes(&cluster.client().labels_of(&info.name, info.color).await?) {
+            match cluster.client().color_info(&format!("{}{suffix}", info.name)).await {
+                Err(error) if error.is_no_such_color() => {
+                    remark(&format!("a partition of '{name}' is missing: {error}"))
+                }
+                partition => names.push(partition?.name),
+            }
+        }
+        names.push(info.name);
     }
     let mut base = Base::load(repository, cluster.client().cluster(), remark).await?;
     let mode = repository.probe_write_mode().await?;

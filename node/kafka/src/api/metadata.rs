@@ -1,4 +1,4 @@
-//! `Metadata` and `FindCoordinator`: which brokers exist, and which one to ask.
+//! `Metadata`, `DescribeCluster` and `FindCoordinator`: which brokers exist, and which one to ask.
 
 use super::{NO_OPERATIONS, each, unique};
 use crate::Right;
@@ -13,7 +13,11 @@ use crate::wire::{Decoded, Reader, Writer};
 pub(super) const NO_LEADER_EPOCH: i32 = -1;
 
 pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
-    let names = r.nullable_array(Reader::string)?.filter(|names| r.version > 0 || !names.is_empty());
+    let name = |r: &mut Reader| {
+        let _topic_id = (r.since(10, Reader::i64)?, r.since(10, Reader::i64)?);
+        r.string()
+    };
+    let names = r.nullable_array(name)?.filter(|names| r.version > 0 || !names.is_empty());
     let may_create = r.since(4, Reader::bool)?.unwrap_or(true) && session.gateway.config.creates_topics;
     let topics: Vec<(String, Result<u32>)> = match names {
         Some(names) => {
@@ -35,9 +39,11 @@ pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) 
     w.throttle(3).array(&brokers.all, |w, broker| {
         w.i32(broker.id).string(&broker.host).i32(broker.port.into()).since(1, |w| w.nullable_string(None))
     });
-    w.since(2, |w| w.string(&session.gateway.client.cluster().to_string())).since(1, |w| w.i32(brokers.controller().id));
+    w.since(2, |w| w.string(&session.gateway.client.cluster().to_string()))
+        .since(1, |w| w.i32(brokers.controller().id));
     w.array(topics, |w, (name, count)| {
-        w.code(&count).string(&name).since(1, |w| w.bool(false));
+        // The id of all zeros says that topics have none.
+        w.code(&count).string(&name).since(10, |w| w.i64(0).i64(0)).since(1, |w| w.bool(false));
         w.array(0..count.unwrap_or(0), |w, index| {
             let leader = brokers.leader(&name, index).id;
             w.i16(Code::NONE.0).i32(index as i32).i32(leader).since(7, |w| w.i32(NO_LEADER_EPOCH));
@@ -47,6 +53,16 @@ pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) 
     });
     w.since(8, |w| w.i32(NO_OPERATIONS));
     Ok(())
+}
+
+pub(super) fn describe_cluster(session: &Session, w: &mut Writer) {
+    let brokers = session.brokers();
+    w.throttle(0).i16(Code::NONE.0).nullable_string(None);
+    w.string(&session.gateway.client.cluster().to_string()).i32(brokers.controller().id);
+    w.array(&brokers.all, |w, broker| {
+        w.i32(broker.id).string(&broker.host).i32(broker.port.into()).nullable_string(None)
+    });
+    w.i32(NO_OPERATIONS);
 }
 
 /// The number of a topic's partitions.
@@ -71,8 +87,7 @@ pub(super) fn find_coordinator(session: &Session, r: &mut Reader, w: &mut Writer
     let brokers = session.brokers();
     let broker = match (r.string()?, r.since(1, Reader::i8)?.unwrap_or(0)) {
         (group, 0) => Ok(brokers.coordinator(&group)),
-        // On any other code librdkafka retries for ever, and shows no message.
-        (_, 1) => Err(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(no_transactions().message)),
+        (_, 1) => Err(no_transactions()),
         _ => Err(Code::INVALID_REQUEST.because("share groups are not supported: use a consumer group")),
     };
     w.throttle(1).code(&broker).since(1, |w| w.message(&broker));

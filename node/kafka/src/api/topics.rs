@@ -62,6 +62,9 @@ impl NewTopic {
         let (count, config) = (self.partitions(gateway.config.partitions)?, topic_config(&self.configs)?);
         if only_validates || gateway.topics.create(session.caller()?.client().await?, name, count, &config).await? {
             Ok((count, config))
+        } else if gateway.topics.load(name).await.is_err_and(|error| error.is_unknown_topic()) {
+            let why = format_args!("the topic '{name}' is being deleted: if that was interrupted, delete it again");
+            Err(Code::TOPIC_ALREADY_EXISTS.because(why))
         } else {
             Err(exists())
         }
@@ -133,10 +136,7 @@ pub(super) async fn create_partitions(session: &Session, r: &mut Reader, w: &mut
 async fn delete_topic(session: &Session, name: &str) -> Result<()> {
     session.authorize(Right::Manage, "kafka-delete", name)?;
     let gateway = &session.gateway;
-    let deleted = match gateway.topics.load(name).await {
-        Ok(topic) => gateway.topics.delete(session.caller()?.client().await?, &topic).await,
-        Err(error) => Err(error),
-    };
+    let deleted = gateway.topics.delete(session.caller()?.client().await?, name).await;
     // Also for a missing topic, since this may be the retry of a deletion that got no further.
     if deleted.as_ref().err().is_none_or(|error| error.is_unknown_topic()) {
         gateway.groups.store.forget_topic(name).await?;

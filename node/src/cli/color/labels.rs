@@ -1,7 +1,9 @@
 //! `flexlog color labels`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
-use flexlog_client::{LabelOutcome, Labels};
+use flexlog_client::{Failure, LabelOutcome, Labels};
 use serde_json::json;
 
 use crate::cli::terminal::PLAIN;
@@ -35,6 +37,21 @@ pub(super) fn parse(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Refuses labels that are beyond the limits.
+pub(super) fn check(color: &str, labels: &Labels) -> Result<(), Stop> {
+    match flexlog_protocol::labels::check(labels) {
+        Err(Failure::Unsupported(what)) => Err(Stop::Failed(format!("color '{color}' cannot have {what}"))),
+        checked => Ok(checked?),
+    }
+}
+
+/// Refuses a name that is given twice, since only one of its changes could apply.
+pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), Stop> {
+    let mut seen = BTreeSet::new();
+    let repeated = names.into_iter().find(|name| !seen.insert(*name));
+    repeated.map_or(Ok(()), |name| Err(Stop::Usage(format!("the label '{name}' is given twice: give it once"))))
+}
+
 impl LabelsArgs {
     /// The name of the first label whose condition is false.
     fn failed_condition(&self, labels: &Labels) -> Option<&String> {
@@ -49,6 +66,7 @@ impl LabelsArgs {
 }
 
 pub(super) async fn run(args: LabelsArgs) -> Result<(), Stop> {
+    check_distinct(args.set.iter().map(|(name, _)| name).chain(&args.remove))?;
     let client = args.common.connect().await?;
     let log = client.existing_color(&args.color).await?;
     let color = log.name();
@@ -69,6 +87,7 @@ pub(super) async fn run(args: LabelsArgs) -> Result<(), Stop> {
         if labels == current {
             break labels;
         }
+        check(color, &labels)?;
         match log.replace_labels(&current, &labels).await? {
             LabelOutcome::Replaced => break labels,
             LabelOutcome::Conflict(found) => current = found,

@@ -33,6 +33,7 @@ impl Tour {
 
     fn records(&mut self) {
         self.each(|_| metadata_request("t"), |_, it| it.topics[0].partitions[0].leader_id == it.brokers[0].node_id);
+        self.each(|_| DescribeClusterRequest::default(), |_, it| it.controller_id == it.brokers[0].broker_id);
         self.each(|_| InitProducerIdRequest::default().with_transactional_id(None), |_, it| it.producer_id.0 >= 0);
         self.each(
             |version| produce_request("t", batch(NO_PRODUCER, [version])),
