@@ -15,6 +15,7 @@ import (
 	"context"
 	"runtime/cgo"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 )
@@ -26,6 +27,9 @@ const (
 	reads  effect = false
 	writes effect = true
 )
+
+// writesAwaited counts the goroutines that wait for a write.
+var writesAwaited atomic.Int32
 
 // A call is a request in the C library. Its goroutine polls it, and sleeps on a channel that the library signals.
 type call struct {
@@ -81,8 +85,17 @@ func (c *call) finish(ctx context.Context) (result, error) {
 // next waits for the next result. A result that is ready takes precedence over the end of the context, after
 // which the status is still pending.
 func (c *call) next(ctx context.Context) (result, error) {
+	var blockMillis C.int64_t
+	if c.effect == writes {
+		// A callback into Go takes as long as half an append. But a blocked goroutine holds a thread, so only a
+		// lone write blocks, and briefly.
+		if writesAwaited.Add(1) == 1 && ctx.Err() == nil {
+			blockMillis = 1
+		}
+		defer writesAwaited.Add(-1)
+	}
 	for {
-		polled, err := c.poll()
+		polled, err := c.poll(blockMillis)
 		if polled.status != C.FLEXLOG_PENDING {
 			// Another goroutine may wait for this call too.
 			c.woken.send()
@@ -96,14 +109,15 @@ func (c *call) next(ctx context.Context) (result, error) {
 	}
 }
 
-func (c *call) poll() (result, error) {
+// poll blocks for up to blockMillis if the call has not had to wait yet.
+func (c *call) poll(blockMillis C.int64_t) (result, error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.handle == nil {
 		return result{}, newError(ErrClosed, "cannot %s, as the subscription is closed: subscribe again", c.what)
 	}
 	if c.waker == 0 {
-		if polled := C.flexlog_poll(c.handle, nil, nil); polled.status != C.FLEXLOG_PENDING {
+		if polled := C.flexlog_wait(c.handle, blockMillis); polled.status != C.FLEXLOG_PENDING {
 			return c.decode(polled)
 		}
 		c.waker = cgo.NewHandle(c.woken)

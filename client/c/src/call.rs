@@ -69,10 +69,8 @@ impl Signal {
         }
         state.is_woken
     }
-}
 
-impl Wake for Signal {
-    fn wake(self: Arc<Self>) {
+    fn notify(&self) {
         let mut state = self.state.lock();
         state.is_woken = true;
         if let Some(callback) = state.callback.take() {
@@ -81,6 +79,16 @@ impl Wake for Signal {
         }
         drop(state);
         self.woken.notify_one();
+    }
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        // The running task may have more results. On the same core the caller would preempt it, and get them one by one.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn(async move { self.notify() })),
+            Err(_) => self.notify(),
+        }
     }
 }
 
@@ -148,6 +156,7 @@ impl Call {
         match std::mem::replace(&mut self.state, State::Finished) {
             State::Running(step) => {
                 self.state = State::Running(step);
+                self.runtime.iter().for_each(|runtime| runtime.end_burst());
                 self.published.set(Status::Pending, SeqNum::MIN, Content::Nothing);
             }
             State::Ready(Ok(outcome)) => {

@@ -58,6 +58,7 @@ impl Log {
             return Err(Error::invalid("a pipelined append has several conditions: give it one, or append the batch"));
         }
         let submitted = submit(self.inner.clone(), batch.records()?, batch.conditions().first().cloned());
+        self.runtime.extend_burst();
         let work = async {
             let pending = submitted.await?;
             Ok(Outcome::bare(Status::Submitted).followed_by(Box::pin(async { Ok(Outcome::number(pending.await?)) })))

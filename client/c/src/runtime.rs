@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 pub(crate) struct Runtime {
     handle: Handle,
     stop: Arc<Notify>,
+    /// The appends that were submitted since the thread last yielded, or a caller had to wait.
+    burst: Arc<AtomicU32>,
     thread: Option<JoinHandle<()>>,
     _fork_guard: ForkGuard,
 }
@@ -30,16 +33,28 @@ impl Runtime {
         let fork_guard = ForkGuard::new()?;
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
+        let burst = Arc::new(AtomicU32::new(0));
+        let observed = Arc::clone(&burst);
         let (report, started) = oneshot::channel();
         let builder = thread::Builder::new().name(THREAD_NAME.to_owned());
-        let thread = with_signals_blocked(|| builder.spawn(move || run(report, &stopped)))?;
+        let thread = with_signals_blocked(|| builder.spawn(move || run(report, &stopped, observed)))?;
         let handle = started.blocking_recv().map_err(io::Error::other)??;
-        Ok(Arc::new(Self { handle, stop, thread: Some(thread), _fork_guard: fork_guard }))
+        Ok(Arc::new(Self { handle, stop, burst, thread: Some(thread), _fork_guard: fork_guard }))
     }
 
     /// Lets the calling thread poll futures that use the runtime's timers.
     pub(crate) fn enter(&self) -> EnterGuard<'_> {
         self.handle.enter()
+    }
+
+    /// Notes a pipelined append, before it is submitted.
+    pub(crate) fn extend_burst(&self) {
+        self.burst.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Notes that a caller has to wait.
+    pub(crate) fn end_burst(&self) {
+        self.burst.store(0, Ordering::Relaxed);
     }
 
     /// Runs `work` on the runtime's thread. Dropping the returned future aborts it.
@@ -59,9 +74,16 @@ impl Runtime {
 
 /// Builds the runtime, and runs it. Building it on the program's main thread would allocate a thread handle that is
 /// never freed, which leak checkers report.
-fn run(report: oneshot::Sender<io::Result<Handle>>, stop: &Notify) {
+fn run(report: oneshot::Sender<io::Result<Handle>>, stop: &Notify, burst: Arc<AtomicU32>) {
+    // On the caller's core this thread would preempt it at each append, and send them one by one.
+    let yield_to_burst = move || {
+        if burst.load(Ordering::Relaxed) > 1 {
+            thread::yield_now();
+            burst.store(0, Ordering::Relaxed);
+        }
+    };
     // `Runtime::start` waits for the report, so it cannot be lost.
-    match Builder::new_current_thread().enable_all().thread_name(THREAD_NAME).build() {
+    match Builder::new_current_thread().enable_all().thread_name(THREAD_NAME).on_thread_unpark(yield_to_burst).build() {
         Ok(runtime) => {
             let _ = report.send(Ok(runtime.handle().clone()));
             runtime.block_on(stop.notified());
