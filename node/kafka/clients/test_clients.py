@@ -179,16 +179,16 @@ def test_a_producer_triggers_a_function(started: tuple[Node, str], tmp_path: Pat
     handler = free_address()
     variables = os.environ | {"FLEXLOG_SIGNING_KEY": "k" * 64, "PYTHONPATH": str(ROOT / "functions/python/src")}
     uvicorn = ["uvicorn", "doubler:app", "--port", handler.split(":")[1], "--log-level", "warning"]
-    log = ["--cluster", node.address]
-    store = free_address()
+    store, listen = free_address(), free_address()
     redis = [shutil.which("valkey-server") or "redis-server", "--bind", "127.0.0.1", "--port", store.split(":")[1]]
     redis += ["--appendonly", "yes", "--appendfsync", "always", "--loglevel", "warning"]
-    worker = ["flexlog-functions", "serve", *log, "--store", f"redis://{store}", "--listen", free_address()]
-    worker += ["--deployment", f"http://{handler}"]
+    worker = ["flexlog-functions", "serve", "--cluster", node.address, "--store", f"redis://{store}"]
+    worker += ["--listen", listen, "--deployment", f"http://{handler}"]
     with ExitStack() as running:
         for words, folder in [(redis, tmp_path), (uvicorn, Path(__file__).parent), (worker, tmp_path)]:
             running.callback(running.enter_context(subprocess.Popen(words, cwd=folder, env=variables)).kill)
-        consumer = ["flexlog-functions", "consumer", "set", "all", "--color", "numbers", "--function", "double", *log]
+        consumer = ["flexlog-functions", "consumer", "set", "all", "--color", "numbers", "--function", "double"]
+        consumer += ["--worker", listen]
         until("the worker serves", lambda: subprocess.run(consumer, capture_output=True, check=False).returncode == 0)
         kcat(address, "-P", "-t", "numbers", "-K:", stdin="a:1\nb:20\n")
         until("the function has run", lambda: "doubled" in node.command("colors"))

@@ -54,7 +54,7 @@ apis! {
     Produce = 0, 0..=9, flexible 9;
     Fetch = 1, 4..=12, flexible 12;
     ListOffsets = 2, 0..=7, flexible 6;
-    Metadata = 3, 0..=10, flexible 9;
+    Metadata = 3, 0..=11, flexible 9;
     OffsetCommit = 8, 0..=8, flexible 8;
     OffsetFetch = 9, 0..=7, flexible 6;
     FindCoordinator = 10, 0..=3, flexible 3;

@@ -84,7 +84,10 @@ pub(super) async fn sync(session: &Session, r: &mut Reader, w: &mut Writer) -> D
 pub(super) async fn heartbeat(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let (name, generation, identity) = (r.string()?, r.i32()?, identity(r, 3)?);
     let live = session.group(&name, Access::Use).await;
-    let outcome = live.and_then(|live| live.change(|group| group.heartbeat(&identity, generation, Instant::now())));
+    let now = Instant::now();
+    // If another member has just expired, this one learns of it a whole interval sooner.
+    let live = live.inspect(|live| live.expire(now));
+    let outcome = live.and_then(|live| live.change(|group| group.heartbeat(&identity, generation, now)));
     w.throttle(1).code(&outcome);
     Ok(())
 }

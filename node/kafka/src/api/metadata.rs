@@ -51,7 +51,9 @@ pub(super) async fn metadata(session: &Session, r: &mut Reader, w: &mut Writer) 
         });
         w.since(8, |w| w.i32(NO_OPERATIONS))
     });
-    w.since(8, |w| w.i32(NO_OPERATIONS));
+    if (8..=10).contains(&r.version) {
+        w.i32(NO_OPERATIONS);
+    }
     Ok(())
 }
 

@@ -98,6 +98,13 @@ impl Live {
         if self.is_abandoned.get() { Err(Code::NOT_COORDINATOR.into()) } else { change(&mut self.group.borrow_mut()) }
     }
 
+    /// Applies the timeouts that have passed.
+    pub fn expire(&self, now: Instant) {
+        for member in self.group.borrow_mut().tick(now) {
+            tracing::info!(group = self.name, member, "a member has timed out, and its group rebalances");
+        }
+    }
+
     /// Makes room for `bytes` more. The group counts against the principal that first needs any.
     pub fn reserve(&self, session: &Session, bytes: usize) -> Result<()> {
         let own = session.caller()?.shares.members.clone();
@@ -223,10 +230,8 @@ impl Coordinator {
                 live.abandon();
                 return false;
             }
-            let mut group = live.group.borrow_mut();
-            for member in group.tick(now) {
-                tracing::info!(group = name, member, "a member has timed out, and its group rebalances");
-            }
+            live.expire(now);
+            let group = live.group.borrow();
             let is_unused = Rc::strong_count(live) == 1;
             if group.has_unsaved() && live.writing.try_lock().is_ok() {
                 spawn_local(Rc::clone(live).save_now(Rc::clone(gateway)));
