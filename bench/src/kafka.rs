@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Client, Log, Record};
+use flexlog_client::{Client, Event, Log, Record};
 use serde::Serialize;
 use serde_json::json;
 
@@ -23,7 +23,7 @@ const BATCH_BYTES: usize = 1_000_000;
 const LONE_RATE: u32 = 250;
 
 /// Arguments of `bench kafka`.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct KafkaArgs {
     /// librdkafka's folder with `examples/rdkafka_performance`; `ci/kafka --only-build` prints one.
     #[arg(long, value_name = "DIR")]
@@ -115,11 +115,31 @@ fn kafka_rate(args: &KafkaArgs, address: &str, is_idempotent: bool, size: usize)
     Ok(rate.ok_or_else(|| format!("rdkafka_performance printed no rate: {output}"))?)
 }
 
+/// librdkafka usually sleeps for 500 ms before it asks for a producer id, so this counts from the first stored record.
+async fn idempotent_rate(args: &KafkaArgs, address: &str, log: &Log, size: usize) -> Outcome<f64> {
+    let (args, address, count) = (args.clone(), address.to_owned(), args.pipelined);
+    let tail = log.tail().await?;
+    let produce = move || kafka_rate(&args, &address, true, size).map_err(|error| error.to_string());
+    let mut producer = tokio::task::spawn_blocking(produce);
+    let first_record = async {
+        let mut events = log.subscribe(tail);
+        while let Some(Ok(Event::Progress { .. })) = events.next().await {}
+    };
+    let start = tokio::select! {
+        () = first_record => Instant::now(),
+        rate = &mut producer => return Ok(rate??),
+    };
+    producer.await??;
+    Ok(f64::from(count) / start.elapsed().as_secs_f64())
+}
+
 fn kafka_latency(args: &KafkaArgs, address: &str, is_idempotent: bool, file: &Path) -> Outcome<f64> {
-    let options = format!("-s {} -c {} -r {LONE_RATE} -X linger.ms=0 -l -A {}", SIZES[1], args.lone, utf8(file)?);
+    // Those of the first second wait for the connection and the producer id.
+    let count = LONE_RATE + args.lone;
+    let options = format!("-s {} -c {count} -r {LONE_RATE} -X linger.ms=0 -l -A {}", SIZES[1], utf8(file)?);
     produce(args, address, is_idempotent, &options)?;
     let mut latencies = Latencies::new();
-    for micros in std::fs::read_to_string(file)?.lines() {
+    for micros in std::fs::read_to_string(file)?.lines().skip(LONE_RATE as usize) {
         latencies.add(Duration::from_micros(micros.parse()?));
     }
     Ok(latencies.quantile(0.5))
@@ -165,7 +185,10 @@ pub(crate) fn run(args: &KafkaArgs) -> Outcome<()> {
                 Producer::Native { is_batched } => {
                     runtime.block_on(native_rate(&log, size, args.pipelined, *is_batched))?
                 }
-                Producer::Kafka { address, is_idempotent } => kafka_rate(args, address, *is_idempotent, size)?,
+                Producer::Kafka { address, is_idempotent: true } => {
+                    runtime.block_on(idempotent_rate(args, address, &log, size))?
+                }
+                Producer::Kafka { address, .. } => kafka_rate(args, address, false, size)?,
             };
             runtime.block_on(trim_all(&log))?;
         }

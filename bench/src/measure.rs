@@ -143,7 +143,7 @@ pub(crate) fn columns<'a, const N: usize>(rows: impl IntoIterator<Item = [(&'a s
 }
 
 /// How a benchmark tells its figures.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Output {
     /// Print one JSON object.
     #[arg(long)]
