@@ -147,7 +147,7 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Checked {
     });
     play.hold_time();
     play.until("an assignment is durable on member 0 and on no other", move |w| {
-        if checkpoint { moves_a_tag(w) } else { alone(w, assigns) }
+        if checkpoint { moves_a_tag(w) } else { assigns_alone(w) }
     })?;
     let place = play.world.history.ledgers[0].log.len();
     let epoch = play.world.history.ledgers[0].epoch_at(place as u64);
@@ -175,6 +175,15 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Checked {
 fn has_tags(w: &World, entry: &Entry) -> bool {
     let sent = assigned(entry).filter_map(|(token, _)| w.history.sent.get(&token));
     sent.flat_map(|sent| &sent.variants).flat_map(|append| append.records()).any(|record| !record.tags().is_empty())
+}
+
+/// Whether member 0's log is durable, and has an assignment that no other has. That need not be its last entry: while
+/// nothing commits, all clients may end up waiting for sessions, and append no more.
+fn assigns_alone(w: &World) -> bool {
+    let ledgers = &w.history.ledgers;
+    let others = ledgers[1..].iter().map(|ledger| ledger.log.len()).max().unwrap_or_default();
+    let log = &ledgers[0].log;
+    ledgers[0].durable == log.len() as u64 && log.iter().skip(others).any(|entry| assigns(entry))
 }
 
 /// Whether an entry that only member 0 has gives a tag another last number.
