@@ -1,5 +1,6 @@
 """Nodes with a Kafka port, and `kcat`."""
 
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -25,6 +26,12 @@ def kcat(address: str, *words: str, stdin: str = "") -> str:
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def is_listening(address: str) -> bool:
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
 
 
 def until(what: str, condition: Callable[[], bool]) -> None:

@@ -9,6 +9,7 @@ import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from confluent_kafka.cimpl import NewPartitions, NewTopic
 
-from brokers import PATIENCE, broker, kcat, until
+from brokers import PATIENCE, broker, is_listening, kcat, until
 from nodes import Node, command, free_address
 
 ROOT = Path(__file__).parents[3]
@@ -185,8 +186,10 @@ def test_a_producer_triggers_a_function(started: tuple[Node, str], tmp_path: Pat
     worker = ["flexlog-functions", "serve", "--cluster", node.address, "--store", f"redis://{store}"]
     worker += ["--listen", listen, "--deployment", f"http://{handler}"]
     with ExitStack() as running:
-        for words, folder in [(redis, tmp_path), (uvicorn, Path(__file__).parent), (worker, tmp_path)]:
+        programs = [(redis, tmp_path, store), (uvicorn, Path(__file__).parent, handler), (worker, tmp_path, listen)]
+        for words, folder, own in programs:
             running.callback(running.enter_context(subprocess.Popen(words, cwd=folder, env=variables)).kill)
+            until(f"{words[0]} listens", partial(is_listening, own))
         consumer = ["flexlog-functions", "consumer", "set", "all", "--color", "numbers", "--function", "double"]
         consumer += ["--worker", listen]
         until("the worker serves", lambda: subprocess.run(consumer, capture_output=True, check=False).returncode == 0)
