@@ -24,6 +24,11 @@ pub type Labels = BTreeMap<String, String>;
 /// The label of a color that running nodes create and fill themselves. A restore leaves such a color alone.
 pub const TRANSIENT: &str = "flexlog.transient";
 
+/// The label of a Kafka topic's first color that has the topic's number of partitions.
+pub const KAFKA_PARTITIONS: &str = "kafka.partitions";
+/// The most partitions of a Kafka topic.
+pub const MAX_KAFKA_PARTITIONS: u32 = 1024;
+
 /// Checks labels against their limits.
 ///
 /// # Errors

@@ -33,8 +33,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flexlog_client::Client;
 
+pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
-pub use topics::MAX_PARTITIONS;
 
 /// The gateway's access to the log. Errors are texts for the operator or the client.
 #[async_trait]

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, ColorInfo, ColorSpec, Labels, Log};
+use flexlog_protocol::labels::{KAFKA_PARTITIONS as PARTITIONS, MAX_KAFKA_PARTITIONS as MAX_PARTITIONS};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::config::TopicConfig;
@@ -18,10 +19,6 @@ use crate::error::{Code, Result};
 use crate::internal;
 use crate::partition::Partition;
 
-/// The most partitions of a topic.
-pub const MAX_PARTITIONS: u32 = 1024;
-/// The label with a topic's number of partitions.
-const PARTITIONS: &str = "kafka.partitions";
 /// Replaces that label while the partitions are being deleted.
 const DELETING: &str = "kafka.deleting";
 /// The label with a random id, by which a creator recognizes its own topic.
