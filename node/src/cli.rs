@@ -2,10 +2,7 @@
 //!
 //! Exit codes: 0 done, 1 the request was refused (the message says what, and what to do), 2 wrong usage; `verify` has its own.
 
-mod amount;
-mod append;
 mod audit;
-mod backup;
 #[cfg(feature = "quic")]
 mod cert;
 mod cluster;
@@ -16,66 +13,32 @@ mod forget;
 mod http;
 mod inspect;
 mod kafka;
-mod lines;
 mod logging;
 mod manual;
 mod metadata;
-mod moment;
 mod node;
 mod output;
-mod printed;
 mod process;
-mod progress;
-mod read;
 mod removal;
 mod rights;
 mod role;
 mod serve;
-mod source;
 mod status;
 mod storage;
-mod tags;
-mod terminal;
 mod token;
 mod up;
 mod verify;
 
 use std::ffi::OsString;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::process::ExitCode;
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use flexlog_client::{Client, ClientBuilder};
-use flexlog_protocol::SeqNum;
-use flexlog_server::files;
-use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_address as address};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use flexlog_console::{
+    Common, Running, Stop, amount, append, backup, count, moment, note, number, read, source, tags, terminal,
+};
+use flexlog_service::connect::{CONNECT_TIMEOUT, parse_address as address};
 use flexlog_service::lifecycle;
-
-use self::output::Output;
-
-/// Why a command did not do what it was asked.
-#[derive(Debug)]
-pub(crate) enum Stop {
-    /// The message says what is wrong and what to do.
-    Failed(String),
-    /// It was asked for something that cannot be done: the message says what.
-    Usage(String),
-    /// What is wrong is on standard output already.
-    Told,
-    /// The reader of the output has gone away.
-    OutputClosed,
-}
-
-impl<E: std::error::Error + 'static> From<E> for Stop {
-    fn from(error: E) -> Self {
-        let advice = files::advice(&error).map(|advice| format!(": {advice}"));
-        Self::Failed(format!("{error}{}", advice.unwrap_or_default()))
-    }
-}
 
 /// A shared log: every color is a totally ordered, replicated log of its own.
 #[derive(Parser)]
@@ -162,42 +125,6 @@ enum Command {
     Man(manual::ManArgs),
 }
 
-/// Where the cluster is, and how to print.
-#[derive(Args)]
-pub(crate) struct Common {
-    #[command(flatten)]
-    address: ClusterArgs,
-    #[command(flatten)]
-    credentials: CredentialArgs,
-    /// Print one JSON object a line, payloads in base64.
-    #[arg(long)]
-    json: bool,
-}
-
-impl Common {
-    async fn connect(&self) -> Result<Client, Stop> {
-        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await?)
-    }
-
-    async fn operator(&self) -> Result<flexlog_admin::Cluster, Stop> {
-        Ok(flexlog_admin::Cluster::new(self.connect().await?, self.builder(CONNECT_TIMEOUT)?))
-    }
-
-    /// A client as the options say; an attempt of it to connect may take `timeout`.
-    fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
-        Ok(self.credentials.builder(timeout)?)
-    }
-
-    /// What is to be done about the certificates that this command shows.
-    fn warnings(&self) -> Vec<String> {
-        self.credentials.warnings()
-    }
-
-    fn output(&self) -> Output {
-        Output::new(self.json)
-    }
-}
-
 /// Gives what begins with a minus to the options that take an amount, a number or a time: `-5` is none, and their parsers say
 /// so. For all others it begins the next option.
 fn with_minus(command: clap::Command) -> clap::Command {
@@ -208,12 +135,6 @@ fn with_minus(command: clap::Command) -> clap::Command {
     };
     let command = command.mut_args(|arg| if takes_amount(&arg) { arg.allow_hyphen_values(true) } else { arg });
     command.mut_subcommands(with_minus)
-}
-
-/// A number on the command line.
-fn number(text: &str) -> Result<SeqNum, String> {
-    // Quotes are what `jq` leaves around it.
-    text.trim().trim_matches('"').parse::<SeqNum>().map_err(|error| error.to_string())
 }
 
 /// Runs the command that the process was started with.
@@ -238,7 +159,7 @@ fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl In
     let matches = with_minus(command).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lifecycle::raise_open_file_limit();
-    let (message, code) = match run(cli.command) {
+    let (message, code) = match flexlog_console::block_on(start(cli.command)) {
         Ok(()) | Err(Stop::OutputClosed) => return ExitCode::SUCCESS,
         Err(Stop::Told) => return ExitCode::FAILURE,
         Err(Stop::Failed(message)) => (message, 1),
@@ -248,70 +169,44 @@ fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl In
     ExitCode::from(code)
 }
 
-fn run(command: Command) -> Result<(), Stop> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Stop::Failed(format!("cannot start: {error}")))?;
-    let result = runtime.block_on(async {
-        match command {
-            Command::Up(args) => up::run(args).await,
-            Command::Serve(args) => serve::run(*args).await,
-            Command::Append(args) => append::run(args).await,
-            Command::Read(args) => read::run_read(args).await,
-            Command::Tail(args) => read::run_tail(args).await,
-            Command::Trim(args) => color::run_trim(args).await,
-            Command::Forget(args) => forget::run(args).await,
-            Command::Colors(args) => color::run_colors(args).await,
-            Command::Info(args) => color::info::run(args).await,
-            Command::Color(command) => color::run_color(command).await,
-            Command::Backup(args) => backup::run(args).await,
-            Command::Restore(args) => backup::run_restore(args).await,
-            Command::Status(args) => status::run(args).await,
-            Command::Node(command) => node::run(command).await,
-            Command::Rights(command) => rights::run(command).await,
-            Command::Token(command) => token::run(command).await,
-            Command::Role(command) => role::run(command).await,
-            Command::Limit(command) => role::run_limit(command).await,
-            Command::Audit(args) => audit::run(args).await,
-            Command::Inspect(args) => inspect::run(&args),
-            Command::Verify(args) => verify::run(&args),
-            Command::Sequencer(args) => process::run_sequencer(args).await,
-            Command::Replica(args) => process::run_replica(args).await,
-            Command::Run(args) => process::named::run(args).await,
-            Command::Drain(args) => drain::run(args).await,
-            Command::Cluster(command) => cluster::run(command).await,
-            Command::Metadata(command) => metadata::run(command).await,
-            Command::Config(command) => config::run(&command),
-            #[cfg(feature = "quic")]
-            Command::Cert(command) => cert::run(command),
-            Command::Completions(args) => manual::run_completions(&args),
-            Command::Man(args) => manual::run_man(&args),
-        }
-    });
-    // A thread that still reads standard input must not hold the process.
-    runtime.shutdown_background();
-    result
-}
-
-/// A remark on standard error.
-#[expect(clippy::print_stderr, reason = "this is where the command speaks to its user")]
-fn note(message: &str) {
-    eprintln!("{}", terminal::remark(message));
-}
-
-/// A number and its noun: `1 shard`, `2 shards`.
-fn count(n: impl TryInto<u8> + Display + Copy, noun: &str) -> String {
-    format!("{n} {noun}{}", if matches!(n.try_into(), Ok(1)) { "" } else { "s" })
+fn start(command: Command) -> Running {
+    match command {
+        Command::Up(args) => Box::pin(up::run(args)),
+        Command::Serve(args) => Box::pin(serve::run(*args)),
+        Command::Append(args) => append::run(args),
+        Command::Read(args) => read::run_read(args),
+        Command::Tail(args) => read::run_tail(args),
+        Command::Trim(args) => Box::pin(color::run_trim(args)),
+        Command::Forget(args) => Box::pin(forget::run(args)),
+        Command::Colors(args) => Box::pin(color::run_colors(args)),
+        Command::Info(args) => Box::pin(color::info::run(args)),
+        Command::Color(command) => Box::pin(color::run_color(command)),
+        Command::Backup(args) => backup::run(args),
+        Command::Restore(args) => backup::run_restore(args),
+        Command::Status(args) => Box::pin(status::run(args)),
+        Command::Node(command) => Box::pin(node::run(command)),
+        Command::Rights(command) => Box::pin(rights::run(command)),
+        Command::Token(command) => Box::pin(token::run(command)),
+        Command::Role(command) => Box::pin(role::run(command)),
+        Command::Limit(command) => Box::pin(role::run_limit(command)),
+        Command::Audit(args) => Box::pin(audit::run(args)),
+        Command::Inspect(args) => Box::pin(async move { inspect::run(&args) }),
+        Command::Verify(args) => Box::pin(async move { verify::run(&args) }),
+        Command::Sequencer(args) => Box::pin(process::run_sequencer(args)),
+        Command::Replica(args) => Box::pin(process::run_replica(args)),
+        Command::Run(args) => Box::pin(process::named::run(args)),
+        Command::Drain(args) => Box::pin(drain::run(args)),
+        Command::Cluster(command) => Box::pin(cluster::run(command)),
+        Command::Metadata(command) => Box::pin(metadata::run(command)),
+        Command::Config(command) => Box::pin(async move { config::run(&command) }),
+        #[cfg(feature = "quic")]
+        Command::Cert(command) => Box::pin(async move { cert::run(command) }),
+        Command::Completions(args) => Box::pin(async move { manual::run_completions(&args) }),
+        Command::Man(args) => Box::pin(async move { manual::run_man(&args) }),
+    }
 }
 
 /// A folder on the command line, made absolute for messages and for the status report.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
-}
-
-/// What `future` gives without waiting. It may be awaited afterwards.
-fn at_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
-    match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(output) => Some(output),
-        Poll::Pending => None,
-    }
 }

@@ -41,6 +41,9 @@ pub mod link;
 pub mod media;
 #[cfg(feature = "net")]
 pub mod net;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod open_files;
 pub mod peer;
 #[doc(hidden)]
 pub mod quota;

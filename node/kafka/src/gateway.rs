@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_client::Client;
+use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
@@ -128,7 +129,15 @@ impl Gateway {
 
 /// Serves Kafka's protocol until `stop` completes. Connections wait until the node is ready.
 pub async fn serve(listener: TcpListener, config: Config, stop: impl Future<Output = ()>) {
-    let mut stop = std::pin::pin!(stop);
+    serve_boxed(listener, config, Box::pin(stop)).await;
+}
+
+/// Neither generic nor `async`, so that the gateway is compiled once, in this crate, and not again in each caller.
+fn serve_boxed<'a>(listener: TcpListener, config: Config, stop: LocalBoxFuture<'a, ()>) -> LocalBoxFuture<'a, ()> {
+    Box::pin(serve_until(listener, config, stop))
+}
+
+async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFuture<'_, ()>) {
     let connect = async {
         loop {
             match config.node.connect_as_node().await {

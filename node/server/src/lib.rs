@@ -28,8 +28,6 @@ pub mod embedded;
 pub mod engine;
 #[doc(hidden)]
 pub mod error;
-#[doc(hidden)]
-pub mod files;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;

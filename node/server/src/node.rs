@@ -47,7 +47,7 @@ use flexlog_tree_config::raft::{Host, Locator};
 use flexlog_tree_config::{Metadata, Monotonic, served};
 use futures::future::LocalBoxFuture;
 use tokio::sync::{Mutex, watch};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -95,16 +95,15 @@ pub struct Stop<'a> {
     pub close_clients: LocalBoxFuture<'a, ()>,
 }
 
-/// Runs a node until it is stopped.
+/// Runs a node until it is stopped. Neither generic nor `async`, so that callers do not compile the server again.
 ///
 /// # Errors
 /// [`StartError`] if its options, address or folder cannot be used, or if the cluster refuses it.
 pub fn run<'a>(
     options: Options,
-    on_event: impl Fn(Event) + 'static,
+    on_event: Rc<dyn Fn(Event)>,
     mut stop: Stop<'a>,
 ) -> LocalBoxFuture<'a, Result<(), StartError>> {
-    let on_event: Rc<dyn Fn(Event)> = Rc::new(on_event);
     Box::pin(async move {
         options.check()?;
         // Bind first, so that a second process with the same options is refused before it chooses a folder.
@@ -119,7 +118,7 @@ pub fn run<'a>(
             let name = folder.identity().name;
             on_event(Event::Listening { name, address: address.clone(), folder: folder.path().to_owned() });
             let node = LocalNode::open(&options, &address, bound, Rc::clone(&folder), Rc::clone(&on_event)).await?;
-            let ended = LocalSet::new().run_until(node.live(Rc::clone(&listener), &mut stop)).await;
+            let ended = crate::start::with_local_tasks(node.live(Rc::clone(&listener), &mut stop)).await;
             node.voter.host().stop().await;
             if ended? == Ended::Stopped {
                 return Ok(());

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use flexlog_tree_config::record::StoreState;
 use flexlog_tree_config::{operations, served};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::LocalSet;
 
 use crate::error::StartError;
@@ -56,7 +57,13 @@ pub(crate) async fn run(
         server.stop().await;
         ended
     };
-    LocalSet::new().run_until(lifecycle).await
+    with_local_tasks(lifecycle).await
+}
+
+/// Runs `main` and the tasks that it spawns. A [`LocalSet`] alone would poll `main` whenever any task wakes, so several
+/// times for each append.
+pub(crate) async fn with_local_tasks<T>(main: impl Future<Output = T>) -> T {
+    LocalSet::new().run_until(FuturesUnordered::from_iter([main]).select_next_some()).await
 }
 
 /// Completes when another process proves that the metadata stored here is an older copy, or belongs to a new cluster.

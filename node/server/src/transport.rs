@@ -289,7 +289,7 @@ impl Incoming {
         hello: &Hello,
         timeout: Duration,
         has_rights: bool,
-        refusal: impl Fn(&Hello, Shown<'_>) -> Option<String>,
+        refusal: &dyn Fn(&Hello, Shown<'_>) -> Option<String>,
     ) -> Result<Accepted, ConnectError> {
         #[cfg(feature = "quic")]
         let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
@@ -189,7 +190,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<(), Stop> {
             _ = port.await;
         }),
     };
-    Ok(node::run(options, move |event| announcer.on_event(event), stop).await?)
+    Ok(node::run(options, Rc::new(move |event| announcer.on_event(event)), stop).await?)
 }
 
 /// Ends the process if its threads do not stop, as when one waits for a dead disk. Stores survive that like a crash.

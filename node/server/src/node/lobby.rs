@@ -72,7 +72,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     };
     let own = hello(node.connector.cluster(), Role::Node);
     // The peer learns why a handshake fails.
-    let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, true, refusal).await else { return };
+    let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, true, &refusal).await else { return };
     if accepted.hello().role == Role::Metadata {
         return voter.serve(accepted).await;
     }

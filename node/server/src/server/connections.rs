@@ -24,7 +24,6 @@ use super::requests::Client;
 use super::throttle::Throttle;
 use crate::access::caller::Credential;
 use crate::engine::Engine;
-use crate::files;
 use crate::logging;
 use crate::transport::{Incoming, Listener};
 
@@ -90,7 +89,7 @@ pub(crate) async fn next_connection(listener: &Listener) -> Incoming {
             Ok(incoming) => return incoming,
             Err(error) => {
                 // Usually a lack of file descriptors, which may pass as other connections close.
-                let advice = files::advice(&error).unwrap_or_default();
+                let advice = flexlog_protocol::open_files::advice(&error).unwrap_or_default();
                 logging::warn!(%error, advice, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -156,7 +155,7 @@ impl Server {
             }
         };
         let admits_anonymous = if self.is_gateway() { self.access.admits_anonymous() } else { policy.is_on };
-        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, admits_anonymous, refusal).await {
+        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, admits_anonymous, &refusal).await {
             Ok(accepted) => accepted,
             Err(_) if is_absent.get() => return,
             // A health probe, or a client that tries several transports at once.

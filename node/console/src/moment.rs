@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use flexlog_tree_config::amount;
+use flexlog_text::amount;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
@@ -16,13 +16,15 @@ const SLACK: Duration = Duration::from_secs(300);
 
 /// A moment, and how it was read where that depends on this machine's time zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Moment {
-    pub(crate) time: SystemTime,
-    pub(crate) read_as: Option<String>,
+pub struct Moment {
+    /// The moment.
+    pub time: SystemTime,
+    /// The interpretation to report, if it depended on the time zone.
+    pub read_as: Option<String>,
 }
 
 /// Reads a moment in the past.
-pub(crate) fn past(text: &str) -> Result<Moment, String> {
+pub fn past(text: &str) -> Result<Moment, String> {
     past_as_of(text, Timestamp::now(), &TimeZone::system())
 }
 
@@ -123,12 +125,12 @@ fn shown(time: &ZonedDateTime) -> String {
 }
 
 /// A record's time for programs: RFC 3339 in UTC, to the nanosecond. All have one length, so they sort as text.
-pub(super) fn exact(time: SystemTime) -> String {
+pub fn exact(time: SystemTime) -> String {
     format!("{:.9}", timestamp(time))
 }
 
 /// As [`exact`], to the millisecond.
-pub(super) fn short(time: SystemTime) -> String {
+pub fn short(time: SystemTime) -> String {
     format!("{:.3}", timestamp(time))
 }
 
@@ -138,7 +140,7 @@ fn timestamp(time: SystemTime) -> Timestamp {
 }
 
 /// How long before `now` it was, roughly. A writer's clock may be ahead.
-pub(super) fn relative(time: SystemTime, now: SystemTime) -> String {
+pub fn relative(time: SystemTime, now: SystemTime) -> String {
     let (span, side) = now.duration_since(time).map_or_else(|ahead| (ahead.duration(), "ahead"), |ago| (ago, "ago"));
     let units = [("day", 86_400), ("hour", 3_600), ("minute", 60)];
     let (unit, each) = units.into_iter().find(|(_, each)| span.as_secs() >= 2 * each).unwrap_or(("second", 1));

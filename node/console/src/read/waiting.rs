@@ -9,7 +9,7 @@ use flexlog_protocol::SeqNum;
 use tokio::time::{sleep, timeout};
 
 use super::Stream;
-use crate::cli::note;
+use crate::note;
 
 /// The silence before the single read, and the time that the read may take without a note.
 const DELAY: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use flexlog_objects::Location;
 use flexlog_protocol::ClusterId;
 use serde_json::{Value, json};
 
-use super::{Common, Stop, amount, count, moment, note};
+use super::{Common, Running, Stop, amount, count, moment, note};
 
 /// How long `--keep` and `--verify`, which work without a cluster, wait for one to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const NAMES_SHOWN: usize = 10;
 #[derive(Args)]
 #[command(group(clap::ArgGroup::new("job").args(["color", "list", "verify", "keep"])))]
 #[command(group(clap::ArgGroup::new("offline").args(["list", "verify", "keep"])))]
-pub(crate) struct BackupArgs {
+pub struct BackupArgs {
     /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "DEST")]
     destination: String,
@@ -59,7 +59,7 @@ pub(crate) struct BackupArgs {
 
 /// Arguments of `flexlog restore`.
 #[derive(Args)]
-pub(crate) struct RestoreArgs {
+pub struct RestoreArgs {
     /// Where the backups are: a folder, or s3://BUCKET/PREFIX (also gs:// and az://).
     #[arg(value_name = "SRC")]
     source: String,
@@ -140,7 +140,12 @@ fn open(address: &str) -> Result<Repository, Stop> {
     Ok(Repository::open(&Location::parse(address).map_err(|error| Stop::Usage(error.to_string()))?)?)
 }
 
-pub(super) async fn run(args: BackupArgs) -> Result<(), Stop> {
+/// Runs `flexlog backup`.
+pub fn run(args: BackupArgs) -> Running {
+    Box::pin(backup_command(args))
+}
+
+async fn backup_command(args: BackupArgs) -> Result<(), Stop> {
     let (store, common) = (open(&args.destination)?, &args.common);
     if args.list {
         return list(&store, &args).await;
@@ -167,7 +172,12 @@ fn describe_omitted(Taken { summary, omitted, .. }: &Taken) -> Option<String> {
     Some(format!("backup {} is stored, but lacks '{names}'{more}, as a shard was unavailable", summary.id))
 }
 
-pub(super) async fn run_restore(args: RestoreArgs) -> Result<(), Stop> {
+/// Runs `flexlog restore`.
+pub fn run_restore(args: RestoreArgs) -> Running {
+    Box::pin(restore_command(args))
+}
+
+async fn restore_command(args: RestoreArgs) -> Result<(), Stop> {
     let store = open(&args.source)?;
     let cluster = args.common.operator().await?;
     let mut options = RestoreOptions::default();

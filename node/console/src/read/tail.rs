@@ -8,16 +8,16 @@ use flexlog_protocol::{SeqNum, Tag};
 use super::follow::{Followed, follow};
 use super::last::Last;
 use super::{Span, Start, Stream};
-use crate::cli::moment::{self, Moment};
-use crate::cli::output::{Output, Shape};
-use crate::cli::{Common, Stop, amount, note, tags};
+use crate::moment::{self, Moment};
+use crate::output::{Output, Shape};
+use crate::{Common, Running, Stop, amount, note, tags};
 
 /// Records that are printed unless told otherwise.
 const LAST: u64 = 10;
 
 /// Arguments of `flexlog tail`.
 #[derive(Args)]
-pub(crate) struct TailArgs {
+pub struct TailArgs {
     /// The color, or several: then each record has its color's name and a tab before it. Each color keeps its order, and there
     /// is none between them.
     #[arg(required = true, value_name = "COLOR")]
@@ -83,7 +83,12 @@ impl TailArgs {
     }
 }
 
-pub(crate) async fn run(args: TailArgs) -> Result<(), Stop> {
+/// Runs `flexlog tail`.
+pub fn run(args: TailArgs) -> Running {
+    Box::pin(tail_command(args))
+}
+
+async fn tail_command(args: TailArgs) -> Result<(), Stop> {
     let count = args.colors.len();
     if count > 1 && args.shape.raw {
         return Err(Stop::Usage("--raw would mix the bytes of several colors: name one, or use --json".to_owned()));

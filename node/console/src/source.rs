@@ -9,7 +9,7 @@ use std::path::Path;
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{Record, RecordError, Tag};
-use flexlog_tree_config::text::Text;
+use flexlog_text::encoding::Text;
 use tokio::sync::mpsc;
 
 pub(crate) use self::parser::LineFormat;
@@ -88,7 +88,7 @@ pub(crate) enum Form {
 }
 
 /// An input that was not read yet.
-pub(crate) struct Source {
+pub struct Source {
     name: String,
     input: Box<dyn Read + Send>,
     /// Its bytes, if it is a file.
@@ -99,7 +99,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// The file, or standard input, which is called `-` too.
-    pub(crate) fn open(file: Option<&Path>) -> Result<Self, Stop> {
+    pub fn open(file: Option<&Path>) -> Result<Self, Stop> {
         let Some(path) = file.filter(|file| *file != Path::new("-")) else {
             return Ok(Self::of("standard input".into(), io::stdin()));
         };
@@ -115,7 +115,7 @@ impl Source {
     }
 
     /// Reads all of it as text.
-    pub(crate) async fn text(self) -> Result<String, Stop> {
+    pub async fn text(self) -> Result<String, Stop> {
         let Self { name, input, .. } = self;
         let text =
             tokio::task::spawn_blocking(|| io::read_to_string(Text::new(input))).await.map_err(io::Error::other)?;

@@ -1,23 +1,23 @@
 //! Spans of time, sizes and counts on the command line, and how bounds are printed. How they are read is the matter of
-//! [`flexlog_tree_config::amount`], as in the topology file.
+//! [`flexlog_text::amount`], as in the topology file.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use flexlog_protocol::api::BoundChange;
-use flexlog_tree_config::amount::{self, SIZES, is_none};
-pub(crate) use flexlog_tree_config::amount::{bytes, flag, memory};
+use flexlog_text::amount::{self, SIZES, is_none};
+pub use flexlog_text::amount::{bytes, flag, memory};
 
 /// Units that are printed, the largest first, and how many seconds each has.
 const TIMES: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
 
 /// A bound on the age of records.
-pub(crate) fn age(text: &str) -> Result<BoundChange, String> {
+pub fn age(text: &str) -> Result<BoundChange, String> {
     bound(text, |text| amount::seconds(text).map(NonZeroU64::get))
 }
 
 /// A bound on the bytes of records.
-pub(crate) fn size(text: &str) -> Result<BoundChange, String> {
+pub fn size(text: &str) -> Result<BoundChange, String> {
     if text.trim().ends_with(|c: char| c.is_ascii_digit())
         && bytes(text).is_ok_and(|bytes| (1..1 << 20).contains(&bytes))
     {
@@ -37,7 +37,7 @@ fn bound(text: &str, read: impl Fn(&str) -> Result<u64, String>) -> Result<Bound
 }
 
 /// A time to wait, of at most so many seconds: `500ms`, `2s`, `1m30s`.
-pub(crate) fn wait(text: &str, most: u64) -> Result<Duration, String> {
+pub fn wait(text: &str, most: u64) -> Result<Duration, String> {
     let wait = match text.trim().to_lowercase().strip_suffix("ms") {
         Some(millis) => amount::count(millis).map(Duration::from_millis),
         None => amount::seconds(text).map(|seconds| Duration::from_secs(seconds.get())),
@@ -49,7 +49,7 @@ pub(crate) fn wait(text: &str, most: u64) -> Result<Duration, String> {
 }
 
 /// As [`wait`], in milliseconds; a number alone is so many of them, and may be 0.
-pub(crate) fn millis(text: &str, most: u64) -> Result<u64, String> {
+pub fn millis(text: &str, most: u64) -> Result<u64, String> {
     let wait = match amount::count(text) {
         Ok(0) => return Ok(0),
         Ok(millis) => wait(&format!("{millis}ms"), most),
@@ -61,7 +61,7 @@ pub(crate) fn millis(text: &str, most: u64) -> Result<u64, String> {
 }
 
 /// Reads whole numbers in these bounds, the ends included.
-pub(crate) fn within<T: TryFrom<u64>>(
+pub fn within<T: TryFrom<u64>>(
     least: u64,
     most: u64,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
@@ -73,12 +73,12 @@ pub(crate) fn within<T: TryFrom<u64>>(
 }
 
 /// Seconds, in the largest unit that says them exactly.
-pub(crate) fn of_seconds(seconds: NonZeroU64) -> String {
+pub fn of_seconds(seconds: NonZeroU64) -> String {
     in_units(seconds.get(), TIMES.iter())
 }
 
 /// Bytes, in the largest unit of 1024 that says them exactly.
-pub(crate) fn of_bytes(bytes: impl Into<u64>) -> String {
+pub fn of_bytes(bytes: impl Into<u64>) -> String {
     in_units(bytes.into(), SIZES.iter().filter(|(name, _)| name.contains('i') || *name == "B"))
 }
 

@@ -18,7 +18,7 @@ use super::output::Output;
 use super::printed::Header;
 use super::progress::Progress;
 use super::source::{Additions, Form, Input, Item, LineFormat, Source};
-use super::{CONNECT_TIMEOUT, Common, Stop, amount, at_once, number, tags};
+use super::{CONNECT_TIMEOUT, Common, Running, Stop, amount, at_once, number, tags};
 
 /// Colors of an input that are remembered; others are looked up again.
 const MAX_KNOWN_COLORS: usize = 4096;
@@ -28,7 +28,7 @@ const MAX_GROUP_BYTES: u64 = 64 << 10;
 
 /// Arguments of `flexlog append`.
 #[derive(Args)]
-pub(crate) struct AppendArgs {
+pub struct AppendArgs {
     /// The color; it is created if there is none of this name. With JSON input it may be left out: each record then goes to the color
     /// that its line names, as in what `tail --json` prints of several.
     #[arg(required_unless_present_any = ["json", "input"], required_if_eq_any = [("input", "bytes"), ("input", "text")])]
@@ -104,7 +104,12 @@ fn if_tail(text: &str) -> Result<Condition, String> {
     number(text).map(Condition::Tail)
 }
 
-pub(crate) async fn run(args: AppendArgs) -> Result<(), Stop> {
+/// Runs `flexlog append`.
+pub fn run(args: AppendArgs) -> Running {
+    Box::pin(append_command(args))
+}
+
+async fn append_command(args: AppendArgs) -> Result<(), Stop> {
     let source = Source::open(args.file.as_deref())?;
     let builder = args.common.builder(CONNECT_TIMEOUT)?.append_timeout(args.timeout);
     let client = builder.connect(&args.common.address.cluster).await?;

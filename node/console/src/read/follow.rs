@@ -13,8 +13,8 @@ use futures::stream::{StreamExt as _, select_all};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::Stream;
-use crate::cli::output::Output;
-use crate::cli::{Stop, at_once, note};
+use crate::output::Output;
+use crate::{Stop, at_once, note};
 
 /// Cursors are saved no more often than this.
 const SAVE_EVERY: Duration = Duration::from_millis(250);

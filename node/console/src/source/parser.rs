@@ -9,8 +9,8 @@ use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use jiff::Timestamp;
 
 use super::{Additions, Fault, Form, Item};
-use crate::cli::note;
-use crate::cli::printed::Printed;
+use crate::note;
+use crate::printed::Printed;
 
 /// The longest line of JSON: a record of the largest size with all its tags, where an escape takes six bytes.
 const MAX_JSON_BYTES: usize = 7 * MAX_RECORD_BYTES;

@@ -11,13 +11,13 @@ use clap::Args;
 use flexlog_client::{Client, Event, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Subscription, Tagged};
 use flexlog_protocol::{SeqNum, Tag};
 
-pub(crate) use self::tail::{TailArgs, run as run_tail};
+pub use self::tail::{TailArgs, run as run_tail};
 use super::output::{Label, Output, Shape};
-use super::{Common, Stop, amount, at_once, note, number, tags, terminal};
+use super::{Common, Running, Stop, amount, at_once, note, number, tags, terminal};
 
 /// Arguments of `flexlog read`.
 #[derive(Args)]
-pub(crate) struct ReadArgs {
+pub struct ReadArgs {
     /// The color.
     color: String,
     /// The number of one record, epoch.counter; all records are printed without it.
@@ -109,7 +109,12 @@ impl Stream {
     }
 }
 
-pub(crate) async fn run_read(args: ReadArgs) -> Result<(), Stop> {
+/// Runs `flexlog read`.
+pub fn run_read(args: ReadArgs) -> Running {
+    Box::pin(read_command(args))
+}
+
+async fn read_command(args: ReadArgs) -> Result<(), Stop> {
     let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, 0).await?;
     let mut output = args.common.output().with_shape(args.shape);
     if let Some(number) = args.number {

@@ -5,14 +5,19 @@ use std::io::{self, IsTerminal};
 
 use clap::builder::styling::{AnsiColor, Style};
 
-pub(super) const PLAIN: Style = Style::new();
-pub(super) const BOLD: Style = Style::new().bold();
-pub(super) const DIM: Style = Style::new().dimmed();
-pub(super) const WARNING: Style = AnsiColor::Yellow.on_default();
-pub(super) const TROUBLE: Style = AnsiColor::Red.on_default();
+/// Ordinary text.
+pub const PLAIN: Style = Style::new();
+/// Headings.
+pub const BOLD: Style = Style::new().bold();
+/// Numbers and times beside a record.
+pub const DIM: Style = Style::new().dimmed();
+/// A state that needs attention.
+pub const WARNING: Style = AnsiColor::Yellow.on_default();
+/// A failure.
+pub const TROUBLE: Style = AnsiColor::Red.on_default();
 
 /// Tells the `nth` of several names from its neighbours.
-pub(super) fn hue(nth: usize) -> Style {
+pub fn hue(nth: usize) -> Style {
     const HUES: [AnsiColor; 5] =
         [AnsiColor::Cyan, AnsiColor::Magenta, AnsiColor::Green, AnsiColor::Blue, AnsiColor::Yellow];
     HUES[nth % HUES.len()].on_default()
@@ -20,13 +25,13 @@ pub(super) fn hue(nth: usize) -> Style {
 
 /// A stream that is a terminal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terminal {
+pub struct Terminal {
     has_colours: bool,
 }
 
 impl Terminal {
     /// `None` for a pipe or a file.
-    pub(super) fn of(stream: &impl IsTerminal) -> Option<Self> {
+    pub fn of(stream: &impl IsTerminal) -> Option<Self> {
         let variable = |name| std::env::var_os(name).unwrap_or_default();
         stream
             .is_terminal()
@@ -34,19 +39,19 @@ impl Terminal {
     }
 
     /// Bytes of any origin, as text within one line.
-    pub(super) fn show(self, style: Style, bytes: &[u8]) -> String {
+    pub fn show(self, style: Style, bytes: &[u8]) -> String {
         let style = if self.has_colours { style } else { PLAIN };
         format!("{style}{}{style:#}", escaped(bytes))
     }
 
     /// Text of any origin, whose line breaks stay.
-    pub(super) fn show_lines(self, style: Style, text: &str) -> String {
+    pub fn show_lines(self, style: Style, text: &str) -> String {
         text.split('\n').map(|line| self.show(style, line.as_bytes())).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// A remark as standard error is to get it.
-pub(super) fn remark(message: &str) -> String {
+pub fn remark(message: &str) -> String {
     match Terminal::of(&io::stderr()) {
         Some(terminal) => format!("{} {}", terminal.show(BOLD, b"flexlog:"), terminal.show_lines(PLAIN, message)),
         None => format!("flexlog: {message}"),
@@ -74,7 +79,7 @@ fn escaped(bytes: &[u8]) -> String {
 }
 
 /// The same JSON value with escapes for the control characters that JSON allows in its strings.
-pub(super) fn escaped_json(json: &str) -> String {
+pub fn escaped_json(json: &str) -> String {
     json.chars().fold(String::with_capacity(json.len()), |mut text, c| {
         if controls(c) {
             // A string takes all that is written.

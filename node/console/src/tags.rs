@@ -11,12 +11,12 @@ use unicode_normalization::UnicodeNormalization as _;
 use super::{Stop, note};
 
 /// Parses an argument. Checks that depend on the color's records follow in [`of`] and [`check_for_append`].
-pub(crate) fn known(text: &str) -> Result<Tag, String> {
+pub fn known(text: &str) -> Result<Tag, String> {
     Tag::new(text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Refuses a new tag that is probably a mistake. `log` is `None` if the color does not exist yet.
-pub(crate) async fn check_for_append(log: Option<&Log>, tag: &Tag) -> Result<(), Stop> {
+pub async fn check_for_append(log: Option<&Log>, tag: &Tag) -> Result<(), Stop> {
     let text = String::from_utf8_lossy(tag.as_bytes());
     refuse_blank(log, tag).await?;
     if text.trim() != text && !has_records(log, tag).await? {
@@ -29,7 +29,7 @@ pub(crate) async fn check_for_append(log: Option<&Log>, tag: &Tag) -> Result<(),
 }
 
 /// The tag to look up: `tag` itself, unless only another spelling has records.
-pub(crate) async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
+pub async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
     refuse_blank(log, &tag).await?;
     let Some(other) = other_spelling_in_use(log, &tag).await? else { return Ok(tag) };
     if has_records(log, &tag).await? {
@@ -41,7 +41,7 @@ pub(crate) async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
 }
 
 /// The usual spelling of an unusual tag, if neither has records that would show which one is meant.
-pub(crate) async fn also_meant(log: &Log, tag: &Tag) -> Result<Option<Tag>, Stop> {
+pub async fn also_meant(log: &Log, tag: &Tag) -> Result<Option<Tag>, Stop> {
     let usual: String = String::from_utf8_lossy(tag.as_bytes()).trim().nfc().collect();
     let Some(usual) = Tag::new(usual).ok().filter(|usual| usual != tag) else { return Ok(None) };
     for spelling in [tag, &usual] {
@@ -59,7 +59,7 @@ pub(crate) async fn also_meant(log: &Log, tag: &Tag) -> Result<Option<Tag>, Stop
 ///
 /// If the records get another spelling than the one that is checked, they would leave the condition true for a second
 /// writer. So that spelling must still be unused.
-pub(crate) async fn conditions(log: Option<&Log>, typed: &Condition, written: &[Tag]) -> Result<Vec<Condition>, Stop> {
+pub async fn conditions(log: Option<&Log>, typed: &Condition, written: &[Tag]) -> Result<Vec<Condition>, Stop> {
     let Condition::Tag { tag, last } = typed else { return Ok(vec![typed.clone()]) };
     let checked = of(log, tag.clone()).await?;
     let unused = spellings(tag).into_iter().filter(|it| *it != checked && (it == tag || written.contains(it)));

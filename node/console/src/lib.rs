@@ -1,0 +1,132 @@
+//! The commands of `flexlog` that move records (`append`, `read`, `tail`, `backup` and `restore`), and the options and
+//! output that all its commands share.
+//!
+//! The profile `release` optimizes this crate, but not the other commands, which would take two more minutes to build.
+//! The body of an `async fn` is compiled in the crate that awaits it, so each command here returns a boxed future.
+//!
+//! This crate is internal to the command, and may change in any release.
+
+pub mod amount;
+pub mod append;
+pub mod backup;
+mod lines;
+pub mod moment;
+pub mod output;
+mod printed;
+mod progress;
+pub mod read;
+pub mod source;
+pub mod tags;
+pub mod terminal;
+
+use std::fmt::Display;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use clap::Args;
+use flexlog_client::{Client, ClientBuilder};
+use flexlog_protocol::{SeqNum, open_files};
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs};
+use futures::future::LocalBoxFuture;
+
+use self::output::Output;
+
+/// A command as a future.
+pub type Running = LocalBoxFuture<'static, Result<(), Stop>>;
+
+/// Runs a command to its end on this thread.
+pub fn block_on(command: Running) -> Result<(), Stop> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Stop::Failed(format!("cannot start: {error}")))?;
+    let result = runtime.block_on(command);
+    // A thread that still reads standard input must not hold the process.
+    runtime.shutdown_background();
+    result
+}
+
+/// Why a command did not do what it was asked.
+#[derive(Debug)]
+pub enum Stop {
+    /// The message says what is wrong and what to do.
+    Failed(String),
+    /// It was asked for something that cannot be done: the message says what.
+    Usage(String),
+    /// What is wrong is on standard output already.
+    Told,
+    /// The reader of the output has gone away.
+    OutputClosed,
+}
+
+impl<E: std::error::Error + 'static> From<E> for Stop {
+    fn from(error: E) -> Self {
+        let advice = open_files::advice(&error).map(|advice| format!(": {advice}"));
+        Self::Failed(format!("{error}{}", advice.unwrap_or_default()))
+    }
+}
+
+/// Where the cluster is, and how to print.
+#[derive(Args)]
+pub struct Common {
+    /// The addresses of the cluster.
+    #[command(flatten)]
+    pub address: ClusterArgs,
+    /// The token and certificates.
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
+    /// Print one JSON object a line, payloads in base64.
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Common {
+    /// Connects a client.
+    pub async fn connect(&self) -> Result<Client, Stop> {
+        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await?)
+    }
+
+    /// Connects a client for administrative requests.
+    pub async fn operator(&self) -> Result<flexlog_admin::Cluster, Stop> {
+        Ok(flexlog_admin::Cluster::new(self.connect().await?, self.builder(CONNECT_TIMEOUT)?))
+    }
+
+    /// A client as the options say; an attempt of it to connect may take `timeout`.
+    pub fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
+        Ok(self.credentials.builder(timeout)?)
+    }
+
+    /// What is to be done about the certificates that this command shows.
+    pub fn warnings(&self) -> Vec<String> {
+        self.credentials.warnings()
+    }
+
+    /// Standard output, as text or JSON.
+    pub fn output(&self) -> Output {
+        Output::new(self.json)
+    }
+}
+
+/// A number on the command line.
+pub fn number(text: &str) -> Result<SeqNum, String> {
+    // Quotes are what `jq` leaves around it.
+    text.trim().trim_matches('"').parse::<SeqNum>().map_err(|error| error.to_string())
+}
+
+/// A remark on standard error.
+#[expect(clippy::print_stderr, reason = "this is where the command speaks to its user")]
+pub fn note(message: &str) {
+    eprintln!("{}", terminal::remark(message));
+}
+
+/// A number and its noun: `1 shard`, `2 shards`.
+pub fn count(n: impl TryInto<u8> + Display + Copy, noun: &str) -> String {
+    format!("{n} {noun}{}", if matches!(n.try_into(), Ok(1)) { "" } else { "s" })
+}
+
+/// What `future` gives without waiting. It may be awaited afterwards.
+fn at_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
