@@ -370,16 +370,20 @@ impl<A> ShardSession<A> {
             State::Opening { asked, .. } => *asked = None,
             State::Closed => {}
         }
+        let has_only_grown = kept.iter().flatten().count() == self.lanes.len();
         self.members.clone_from(&location.view.members);
         self.lanes.clone_from(&location.lanes);
         // Members that refused before are asked again.
         self.retry_due = vec![true; location.lanes.len()];
         self.probe = None;
-        // A member that left the view and rejoined has silently dropped its staged appends, and an expired session
-        // resends nothing.
-        if let Some(mut old) = self.old.take() {
-            old.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
-            self.apply_stops();
+        match &mut self.old {
+            Some(old) if has_only_grown => old.lanes_added_after_expiry(&kept, &self.lanes, self.probe_at),
+            // An expired session resends nothing, and a member that has left may have its appends.
+            Some(old) => {
+                old.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
+                self.apply_stops();
+            }
+            None => {}
         }
     }
 

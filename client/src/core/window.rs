@@ -367,6 +367,20 @@ impl<A> Window<A> {
         self.unasked = vec![self.awaited(); kept.len()];
     }
 
+    /// Like [`Window::lanes_changed`], for an expired session that keeps all its lanes. Their refusals may still prove
+    /// that no member has an append. They are awaited only until `deadline`, since a member that left the view and
+    /// rejoined has silently dropped its staged appends.
+    pub(super) fn lanes_added_after_expiry(&mut self, kept: &[Option<usize>], lanes: &[Lane], deadline: Time) {
+        self.lanes_changed(kept);
+        for open in self.slots.iter_mut().flatten() {
+            open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
+            open.deadline = open.deadline.min(deadline);
+        }
+        self.earliest = self.earliest.min(deadline);
+        let next = self.next_seq();
+        self.unsent.fill(next);
+    }
+
     /// Stops the appends that follow a failed one of their color, and fails those that no member has.
     pub(super) fn stop(&mut self, stops: &Stops, lanes: &[Lane], ledger: &mut Ledger<A>) {
         let (reach, unsent) = (self.reach(), self.unsent.clone());

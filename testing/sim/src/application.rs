@@ -333,17 +333,6 @@ impl World {
             return Ok(());
         }
         self.until_applications_are_done()?;
-        // A client may learn only now that its view is outdated and its session has expired. It then cannot know the
-        // outcome of what it has sent twice, so its next appends must succeed.
-        if self.append_everywhere(true)? {
-            self.append_everywhere(false)?;
-        }
-        (0..self.machines.len()).for_each(|member| self.reset_connections(member));
-        Ok(())
-    }
-
-    /// Checks that each application gets an append into every color. Returns whether a session has expired instead.
-    fn append_everywhere(&mut self, may_expire: bool) -> Checked<bool> {
         let before: Vec<usize> = self.applications.iter().map(|application| application.submitted.len()).collect();
         for at in 0..self.applications.len() {
             for (color, shards) in self.shape.colors.clone() {
@@ -351,14 +340,11 @@ impl World {
             }
         }
         self.until_applications_are_done()?;
-        let mut has_expired = false;
-        for one in self.applications.iter().zip(before).flat_map(|(it, before)| &it.submitted[before..]) {
-            match one.outcome {
-                Some(Err(AppendFailure::SessionExpired)) if may_expire => has_expired = true,
-                _ => outcomes::is_served(one)?,
-            }
+        for (application, before) in self.applications.iter().zip(before) {
+            application.submitted[before..].iter().try_for_each(outcomes::is_served)?;
         }
-        Ok(has_expired)
+        (0..self.machines.len()).for_each(|member| self.reset_connections(member));
+        Ok(())
     }
 
     fn until_applications_are_done(&mut self) -> Checked {

@@ -123,6 +123,49 @@ fn an_expired_session_does_not_wait_for_members_that_were_never_sent_the_append(
     assert_eq!(bench.appends_to(at).len(), 1, "it goes under the next session");
 }
 
+/// One append was sent to three members. The first refuses it as expired, and then the client learns of this view.
+fn view_changed_after_expiry(members: &[u32], addresses: &[&str]) -> Bench {
+    let (mut bench, nodes) = spread();
+    let (at, id, _) = bench.opening(nodes);
+    bench.core.answer(bench.now, at, Answer::SessionOpened { id, session: bench.session });
+    nodes.into_iter().for_each(|node| assert_eq!(bench.appends_to(node).len(), 1));
+    bench.refuse(&[1], 1, SessionExpired);
+    let mut info = color_info(&["", "b", "c"]);
+    let shard = &mut info.shards[0];
+    shard.view.number.0 = 2;
+    shard.view.members = members.iter().copied().map(ReplicaId).collect();
+    shard.addresses = addresses.iter().map(|&address| address.to_owned()).collect();
+    bench.core.learn(HOME, &info);
+    bench
+}
+
+#[test]
+fn an_append_leaves_its_expired_session_although_the_view_has_grown() {
+    let mut bench = view_changed_after_expiry(&[1, 2, 3, 4], &["", "b", "c", "d"]);
+    bench.refuse(&[2, 3], 1, SessionExpired);
+    assert_eq!(bench.done(), []);
+    bench.session.lsn = Lsn(11);
+    let (at, id, _) = bench.opening([HOME, NodeId(1), NodeId(2)]);
+    bench.core.answer(bench.now, at, Answer::SessionOpened { id, session: bench.session });
+    assert_eq!(bench.appends_to(at).len(), 1, "it goes under the next session");
+}
+
+#[test]
+fn an_expired_session_waits_briefly_for_a_member_that_may_have_rejoined() {
+    let mut bench = view_changed_after_expiry(&[1, 2, 3, 4], &["", "b", "c", "d"]);
+    bench.refuse(&[2], 1, SessionExpired);
+    bench.pass(4_000_000);
+    assert_eq!(bench.done(), []);
+    bench.pass(1_000_000);
+    assert_eq!(bench.done(), [(1, Err(AppendFailure::SessionExpired))]);
+}
+
+#[test]
+fn an_append_in_an_expired_session_is_in_doubt_once_a_member_has_left() {
+    let mut bench = view_changed_after_expiry(&[1, 3], &["", "c"]);
+    assert_eq!(bench.done(), [(1, Err(AppendFailure::SessionExpired))]);
+}
+
 #[test]
 fn calls_move_to_the_next_member_and_silent_nodes_are_named() {
     let (mut bench, nodes) = spread();
