@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::{On, Server, binary, folder, numbers, run, skipped, text, tool, turn};
 use tempfile::TempDir;
 
@@ -18,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const SEGMENT: u64 = 8 << 20;
 
 /// Faults that last until it is stopped.
-struct Fault(Child);
+struct Fault(Guard);
 
 impl Fault {
     /// Has calls of `server` that are about one of `paths` fail as `inject` says, see strace(1). `None`, said loudly,
@@ -35,7 +36,7 @@ impl Fault {
             command.arg("-P").arg(path);
         }
         command.args(["-p", &server.pid().to_string()]).stdin(Stdio::null()).stdout(Stdio::null());
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = Guard::spawn(command.stderr(Stdio::piped()));
         let mut errors = BufReader::new(child.stderr.take().unwrap());
         let mut said = String::new();
         while !said.contains("attached") {
@@ -52,16 +53,7 @@ impl Fault {
 
     /// The server goes on, its calls as they are.
     fn stop(mut self) {
-        let pid = rustix::process::Pid::from_child(&self.0);
-        rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-impl Drop for Fault {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.stop(rustix::process::Signal::INT);
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Lines};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::{run, text};
 use serde_json::Value;
 
@@ -79,9 +80,9 @@ impl Curl {
     }
 
     pub fn follow(&self, path: &str) -> Events {
-        let mut child = self.command(path).arg("-N").stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = Guard::spawn(self.command(path).arg("-N").stdout(Stdio::piped()));
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Events { child, lines, last_id: String::new() }
+        Events { _child: child, lines, last_id: String::new() }
     }
 }
 
@@ -124,7 +125,7 @@ impl Answer {
 
 /// Server-sent events, each with its name and its data.
 pub struct Events {
-    child: Child,
+    _child: Guard,
     lines: Lines<BufReader<ChildStdout>>,
     pub last_id: String,
 }
@@ -166,12 +167,5 @@ impl Events {
     pub fn next_ones(&mut self, count: usize) -> Vec<String> {
         let short = |(name, value): (String, Value)| value["data"].as_str().map_or(name, str::to_owned);
         self.take(count).map(short).collect()
-    }
-}
-
-impl Drop for Events {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

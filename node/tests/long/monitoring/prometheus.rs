@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use flexlog_testkit::nodes::Plan;
+use flexlog_testkit::process::Guard;
 use flexlog_testkit::{On, folder, run, skipped, text, tool};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -56,15 +57,6 @@ fn every_metric_that_is_named_is_served_and_the_manual_has_all() {
     }
 }
 
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
     let (Some(prometheus), Some(promtool)) = (tool("prometheus"), tool("promtool")) else {
@@ -93,7 +85,7 @@ fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
     fs::write(folder.path().join("prometheus.yml"), format!("global: {{scrape_interval: 1s}}\n{config}")).unwrap();
     let (api, mut command) = (Port::free(), Command::new(prometheus));
     command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address", &api.0]);
-    let _prometheus = Killed(command.current_dir(folder.path()).stderr(Stdio::null()).spawn().unwrap());
+    let _prometheus = Guard::spawn(command.current_dir(folder.path()).stderr(Stdio::null()));
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let targets =

@@ -2,11 +2,11 @@
 //! own server in a temporary folder, on free loopback ports.
 
 use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use flexlog_protocol::Color;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use flexlog_testkit::{etcd, free_port, require};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::*;
@@ -15,30 +15,12 @@ use crate::conformance::{self, Fixture, key, set};
 
 /// A single-member etcd, killed on drop.
 struct Server {
-    folder: TempDir,
-    ports: [u16; 2],
-    child: Child,
+    etcd: etcd::Etcd,
+    _folder: TempDir,
 }
 
-fn free_ports() -> [u16; 2] {
-    let listeners = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
-}
-
-fn spawn(folder: &Path, [client, peer]: [u16; 2], more: &[&str]) -> Child {
-    let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
-    Command::new("etcd")
-        .args(["--name", "one", "--log-level", "error", "--data-dir"])
-        .arg(folder.join("data"))
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("one={peer}")])
-        .args(more)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap()
+fn free_url() -> String {
+    format!("http://127.0.0.1:{}", free_port())
 }
 
 impl Server {
@@ -46,31 +28,24 @@ impl Server {
         Self::start_with(&[]).await
     }
 
-    async fn start_with(more: &[&str]) -> Self {
-        loop {
-            let folder = tempfile::tempdir().unwrap();
-            let ports = free_ports();
-            let child = spawn(folder.path(), ports, more);
-            let mut server = Self { folder, ports, child };
-            if server.is_ready().await {
-                return server;
-            }
-        }
+    async fn start_with(options: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new("etcd");
+        command.args(options);
+        let etcd = etcd::Etcd::start_as(command, &free_url(), &free_url(), &folder.path().join("data")).unwrap();
+        let mut server = Self { etcd, _folder: folder };
+        server.wait_until_ready().await;
+        server
     }
 
-    /// Waits until etcd responds. Returns `false` if it exited, for example because a port was taken.
-    async fn is_ready(&mut self) -> bool {
-        loop {
-            match Etcd::open(self.options("is-ready")).await {
-                Ok(_) => return true,
-                Err(_) if self.child.try_wait().unwrap().is_some() => return false,
-                Err(_) => {}
-            }
+    async fn wait_until_ready(&mut self) {
+        while let Err(error) = Etcd::open(self.options("is-ready")).await {
+            assert!(self.etcd.process.is_running(), "etcd has exited: {error}");
         }
     }
 
     fn endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.ports[0])
+        self.etcd.address.clone()
     }
 
     fn options(&self, prefix: &str) -> Options {
@@ -89,48 +64,13 @@ impl Server {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
-
-    /// As `kill -9`.
-    fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-
-    async fn start_again(&mut self) {
-        self.child = spawn(self.folder.path(), self.ports, &[]);
-        assert!(self.is_ready().await);
-    }
-
-    /// Pauses etcd with SIGSTOP, and waits until all its threads have stopped.
-    fn stop(&self) {
-        let pid = Pid::from_child(&self.child);
-        kill_process(pid, Signal::STOP).unwrap();
-        let (_, status) = waitpid(Some(pid), WaitOptions::UNTRACED).unwrap().unwrap();
-        assert!(status.stopped(), "{status:?}");
-    }
-
-    fn go_on(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::CONT).unwrap();
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 /// Runs a test that needs etcd, or reports it as skipped.
 fn with_etcd(test: impl Future<Output = ()>) {
-    let is_there = |program| Command::new(program).arg("--help").output().map(drop);
-    if let Err(error) = is_there("etcd").and(is_there("etcdctl")) {
-        let why = format!("SKIPPED: no etcd ({error}): apt-get install etcd-server etcd-client");
-        assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
-        eprintln!("{why}");
-        return;
+    if require("etcd", "etcd-server").and(require("etcdctl", "etcd-client")).is_some() {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
     }
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
 }
 
 struct Kept {
@@ -203,7 +143,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         };
         let kill = async {
             counting.wait_for(|n| *n >= 20).await.unwrap();
-            server.kill();
+            server.etcd.process.kill();
         };
         let ((answered, error), ()) = tokio::join!(commits, kill);
         assert!(matches!(error, CommitError::Unknown { .. } | CommitError::Unavailable { .. }), "{error}");
@@ -212,7 +152,8 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         let impatient = Options { patience: Duration::from_millis(300), ..server.options("flexlog/test") };
         let refused = Etcd::open(impatient).await.map(|_| ()).unwrap_err().to_string();
         assert!(refused.contains(&server.endpoint()) && refused.contains("no etcd answers there"), "{refused}");
-        server.start_again().await;
+        server.etcd.restart(&[]);
+        server.wait_until_ready().await;
 
         let found = number(&patient_get(&store, "n").await.unwrap());
         let possible = if is_certain(&error) { answered..=answered } else { answered..=answered + 1 };
@@ -245,13 +186,13 @@ fn a_commit_to_a_stopped_etcd_is_in_doubt_and_the_doubt_ends_before_anything_is_
         };
         for round in 1..=5 {
             let before = patient_get(&store, "a").await.map(|found| found.version);
-            server.stop();
+            server.etcd.process.pause();
             let error = store.commit(set("a", round)).await.unwrap_err();
             assert!(matches!(error, CommitError::Unknown { .. }), "{error}");
             assert!(error.to_string().contains(&server.endpoint()), "{error}");
             let unread = store.get(&key("a")).await.unwrap_err();
             assert!(unread.to_string().contains("in doubt"), "{unread}");
-            server.go_on();
+            server.etcd.process.signal(Signal::CONT);
             // After the first successful read, the commit is either applied or never will be.
             let found = patient_get(&store, "a").await;
             let now = found.as_ref().map(|found| found.version);
@@ -374,7 +315,7 @@ fn what_others_wrote_there_is_named() {
 fn one_of_several_endpoints_is_enough() {
     with_etcd(async {
         let server = Server::start().await;
-        let nobody = format!("http://127.0.0.1:{}", free_ports()[0]);
+        let nobody = free_url();
         let store = Etcd::open(Options::new([nobody, server.endpoint()], "two")).await.unwrap();
         for n in 1..=30 {
             store.commit(set("a", n)).await.unwrap();
