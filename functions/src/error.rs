@@ -28,3 +28,15 @@ impl Error {
         Self::Failed(error.to_string())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_that_handlers_of_protocol_1_pass_on_stay_the_same() {
+        assert_eq!(Error::Cancelled.to_string(), "it was cancelled");
+        let deadlock = "the call would wait for itself: a function that holds its key waits for it";
+        assert_eq!(Error::Circle.to_string(), deadlock);
+    }
+}

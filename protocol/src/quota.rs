@@ -132,3 +132,16 @@ impl QuotaRequest {
         value[..].try_into().ok().map(u64::from_le_bytes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_that_released_clients_decode_stay_the_same() {
+        let subject = over_limit_text(prefix_subject_text("shop/"));
+        let text = format!("{subject}; {}", retry_after_text(Duration::from_millis(1500)));
+        assert_eq!(text, "colors 'shop/*' is over its rate limit; retry after 2 s");
+        assert_eq!((limited_prefix(&text), retry_after_secs(&text)), (Some("shop/"), Some(2)));
+    }
+}

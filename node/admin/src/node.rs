@@ -31,6 +31,14 @@ pub enum NodeOperation {
     Configure(SettingsChange),
 }
 
+impl NodeOperation {
+    /// Whether an encoded operation is [`Self::Describe`], with which nodes poll one another.
+    #[must_use]
+    pub fn is_poll(json: &[u8]) -> bool {
+        matches!(serde_json::from_slice(json), Ok(Self::Describe))
+    }
+}
+
 /// New values for some of the [`Settings`]. `None` keeps the current one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]

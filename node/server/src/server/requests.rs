@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::labels::LabelRequest;
@@ -23,9 +24,6 @@ use super::position::PositionHolder;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
-
-/// The operation with which nodes poll one another, as JSON. It counts as a ping.
-const DESCRIBE_NODE: &[u8] = br#""describe""#;
 
 /// One connected client.
 pub(super) struct Client {
@@ -73,7 +71,7 @@ impl Server {
         for request in requests.drain(..) {
             outbox.on_request(&request);
             let is_ping = match &request {
-                DecodedRequest::Aux { request: AuxRequest::Operation(json), .. } => json == DESCRIBE_NODE,
+                DecodedRequest::Aux { request: AuxRequest::Operation(json), .. } => NodeOperation::is_poll(json),
                 other => matches!(other, DecodedRequest::Ping { .. }),
             };
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
