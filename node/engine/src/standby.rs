@@ -312,7 +312,7 @@ impl Standby {
             return waiting.claim(out);
         }
         self.on_holder(now, holder, out);
-        // The read returned an older holder than the known one, so it is no basis for a claim.
+        // The read returned an older holder than the known one, so a claim must not be based on it.
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.step == Step::Reading
         {

@@ -352,7 +352,7 @@ fn a_holder_that_has_answered_and_now_refuses_connections_is_replaced_at_once() 
     standby.handle(Time(1), Input::Answered(Epoch(1)));
     assert_eq!(standby.holder_is_down(Epoch(0)), [], "an earlier holder");
     assert_eq!(standby.holder_is_down(Epoch(1)), [Output::Claim(Some(Epoch(1)))]);
-    assert_eq!(standby.holder_is_down(Epoch(1)), [], "the claim is under way");
+    assert_eq!(standby.holder_is_down(Epoch(1)), [], "the claim is in flight");
 
     let mut patient = Standby::new(CandidateConfig { detect_micros: DEFAULT_DETECT_MS * 1000 + 1, ..config() }, 1);
     patient.handle(Time(0), Input::Told(Some(holder(1))));

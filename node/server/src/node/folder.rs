@@ -28,7 +28,7 @@ const LOCK_FILE: &str = "node.lock";
 /// The newest format of the identity file.
 const FORMAT: u32 = 1;
 
-/// Who a node is, and where it last saw its cluster.
+/// A node's identity, and the last known addresses of its cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Identity {
     format: u32,

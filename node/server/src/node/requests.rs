@@ -103,7 +103,7 @@ impl Requests {
     }
 
     /// Starts the request, and calls `done` with its outcome. Returns `false` if the same request is in flight, or the
-    /// action is no request.
+    /// action does not need a request.
     pub(super) fn send(&mut self, action: Action, done: fn(&Action, Result<(), String>)) -> bool {
         self.in_flight.retain(|(_, task)| !task.is_finished());
         let (address, operation) = match &action {

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::access::lock;
 use crate::logging;
 
-/// What the two halves of a connection share.
+/// The state that the sender and the receiver of a connection share.
 #[derive(Default)]
 struct Shared {
     /// Whether the client has sent a request of a backup or a move.
