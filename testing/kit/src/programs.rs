@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// The path of the `flexlog` command of this build.
+/// The path of the `flexlog` command of this build, or the one that `FLEXLOG_PROGRAM` names.
 pub fn binary() -> &'static str {
-    static PATH: LazyLock<PathBuf> = LazyLock::new(|| program("flexlog"));
+    static PATH: LazyLock<PathBuf> =
+        LazyLock::new(|| std::env::var_os("FLEXLOG_PROGRAM").map_or_else(|| program("flexlog"), PathBuf::from));
     PATH.to_str().unwrap()
 }
 

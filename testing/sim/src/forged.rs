@@ -49,7 +49,6 @@ mod tests {
     use flexlog_protocol::Epoch;
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn only_the_last_numbers_are_left_out() {
         let other = [1 << 3, 0x96, 1, 9 << 3 | 2, 2, 7, 7, 3 << 3 | 1, 1, 2, 3, 4, 5, 6, 7, 8];
         let lasts = [(Color(300), Tag::new("a").unwrap_or_else(|_| unreachable!()), SeqNum::new(Epoch(1), 2))];

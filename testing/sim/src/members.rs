@@ -469,7 +469,6 @@ mod tests {
     use crate::Config;
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn a_member_hears_last_what_is_true_of_a_client() {
         let mut world = World::new(1, Config { faults: false, ..Config::default() });
         while world.member(0).is_none() {

@@ -221,7 +221,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn streams_keep_their_order_and_stall_alone() {
         let mut net = Net::default();
         let (a, b) = (Stream::ToSequencer { at: 1, shard: 0 }, Stream::ToSequencer { at: 2, shard: 0 });

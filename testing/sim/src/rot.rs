@@ -388,7 +388,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn only_what_a_later_durable_write_says_to_have_been_durable_may_rot() {
         let (token, stage) = stage();
         let mut rot = Rot::default();
@@ -418,7 +417,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn what_is_rotten_stays_so_until_its_repair_is_durable() {
         let repair = Write::Repair { color: KEY.0, number: KEY.1, written: true };
         let after = SeqNum::from_raw(1);
@@ -436,7 +434,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn records_are_found_wherever_they_lie() {
         let record = b"0123456789abcdef";
         let bytes = [&b"xx"[..], record, b"01234567", record, &record[..12]].concat();

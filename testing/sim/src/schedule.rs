@@ -104,7 +104,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn a_seed_is_one_sequence_and_weights_count() {
         let (mut a, mut b) = (Chooser::new(7), Chooser::new(7));
         let list = [('x', 0), ('y', 3), ('z', 1)];

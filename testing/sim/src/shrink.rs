@@ -51,7 +51,6 @@ mod tests {
     use crate::Bug;
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn what_fails_fails_with_less() {
         let config = Config { bug: Some(Bug::LyingFences), tree: false, ..Config::default() };
         let seed = (1..200).find(|seed| run(*seed, config).violation.is_some()).unwrap_or_default();
@@ -66,7 +65,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: builds the simulator again"]
     fn what_does_not_fail_is_not_shrunk() {
         assert_eq!(shrink(1, Config { tree: false, ..Config::default() }), None);
     }
