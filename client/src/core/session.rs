@@ -370,7 +370,7 @@ impl<A> ShardSession<A> {
             State::Opening { asked, .. } => *asked = None,
             State::Closed => {}
         }
-        let has_only_grown = kept.iter().flatten().count() == self.lanes.len();
+        let has_only_grown = kept.contains(&None) && kept.iter().flatten().count() == self.lanes.len();
         self.members.clone_from(&location.view.members);
         self.lanes.clone_from(&location.lanes);
         // Members that refused before are asked again.
