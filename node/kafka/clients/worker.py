@@ -7,6 +7,7 @@ worker.py CLIENT consume BROKERS TOPIC    prints PARTITION OFFSET KEY:VALUE for 
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 SESSION_MS = 10_000
@@ -74,9 +75,14 @@ def group_options(brokers: str, topic: str) -> dict[str, Any]:
 
 def kafka_python_consume(brokers: str, topic: str) -> None:
     from kafka import KafkaConsumer
+    from kafka.errors import KafkaConnectionError
 
-    for record in KafkaConsumer(topic, **group_options(brokers, topic)):
-        show(record.partition, record.offset, record.key, record.value)
+    consumer = KafkaConsumer(topic, **group_options(brokers, topic))
+    while True:
+        # kafka-python raises this if it asks a dead broker for the coordinator, and then for the metadata too.
+        with suppress(KafkaConnectionError):
+            for record in consumer:
+                show(record.partition, record.offset, record.key, record.value)
 
 
 async def aiokafka_produce(brokers: str, topic: str) -> None:
