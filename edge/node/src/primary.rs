@@ -93,8 +93,8 @@ struct ConnectArgs {
 }
 
 impl ConnectArgs {
-    /// Waits while the log is unreachable.
-    async fn connect(&self) -> Result<Client> {
+    /// Waits while the log is unreachable. `has_edge_certs`: `--certs` was given, perhaps meant for the log.
+    async fn connect(&self, has_edge_certs: bool) -> Result<Client> {
         // Here a token file takes precedence even over the flag.
         let mut credentials = self.credentials.clone();
         credentials.token.take_if(|_| credentials.token_file.is_some());
@@ -104,7 +104,15 @@ impl ConnectArgs {
                 credentials.builder(CONNECT_TIMEOUT)?.append_timeout(LOG_TIMEOUT).request_timeout(LOG_TIMEOUT);
             Result::<Client>::Ok(builder.connect(&self.address.cluster).await?)
         };
-        wait_for_log(attempt, |error| error.downcast_ref().is_some_and(ConnectError::is_retryable)).await
+        let client = wait_for_log(attempt, |error| error.downcast_ref().is_some_and(ConnectError::is_retryable)).await;
+        let is_plain_tcp = credentials.cluster_certs.is_none() && credentials.ca.is_none();
+        client.map_err(|error| {
+            if has_edge_certs && is_plain_tcp && error.is::<ConnectError>() {
+                format!("{error}. A primary's --certs is only for edges: if the log uses TLS, give --log-certs").into()
+            } else {
+                error
+            }
+        })
     }
 }
 
@@ -221,9 +229,10 @@ pub(crate) async fn run(args: PrimaryArgs) -> Result {
     let transport = args.certs.load("primary")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;
     let compiler = args.runs.compiler();
+    let connect = args.log.connect(transport.0.is_some());
     let config = Config { listen: args.listen, transport, options: args.options, runs: args.runs, compiler };
     let primary = tokio::select! {
-        primary = RunningPrimary::start(args.log.connect(), config, metrics.clone()) => primary?,
+        primary = RunningPrimary::start(connect, config, metrics.clone()) => primary?,
         () = &mut stopped => return Ok(()),
     };
     tokio::select! {

@@ -92,7 +92,15 @@ impl Serve {
     async fn worker(&self) -> Outcome<Worker> {
         let store = match (&self.data, &self.store) {
             (Some(folder), _) => return Ok(Worker::local(folder)),
-            (None, None) => return Ok(Worker::local(DEFAULT_DATA)),
+            (None, None) => {
+                if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|value| !value.is_empty()) {
+                    tracing::warn!(
+                        "this worker keeps its own log in ./{DEFAULT_DATA}, although {CLUSTER_VARIABLE} is set: give \
+                         --store to use that cluster's log, or --data to confirm a local one"
+                    );
+                }
+                return Ok(Worker::local(DEFAULT_DATA));
+            }
             (None, Some(store)) => store,
         };
         self.cluster_worker(self.cluster(), self.credentials.builder(CONNECT_TIMEOUT)?, store).await

@@ -121,6 +121,18 @@ fn a_worker_takes_its_token_from_a_flag_a_file_or_a_variable() {
 }
 
 #[test]
+fn a_worker_warns_if_it_falls_back_to_a_local_log_although_a_cluster_is_set() {
+    let folder = folder();
+    let warns = |line: String| {
+        let line = format!("{line} --function greet=http://127.0.0.1:1/greet");
+        Running::start(folder.path(), &line).unwrap().stop(Signal::TERM).contains("give --store")
+    };
+    assert!(warns(format!("FLEXLOG_CLUSTER=127.0.0.1:1 {SERVE}")));
+    assert!(!warns(format!("FLEXLOG_CLUSTER=127.0.0.1:1 {SERVE} --data data")));
+    assert!(!warns(SERVE.to_owned()));
+}
+
+#[test]
 fn a_worker_connects_with_a_certificate_or_with_a_ca_and_a_token() {
     let Some(store) = valkey::server() else { return };
     let here = store.folder.path();
@@ -246,6 +258,8 @@ fn a_site_and_a_primary_take_the_same_credentials_as_a_worker() {
     let starts = |line: String| drop(Running::start(here, &line).unwrap().stop(Signal::TERM));
     starts(format!("{site} --certs certs --as other"));
     starts(format!("{primary} --log-certs certs --log-as other"));
+    let error = Running::start(here, &format!("{primary} --certs certs --as other")).err().unwrap();
+    assert!(error.contains("give --log-certs"), "{error}");
 
     run(here, &format!("flexlog rights enable --out admin {cluster} --certs certs"));
     let token = fs::read_to_string(here.join("admin")).unwrap();
