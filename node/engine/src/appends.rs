@@ -47,7 +47,7 @@ impl<S: LogStore> Engine<S> {
     /// Whether every member's store can take `bytes` on top of the appends already dispatched. An append that only some
     /// members stored could neither be numbered nor move to SSD files.
     fn fits(&self, bytes: usize) -> bool {
-        let members = self.members.iter().filter(|member| member.failed.is_none() && !member.replica.is_outside());
+        let members = self.members.iter().filter(|member| member.takes_appends());
         let guaranteed = members.map(|member| member.store.sure_bytes()).min().unwrap_or(u64::MAX);
         (self.dispatched_bytes + bytes) as u64 <= guaranteed
     }

@@ -200,9 +200,14 @@ impl<S: LogStore> Member<S> {
         self
     }
 
+    /// Whether appends need this member: it has not failed, and is not outside the view.
+    pub(crate) fn takes_appends(&self) -> bool {
+        self.failed.is_none() && !self.replica.is_outside()
+    }
+
     /// The store's space for appends. A member that takes no part in appends never limits them.
     pub(crate) fn room(&self) -> Room {
-        if self.failed.is_some() || self.replica.is_outside() {
+        if !self.takes_appends() {
             return Room::Enough;
         }
         match self.store.room() {

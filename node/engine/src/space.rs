@@ -95,7 +95,20 @@ impl<S: LogStore> Engine<S> {
         let member = &self.members[index];
         let usage = member.store.usage();
         let remaining = Remaining::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
-        (remaining, shortage(&usage, remaining))
+        let own = shortage(&usage, remaining);
+        if own.as_ref().is_some_and(|own| own.full) || !member.takes_appends() {
+            return (remaining, own);
+        }
+        // The members of one engine refuse appends together: see `announce_space`.
+        let shared = self.members.iter().find(|member| member.room() == Room::None).map(|full| {
+            let message = format!(
+                "it refuses appends, since replica {} is full. Trim colors (`flexlog trim COLOR N`), or give that \
+                 replica more space",
+                full.id
+            );
+            Shortage { full: true, message }
+        });
+        (remaining, shared.or(own))
     }
 
     /// Warnings about the archives of the members' stores, for the operator.

@@ -272,6 +272,29 @@ fn a_disk_that_cannot_grow_the_area_is_full_until_it_can() {
     assert!(status.success(), "{status} {errors}");
 }
 
+#[test]
+fn one_full_replica_makes_all_of_its_process_full() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    let server = start(up(folder.path(), &["--shards", "1", "--replicas", "2", "--ssd", "none", "--segment", "8MiB"]));
+    server.run_with(&["append", "orders"], b"one\n");
+    let replicas = || {
+        let status: serde_json::Value = serde_json::from_str(&server.run(&["status", "--json"])).unwrap();
+        [0, 1].map(|index| status["shards"][0]["replicas"][index].clone())
+    };
+    let area = folder.path().join("replica-1/area");
+    let Some(fault) = Fault::start(&server, &[area], "fallocate:error=ENOSPC") else { return };
+    contains(&fill(&server, "large", &large("large", 200)).2, &["storage is full"]);
+    let [first, second] = replicas();
+    assert!(first["full"] == true && second["full"] == true, "{first} {second}");
+    contains(second["shortage"].as_str().unwrap(), &["since replica 1 is full"]);
+    contains(&server.fails(&["append", "new"], b"x\n", 1), &["storage is full"]);
+    assert!(!server.run(&["colors"]).contains("new"), "a refused append leaves no color");
+    fault.stop();
+    server.run_with(&["append", "orders"], b"two\n");
+    assert!(replicas().iter().all(|replica| replica["full"] == false));
+}
+
 /// A server whose area is small, so that records move to SSD files on a disk.
 fn tiered(area: &TempDir, ssd: &TempDir) -> Command {
     let mut command = up(area.path(), &["--replicas", "1", "--segment", "8388608", "--area-limit", "67117056"]);

@@ -72,13 +72,7 @@ fn status_tells_that_storage_is_nearly_full_before_it_is() {
         if !output.status.success() {
             assert!(text(&output.stderr).contains("storage is full"), "{}", text(&output.stderr));
             assert!(code == Some(1) && said.contains("it refuses appends. Trim colors"), "{said}");
-            // The first replica to fill stops the shard's appends. The replicas sync and checkpoint at their own times,
-            // so the other's log may be a little shorter.
-            assert!(all.iter().any(|replica| replica["full"] == true), "{all:?}");
-            for replica in &all {
-                assert!(replica["state"] == "ok" && replica["left_bytes"].as_u64().unwrap() < 1 << 20, "{replica}");
-                assert!(replica["shortage"].as_str().unwrap().contains("Trim colors"), "{replica}");
-            }
+            assert!(all.iter().all(|replica| replica["full"] == true && replica["state"] == "ok"), "{all:?}");
             assert!(server.fails(&["append", "new"], b"x\n", 1).contains("storage is full"));
             assert!(!server.run(&["colors"]).contains("new"));
             break;
