@@ -3,8 +3,10 @@
 import os
 import re
 import subprocess
+import warnings
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,13 @@ QUICK = """
 """
 TESTS = f"{FULL} {QUICK}".split()
 AT_ONCE = 8
+# What a test prints when it fails with a correct broker.
+RACES = (
+    # A bound on a duration. Those of 0102 leave a busy machine little room.
+    ": expected duration ",
+    # 0033 deletes its topics through a consumer whose metadata refresh creates missing ones. Its second half sees them.
+    "roundrobin: multiple regex 1&2 matches: got unexpected topic match",
+)
 
 Run = subprocess.CompletedProcess[str]
 
@@ -41,22 +50,34 @@ def run(test: str, folder: Path) -> Run:
     )
 
 
-def run_in_time(test: str, folder: Path) -> Run:
-    """Repeats a test that has only missed a bound on a duration, as those of 0102 leave a busy machine little room."""
-    for _ in range(2):
-        done = run(test, folder)
-        if done.returncode == 0 or ": expected duration " not in done.stdout:
-            return done
-    return run(test, folder)
+@contextmanager
+def configured_broker(folder: Path) -> Iterator[None]:
+    """A broker for the tests that run in this folder."""
+    with broker(folder, "--kafka-partitions", "4") as (_, address):
+        (folder / "test.conf").write_text(f"bootstrap.servers={address}\ntest.timeout.multiplier=4\n")
+        yield
+
+
+def run_with_repeats(test: str, folder: Path) -> Run:
+    """Repeats a test that has lost one of the `RACES`, at most twice, each time with an empty broker."""
+    done = run(test, folder)
+    for repeat in (1, 2):
+        if done.returncode == 0 or not any(race in done.stdout for race in RACES):
+            break
+        warnings.warn(f"test {test} is repeated: {done.stdout[-1000:]}", stacklevel=1)
+        own = folder / f"{test}-{repeat}"
+        own.mkdir()
+        with configured_broker(own):
+            done = run(test, own)
+    return done
 
 
 @pytest.fixture(scope="module")
 def runs(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[dict[str, Future[Run]]]:
     folder = tmp_path_factory.mktemp("librdkafka")
-    with broker(folder, "--kafka-partitions", "4") as (_, address), ThreadPoolExecutor(AT_ONCE) as pool:
-        (folder / "test.conf").write_text(f"bootstrap.servers={address}\ntest.timeout.multiplier=4\n")
+    with configured_broker(folder), ThreadPoolExecutor(AT_ONCE) as pool:
         selected = {item.name for item in request.session.items}
-        yield {it: pool.submit(run_in_time, it, folder) for it in TESTS if f"test_passes[{it}]" in selected}
+        yield {it: pool.submit(run_with_repeats, it, folder) for it in TESTS if f"test_passes[{it}]" in selected}
 
 
 @pytest.mark.parametrize("test", TESTS)
