@@ -93,7 +93,9 @@ impl<S: LogStore> Engine<S> {
     /// The remaining capacity of a member's store, and its shortage if any. Queries the file system.
     pub(crate) fn shortage(&self, index: usize) -> (Remaining, Option<Shortage>) {
         let member = &self.members[index];
-        let usage = member.store.usage();
+        let mut usage = member.store.usage();
+        // A store that has no space for its next checkpoint is full too.
+        usage.room = usage.room.min(member.room());
         let remaining = Remaining::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
         let own = shortage(&usage, remaining);
         if own.as_ref().is_some_and(|own| own.full) || !member.takes_appends() {
