@@ -152,10 +152,11 @@ impl Member {
         match rpc {
             Rpc::Append { vote, prev_log_id, entries, leader_commit, marks } => {
                 self.storage.merge_marks(marks)?;
+                let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
                 let _receiving = self.receiving.lock().await;
-                let reply =
-                    AppendReply::from(self.raft.append_entries(request).await.map_err(|error| stopped(&error))?);
+                let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
+                let reply = AppendReply::new(response, last);
                 if !matches!(reply, AppendReply::HigherVote(_)) {
                     *lock(&self.last_heartbeat) = Some(Instant::now());
                 }
@@ -163,7 +164,10 @@ impl Member {
             }
             Rpc::Vote { vote, last_log_id, marks, is_handover } => {
                 self.storage.merge_marks(marks)?;
-                let request = VoteRequest { vote, last_log_id, leadership_transfer: is_handover };
+                // The message does not name the leader that asked for a handover. It led the term before the candidate's.
+                let followed = self.raft.metrics().borrow_watched().vote;
+                let is_asked = is_handover && vote.leader_id.term.checked_sub(1) == Some(followed.leader_id.term);
+                let request = VoteRequest { vote, last_log_id, leadership_transfer_from: is_asked.then_some(followed) };
                 json(VoteReply::from(self.raft.vote(request).await.map_err(|error| stopped(&error))?))
             }
             Rpc::Campaign { vote, last_log_id, marks } => {

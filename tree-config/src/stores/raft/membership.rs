@@ -60,7 +60,7 @@ fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has
         let name = members.get_node(id).map(|voter| &voter.name);
         wanted.iter().any(|(voter, answer)| Some(&voter.name) == name && answer.is_none_or(|answer| answer == *id))
     };
-    let unwanted: BTreeSet<Id> = members.learner_ids().filter(|id| !is_wanted(id)).collect();
+    let unwanted: BTreeSet<Id> = members.non_write_voter_ids().filter(|id| !is_wanted(id)).collect();
     match (unwanted.is_empty(), present().count() == ready.len()) {
         (false, _) => Step::Change(ChangeMembers::RemoveNodes(unwanted)),
         (true, false) => Step::Wait,

@@ -245,7 +245,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Answered<VoteResponse<Types>> {
-        let VoteRequest { vote, last_log_id, leadership_transfer: is_handover } = request;
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        let is_handover = leadership_transfer_from.is_some();
         let rpc = Rpc::Vote { vote, last_log_id, marks: self.peers.storage.marks(), is_handover };
         let reply: VoteReply = self.call(rpc, PATIENCE).await?;
         if reply.vote_granted {

@@ -3,7 +3,7 @@
 //! Votes, log ids, entries and memberships are openraft's types; `tests/formats.rs` pins their encoding. That release
 //! neither sends nor reads [`Marks`].
 
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendError, VoteResponse};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -85,27 +85,26 @@ pub(super) struct InstallReply {
 }
 
 /// openraft's form of an [`AppendReply`].
-pub(super) type AppendResponse = AppendEntriesResponse<Types>;
-
-impl From<AppendResponse> for AppendReply {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(last) => Self::PartialSuccess(last),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote),
-        }
-    }
-}
+pub(super) type AppendResponse = Result<Option<LogId>, AppendError<Types>>;
 
 impl AppendReply {
+    /// The reply to a request for the entries up to `last`.
+    pub(super) fn new(response: AppendResponse, last: Option<LogId>) -> Self {
+        match response {
+            Ok(stored) if stored == last => Self::Success,
+            Ok(stored) => Self::PartialSuccess(stored),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
     /// The response to a request for the entries after `prev` up to `last`. `None` if the reply cannot belong to it.
     pub(super) fn into_response(self, prev: Option<LogId>, last: Option<LogId>) -> Option<AppendResponse> {
         match self {
-            Self::Success => Some(AppendResponse::Success),
-            Self::PartialSuccess(stored) => (stored <= last).then_some(AppendResponse::PartialSuccess(stored)),
-            Self::Conflict => prev.map(|_| AppendResponse::Conflict),
-            Self::HigherVote(vote) => Some(AppendResponse::HigherVote(vote)),
+            Self::Success => Some(Ok(last)),
+            Self::PartialSuccess(stored) => (stored <= last).then_some(Ok(stored)),
+            Self::Conflict => prev.map(|log_id| Err(AppendError::Conflict { log_id, hint: None })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
         }
     }
 }
