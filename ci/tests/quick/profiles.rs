@@ -1,13 +1,13 @@
 //! The build profiles of the workspace.
 
+/// `cargo install` builds with `release`, and its program must be as fast as a package's.
 #[test]
-fn dist_fully_optimizes_every_crate_that_release_does_not() {
+fn release_is_optimized_like_dist() {
     let manifest: toml::Value = toml::from_str(include_str!("../../../Cargo.toml")).unwrap();
-    let overrides = |profile: &str| manifest["profile"][profile]["package"].as_table().unwrap();
-    let lowered: Vec<_> = overrides("release").iter().filter(|(_, set)| set.get("opt-level").is_some()).collect();
-    assert!(!lowered.is_empty());
-    for (name, _) in lowered {
-        let level = overrides("dist").get(name).and_then(|set| set.get("opt-level")?.as_integer());
-        assert_eq!(level, Some(3), "add `{name}.opt-level = 3` to [profile.dist.package]");
+    let (release, dist) = (&manifest["profile"]["release"], &manifest["profile"]["dist"]);
+    assert_eq!(dist["inherits"].as_str(), Some("release"));
+    for setting in ["opt-level", "lto", "codegen-units"] {
+        assert!(dist.get(setting).is_none(), "set `{setting}` in [profile.release], from which `dist` inherits it");
     }
+    assert!(release.get("package").is_none(), "an override in `release` also slows the packages");
 }
