@@ -4,6 +4,10 @@
 all *steps:
     .ci/run {{steps}}
 
+# The longer checks, or the named part of them.
+full *part:
+    ci/full {{part}}
+
 format:
     cargo fmt --all --check
 

@@ -1,5 +1,5 @@
 //! The long tests of the server and the command: they wait for timeouts, kill clusters, write great volumes, or need
-//! other programs. Run them with `cargo test -p flexlog-node --test long`.
+//! other programs. Run them with `cargo test --test long`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 
