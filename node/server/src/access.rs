@@ -10,8 +10,8 @@ pub mod secret;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_client::ClientBuilder;
@@ -20,6 +20,7 @@ use flexlog_protocol::net::in_process::Connector;
 use flexlog_tree_config::access::{self, AccessMode, Change, Policy};
 use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{Event, Metadata, Value};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::audit::Audit;
@@ -59,11 +60,6 @@ pub struct Access {
     exposed: Mutex<Vec<String>>,
     /// Connects the HTTP and Kafka ports with a node's rights. Set when the server starts.
     pub(crate) as_node: Mutex<Option<(ClientBuilder, Connector)>>,
-}
-
-/// Ignores poisoning: no code panics between two updates that belong together.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Seconds since 1970.
@@ -138,7 +134,7 @@ impl Access {
         self.policy.send_if_modified(|known| {
             let is_newer = policy.version > known.version;
             if is_newer {
-                lock(&self.buckets).set_limits(&policy.limits);
+                self.buckets.lock().set_limits(&policy.limits);
                 self.is_on.store(policy.is_on, Ordering::Release);
                 *known = Arc::new(policy);
             }
@@ -152,7 +148,7 @@ impl Access {
     }
 
     pub(crate) fn buckets(&self) -> MutexGuard<'_, Buckets> {
-        lock(&self.buckets)
+        self.buckets.lock()
     }
 
     /// Identifies the caller that presented this bearer token to the HTTP port.

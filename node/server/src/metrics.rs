@@ -26,8 +26,10 @@ mod stalls;
 mod system;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 pub(crate) use self::forecast::Forecast;
 pub(crate) use self::health::{Finding, findings};
@@ -47,7 +49,7 @@ static NODE: Mutex<Vec<Finding>> = Mutex::new(Vec::new());
 
 /// Replaces the problems of this process's node.
 pub(crate) fn set_node_findings(findings: Vec<Finding>) {
-    *lock(&NODE) = findings;
+    *NODE.lock() = findings;
 }
 
 /// Whether `/ready` succeeds.
@@ -57,14 +59,14 @@ pub(crate) fn is_ready() -> bool {
 
 /// Exposes a report until it is dropped.
 pub(crate) fn register(report: &Arc<Report>) {
-    let mut reports = lock(&REPORTS);
+    let mut reports = REPORTS.lock();
     reports.retain(|report| report.strong_count() > 0);
     reports.push(Arc::downgrade(report));
 }
 
 /// The access control state of each server in this process.
 pub(crate) fn accesses() -> Vec<Arc<crate::access::Access>> {
-    lock(&REPORTS).iter().filter_map(Weak::upgrade).map(|report| Arc::clone(&report.access)).collect()
+    REPORTS.lock().iter().filter_map(Weak::upgrade).map(|report| Arc::clone(&report.access)).collect()
 }
 
 /// A guard that keeps the process unready while one of its servers opens its stores or waits for the metadata.
@@ -95,15 +97,10 @@ impl View {
     fn now() -> Self {
         // Read this first, because a server registers its report before its guard is dropped.
         let is_opening = OPENING.load(Ordering::SeqCst) > 0;
-        let mut reports: Vec<_> = lock(&REPORTS).iter().filter_map(Weak::upgrade).collect();
+        let mut reports: Vec<_> = REPORTS.lock().iter().filter_map(Weak::upgrade).collect();
         reports.sort_by(|a, b| a.process.cmp(&b.process));
         let servers: Vec<_> = reports.iter().map(|report| (Arc::clone(report), report.snapshot())).collect();
-        let node = lock(&NODE).clone();
+        let node = NODE.lock().clone();
         Self { now: Instant::now(), is_opening: is_opening || servers.is_empty(), node, servers }
     }
-}
-
-/// Ignores poisoning: the data under these locks is never left half updated.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,15 +10,15 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::mem;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_tree_config::access::{ADMIN, Change, NODE, Role, token_id};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::buckets::Cost;
-use super::lock;
 use super::refusal::Refusal;
 use crate::logging;
 
@@ -159,7 +159,7 @@ impl Audit {
 
     /// Records `count` requests that appended `cost` in total.
     pub(crate) fn count(&self, mut audit_key: AuditKey, count: u64, cost: Cost, mut detail: Option<String>) {
-        let mut aggregates = lock(&self.aggregates);
+        let mut aggregates = self.aggregates.lock();
         if aggregates.len() >= MAX_AGGREGATES && !aggregates.contains_key(&audit_key) {
             // Certificates can name any number of principals.
             let principal =
@@ -186,19 +186,19 @@ impl Audit {
         let (action, detail) = describe(change);
         let audit_key = AuditKey { requester: requester.clone(), action, color: None, outcome: Outcome::Allowed };
         let aggregate = Aggregate { first: Timestamp::now(), count: 1, cost: Cost { records: 0, bytes: 0 }, detail };
-        let _files = lock(&self.files);
+        let _files = self.files.lock();
         self.write(CHANGES, &[self.entry(audit_key, aggregate)]);
     }
 
     /// Whether there are aggregates to flush.
     pub(crate) fn is_due(&self) -> bool {
-        !lock(&self.aggregates).is_empty()
+        !self.aggregates.lock().is_empty()
     }
 
     /// Writes the aggregates to disk.
     pub(crate) fn flush(&self) {
-        let _files = lock(&self.files);
-        let aggregates = mem::take(&mut *lock(&self.aggregates));
+        let _files = self.files.lock();
+        let aggregates = mem::take(&mut *self.aggregates.lock());
         let mut entries: Vec<Entry> =
             aggregates.into_iter().map(|(audit_key, aggregate)| self.entry(audit_key, aggregate)).collect();
         entries.sort_by(|a, b| a.time.cmp(&b.time));
@@ -268,7 +268,7 @@ impl Audit {
     /// Flushes, then returns the entries that match `query`, oldest first.
     pub(crate) fn read(&self, query: &Query) -> io::Result<Vec<Entry>> {
         self.flush();
-        let _files = lock(&self.files);
+        let _files = self.files.lock();
         let last = query.last.min(MAX_ENTRIES);
         let mut all = Vec::new();
         for kind in [CHANGES, REQUESTS] {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use flexlog_tree_config::access::AccessMode;
 
-use super::{Access, lock};
+use super::Access;
 use crate::error::StartError;
 use crate::logging;
 
@@ -89,7 +89,7 @@ impl Access {
             (false, _) if exposure.is_grandfathered => logging::warn!("{}", self.option.danger(address)),
             (false, _) => return Err(self.option.refusal(address)),
         }
-        lock(&self.exposed).push(address.to_owned());
+        self.exposed.lock().push(address.to_owned());
         Ok(())
     }
 
@@ -98,12 +98,12 @@ impl Access {
         if self.is_on() || self.mode == Some(AccessMode::Open) {
             return None;
         }
-        lock(&self.exposed).first().map(|address| self.option.danger(address))
+        self.exposed.lock().first().map(|address| self.option.danger(address))
     }
 
     /// The reason why rights must not be turned off at this process, if there is one.
     pub(crate) fn needs_rights(&self) -> Option<String> {
-        let exposed = lock(&self.exposed).first().cloned();
+        let exposed = self.exposed.lock().first().cloned();
         match self.mode {
             Some(AccessMode::Open) => None,
             Some(AccessMode::Rights) => {

@@ -10,7 +10,6 @@ use tokio::sync::{Mutex, OnceCell};
 use tokio::time::timeout;
 
 use crate::access::command::Command;
-use crate::access::lock;
 
 /// Timeout for asking a process whether it knows digests, and the interval between attempts while one does not.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +32,7 @@ enum Digests {
 }
 
 pub(crate) fn as_node() -> Result<(ClientBuilder, Connector), Problem> {
-    let found = crate::metrics::accesses().iter().find_map(|access| lock(&access.as_node).clone());
+    let found = crate::metrics::accesses().iter().find_map(|access| access.as_node.lock().clone());
     found.ok_or_else(|| Problem::unavailable("the node is starting or stopping"))
 }
 

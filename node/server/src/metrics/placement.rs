@@ -1,9 +1,8 @@
 //! The metrics of a node's controller. Only the node that leads the metadata has them.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::lock;
+use parking_lot::Mutex;
 
 static GAUGES: Mutex<Option<Gauges>> = Mutex::new(None);
 static DONE: AtomicU64 = AtomicU64::new(0);
@@ -22,7 +21,7 @@ pub(crate) struct Gauges {
 
 /// `None` when this node stops being the controller.
 pub(crate) fn set_gauges(gauges: Option<Gauges>) {
-    *lock(&GAUGES) = gauges;
+    *GAUGES.lock() = gauges;
 }
 
 pub(crate) fn count_action(is_done: bool) {
@@ -31,7 +30,7 @@ pub(crate) fn count_action(is_done: bool) {
 
 #[cfg(feature = "http")]
 pub(super) fn export(families: &mut super::export::Families) {
-    let Some(gauges) = &*lock(&GAUGES) else { return };
+    let Some(gauges) = &*GAUGES.lock() else { return };
     for (node, is_up) in &gauges.nodes {
         families.with(&[("node", node)]).gauge("flexlog_placement_node_up", "Whether the node answers.", *is_up);
     }

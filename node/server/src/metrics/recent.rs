@@ -2,17 +2,18 @@
 //! opens.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::routing::get;
 use axum::{Json, Router};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::View;
 use super::auth::require_role;
-use super::{View, lock};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Enough samples for five minutes of rates.
@@ -46,11 +47,11 @@ pub(crate) fn router() -> Router {
     let sampled = Arc::clone(&recent);
     tokio::spawn(async move {
         loop {
-            lock(&sampled).record(&View::now());
+            sampled.lock().record(&View::now());
             sleep(INTERVAL).await;
         }
     });
-    require_role(Router::new().route("/metrics/recent", get(async move || Json(lock(&recent).to_json()))))
+    require_role(Router::new().route("/metrics/recent", get(async move || Json(recent.lock().to_json()))))
 }
 
 impl Recent {

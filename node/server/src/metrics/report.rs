@@ -1,17 +1,17 @@
 //! The counters and snapshots that one server publishes to other threads.
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use flexlog_engine::{MemberState, Slow, Stopwatch, Written};
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
+use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 
-use super::lock;
 use super::meter::{FAILURES, REFUSALS};
 use crate::access::Access;
 use crate::engine::Engine;
@@ -104,11 +104,11 @@ impl Report {
 
     /// Publishes `snapshot`, and returns the previous one.
     pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
-        mem::replace(&mut *lock(&self.snapshot), snapshot)
+        mem::replace(&mut *self.snapshot.lock(), snapshot)
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&lock(&self.snapshot))
+        Arc::clone(&self.snapshot.lock())
     }
 }
 

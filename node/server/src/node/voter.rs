@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_protocol::{ClusterId, disk};
@@ -15,11 +15,11 @@ use flexlog_tree_config::raft::{FoundError, Host, Locator, Role};
 use flexlog_tree_config::record::{ClusterRecord, Voter};
 use flexlog_tree_config::served::{Dispute, ServeError, ServingConnection};
 use flexlog_tree_config::{Embedded, operations};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::folder::{Folder, unwritable};
-use crate::access::lock;
 use crate::error::StartError;
 use crate::logging;
 use crate::metadata_host::MetadataHost;
@@ -73,7 +73,7 @@ impl LocalVoter {
     }
 
     pub(super) fn host(&self) -> Arc<Host> {
-        Arc::clone(&lock(&self.host))
+        Arc::clone(&self.host.lock())
     }
 
     pub(super) fn has_copy(&self) -> bool {
@@ -95,20 +95,20 @@ impl LocalVoter {
         drop(store);
         // This fails if the leader of an existing cluster has given this node a copy meanwhile.
         rename(&staging, &self.path)?;
-        *lock(&self.unreplicated) = record;
+        *self.unreplicated.lock() = record;
         Ok(cluster)
     }
 
     /// Serves a copy that names no voters, as `flexlog metadata export` leaves it. The operator has chosen that copy,
     /// so this must be called before the locator knows of voters that could supersede it.
     pub(super) async fn serve_export(&self) -> Result<(), StartError> {
-        let is_export = lock(&self.unreplicated).as_ref().is_some_and(|cluster| cluster.voters().is_empty());
+        let is_export = self.unreplicated.lock().as_ref().is_some_and(|cluster| cluster.voters().is_empty());
         if is_export { self.serve_unreplicated().await } else { Ok(()) }
     }
 
     /// Serves a copy that is not replicated yet, once most voters have confirmed that they have none.
     pub(super) async fn serve_unreplicated(&self) -> Result<(), StartError> {
-        if lock(&self.unreplicated).take().is_none() {
+        if self.unreplicated.lock().take().is_none() {
             return Ok(());
         }
         match self.host().found().await {
@@ -131,7 +131,7 @@ impl LocalVoter {
                 Ok(Host::open(self.path.clone(), self.name.clone(), Arc::clone(&self.locator)).await?)
             };
             match reopen.await {
-                Ok(host) => *lock(&self.host) = host,
+                Ok(host) => *self.host.lock() = host,
                 Err(error) => return error,
             }
         }

@@ -38,7 +38,7 @@ use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
 use crate::access::tag_shares::TagShares;
-use crate::access::{Access, lock, secret, unix_now};
+use crate::access::{Access, secret, unix_now};
 use crate::options::FIRST_SHARD;
 
 /// Interval between checks of connections for expired tokens.
@@ -184,7 +184,7 @@ impl Server {
         if !self.is_hosted() && self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
             spawn_local(Arc::clone(&self.access).follow(Arc::clone(&self.metadata)));
             spawn_local(write_audit(Arc::clone(&self.access)));
-            *lock(&self.access.as_node) = Some(self.node_connector());
+            *self.access.as_node.lock() = Some(self.node_connector());
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
@@ -14,6 +14,7 @@ use flexlog_protocol::net::{Accepted, ClientConnection};
 use flexlog_tree_config::Revision;
 use flexlog_tree_config::operations::Tree;
 use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ use super::Server;
 use super::access::Origin;
 use super::connections::HANDSHAKE_TIMEOUT;
 use super::siblings::{BACKLOG, Handoff};
-use crate::access::{Access, lock};
+use crate::access::Access;
 use crate::pipe;
 
 /// Executes the operations that concern a node rather than one of its servers.
@@ -49,19 +50,19 @@ pub(crate) struct Directory(Mutex<BTreeMap<String, mpsc::Sender<Handoff>>>);
 impl Directory {
     fn register(&self, name: &str) -> mpsc::Receiver<Handoff> {
         let (queue, handoffs) = mpsc::channel(BACKLOG);
-        let mut entries = lock(&self.0);
+        let mut entries = self.0.lock();
         entries.retain(|_, queue| !queue.is_closed());
         entries.insert(name.to_owned(), queue);
         handoffs
     }
 
     fn queue(&self, name: &str) -> Option<mpsc::Sender<Handoff>> {
-        lock(&self.0).get(name).cloned().filter(|queue| !queue.is_closed())
+        self.0.lock().get(name).cloned().filter(|queue| !queue.is_closed())
     }
 
     /// The names of the servers that accept connections.
     pub(crate) fn running(&self) -> Vec<String> {
-        lock(&self.0).iter().filter(|(_, queue)| !queue.is_closed()).map(|(name, _)| name.clone()).collect()
+        self.0.lock().iter().filter(|(_, queue)| !queue.is_closed()).map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn is_running(&self, name: &str) -> bool {

@@ -4,8 +4,8 @@
 //! unless it copies them for a backup or a move: that fails instead.
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use flexlog_protocol::Record;
@@ -13,10 +13,10 @@ use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost}
 use flexlog_protocol::net::{NetError, NodeConnection, Receiver, Sender};
 use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::ShardRequest;
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
-use crate::access::lock;
 use crate::logging;
 
 /// The state that the sender and the receiver of a connection share.
@@ -63,7 +63,7 @@ impl OlderSender {
                     return;
                 }
                 let refund: u64 = records.iter_mut().map(|(_, record)| self.reduce(record)).sum();
-                *lock(&self.shared.refunds).entry(*id).or_default() += refund;
+                *self.shared.refunds.lock().entry(*id).or_default() += refund;
                 self.shared.has_refunds.notify_one();
             }
             _ => {}
@@ -104,7 +104,7 @@ impl Receiver<Request> for OlderReceiver {
             tokio::select! {
                 biased;
                 () = self.shared.has_refunds.notified() => {
-                    let refunds = mem::take(&mut *lock(&self.shared.refunds));
+                    let refunds = mem::take(&mut *self.shared.refunds.lock());
                     into.extend(refunds.into_iter().map(|(id, bytes)| Request::Credit { id, bytes }));
                     if into.len() > before {
                         return Ok(true);
