@@ -6,11 +6,12 @@
 //! | `etcd` | metadata in etcd; implies `raft` |
 //! | `s3` | archives in S3 buckets; archives in folders need no feature |
 //! | `http` | the HTTP port, `metrics::router` and the export of spans |
+//! | `kafka` | the Kafka port; implies `http` |
 //! | `quic` | connections by QUIC, with certificates |
 //! | `pmem2` | persistent memory through libpmem2 |
 //!
-//! All but `pmem2` are on by default. A configuration that needs a missing feature fails at start, and the error names
-//! the feature.
+//! All but `kafka` and `pmem2` are on by default. A configuration that needs a missing feature fails at start, and the
+//! error names the feature.
 //!
 //! Hidden items are public for the `flexlog` command only, and may change in any release.
 
