@@ -39,7 +39,7 @@ use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 pub use crate::retention::file::ReadError as AgesError;
 use crate::rollback::Rollback;
-use crate::server::{self, Candidacy, Opened, Server, Siblings, bounds_of};
+use crate::server::{self, Candidacy, Mode, Opened, Server, Siblings, bounds_of};
 use crate::start;
 use crate::stores::{self, Stores};
 use crate::threads::Threads;
@@ -243,14 +243,17 @@ impl Shard {
             cluster,
             bounds: bounds_of(&*metadata, Some(id)).await?,
             deleted: operations::tombstones(&*metadata).await?,
-            peers: siblings.as_ref().map(|siblings| siblings.peers(shard.leaf, &tree, revision, &stores)),
+            mode: match siblings {
+                Some(siblings) => {
+                    Mode::UpShard { peers: siblings.peers(shard.leaf, &tree, revision, &stores), siblings }
+                }
+                None => Mode::Up,
+            },
             tree,
             metadata,
             access,
             stores,
             candidacy: Some(candidacy),
-            siblings,
-            node: None,
         })
     }
 }

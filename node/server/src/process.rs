@@ -45,7 +45,7 @@ use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, trimmed_by};
+use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of, trimmed_by};
 use crate::start;
 use crate::stores::Stores;
 use crate::threads::Threads;
@@ -375,7 +375,8 @@ impl<'a> Process<'a> {
         let transport = self.transport.clone();
         let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
         let links = links(&tree, vec![here], transport.clone(), self.key(), cluster);
-        let peers = Some(Peers { links, transport, host, revision, replica, standbys });
+        let dialer = Dialer::new(transport, access.key.clone(), cluster);
+        let mode = Mode::Topology { peers: Peers::new(links, revision), dialer, host, replica, standbys };
         Ok(Opened {
             name: self.name.clone(),
             cluster,
@@ -386,9 +387,7 @@ impl<'a> Process<'a> {
             bounds,
             deleted,
             candidacy,
-            peers,
-            siblings: None,
-            node: None,
+            mode,
         })
     }
 

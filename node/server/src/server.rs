@@ -1,7 +1,11 @@
 //! A running server: the engine, and the tasks that connect it to clients, peers, the metadata and the clock.
 //!
-//! Everything runs on one thread. Each task passes its input to the engine and runs it immediately ([`Server::run`]),
-//! so no message waits for another task. Each part of a [`Server`] owns its state, in its own module.
+//! Everything runs on one thread. Each task passes its input to the engine and runs it immediately ([`Driver::run`]),
+//! so no message waits for another task.
+//!
+//! A [`Server`] builds its parts, starts their tasks, and passes connections and the engine's outputs to them. Each
+//! part has private state, and can touch only the parts that it gets as arguments, which were built before it. No part
+//! gets the server: it is called back only to run the engine, and to accept a connection from within the process.
 //!
 //! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and
 //! in these modules, each such server counts as a process.
@@ -11,13 +15,16 @@ mod catalog;
 mod connections;
 mod creation;
 mod deletion;
+mod dialer;
 mod driver;
 mod follow;
 mod forgetting;
-mod hosting;
+mod handover;
 mod labels;
+mod lifecycle;
 mod locations;
 mod lost_shards;
+mod mode;
 mod monitor;
 mod older_clients;
 mod operations;
@@ -37,45 +44,60 @@ mod siblings;
 mod status;
 mod throttle;
 mod tombstones;
+mod versions;
 mod views;
 
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use flexlog_client::{Client, ClientBuilder};
 use flexlog_protocol::api::{Hello, Retention, Role};
+use flexlog_protocol::net::{NodeConnection, in_process};
 use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
-use flexlog_tree_config::{ColorRecord, Metadata};
+use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use self::access::AccessState;
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
+use self::access::{Decisions, Origin, RequestFilter, Rights};
 use self::catalog::Catalog;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
 pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
-use self::driver::Driver;
-pub(crate) use self::follow::{address_of, revision};
-pub(crate) use self::hosting::NodePart;
+use self::creation::Creator;
+use self::deletion::Deleter;
 #[cfg(feature = "raft")]
-pub(crate) use self::hosting::{Directory, Gateway};
+pub(crate) use self::dialer::Dialer;
+use self::driver::Driver;
+use self::follow::Follower;
+pub(crate) use self::follow::{address_of, revision};
+use self::forgetting::Forgetter;
+#[cfg(feature = "raft")]
+pub(crate) use self::handover::Directory;
+use self::lifecycle::{Lifecycle, State};
+pub(crate) use self::mode::Mode;
 use self::monitor::Monitor;
+use self::operations::Operations;
 #[cfg(feature = "raft")]
 pub(crate) use self::operations::{failure, reply};
-use self::peers::Delayed;
+use self::peers::LinkEvents;
+#[cfg(feature = "raft")]
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
 use self::rebalancer::Rebalancer;
+use self::requests::{Dispatcher, MetadataRequests};
 use self::retention::RetentionTask;
 pub(crate) use self::retention::bounds_of;
 #[cfg(feature = "raft")]
 pub(crate) use self::retention::trimmed_by;
 pub(crate) use self::siblings::Siblings;
+use self::status::StatusReporter;
+use self::versions::Versions;
 use crate::access::Access;
+use crate::access::caller::Credential;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
@@ -87,14 +109,20 @@ use crate::stores::{Damaged, Stores};
 use crate::trace::Trace;
 use crate::transport::Listener;
 
-/// The progress of a server's start.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum State {
-    Starting,
-    /// Serving, or standing by for another process.
-    Ready,
-    /// The start failed, for this reason.
-    Failed(String),
+/// Returns the builder and connector for a client of this server that has a node's rights.
+type NodeConnector = Box<dyn Fn() -> (ClientBuilder, in_process::Connector)>;
+
+/// The names by which peers and operators know a server.
+struct Identity {
+    name: String,
+    cluster: ClusterId,
+    directory: String,
+}
+
+impl Identity {
+    fn hello(&self) -> Hello {
+        hello(self.cluster, Role::Node)
+    }
 }
 
 /// The resources and state that a server starts from.
@@ -112,155 +140,273 @@ pub(crate) struct Opened {
     pub(crate) deleted: Vec<ColorRecord>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
-    /// `None` in a single-process cluster with one shard.
-    pub(crate) peers: Option<Peers>,
-    /// Only in a single-process cluster with several shards.
-    pub(crate) siblings: Option<Siblings>,
-    /// Only in a node of `flexlog serve`.
-    pub(crate) node: Option<NodePart>,
+    pub(crate) mode: Mode,
 }
 
 /// One engine with its connections, links, metadata access and background tasks.
 pub(crate) struct Server {
-    pub(crate) name: String,
-    pub(crate) metadata: Arc<dyn Metadata>,
-    cluster: ClusterId,
-    directory: String,
-    engine: RefCell<Engine>,
-    driver: Driver,
-    monitor: Monitor,
-    connections: Connections,
-    access: Arc<Access>,
-    access_state: AccessState,
-    catalog: Catalog,
-    retention: RetentionTask,
-    auxiliary: RefCell<Auxiliary>,
-    holder: Option<PositionHolder>,
-    peers: Option<Peers>,
-    delayed: Delayed,
-    rebalancer: Rebalancer,
-    siblings: Option<Siblings>,
-    node: Option<NodePart>,
-    state: watch::Sender<State>,
-    stopping: watch::Sender<bool>,
+    identity: Rc<Identity>,
+    mode: Rc<Mode>,
+    lifecycle: Rc<Lifecycle>,
+    catalog: Rc<Catalog>,
+    driver: Rc<Driver>,
+    connections: Rc<Connections>,
+    holder: Option<Rc<PositionHolder>>,
+    retention: Rc<RetentionTask>,
+    rebalancer: Rc<Rebalancer>,
+    deleter: Rc<Deleter>,
+    versions: Rc<Versions>,
+    monitor: Rc<Monitor>,
+    reporter: Rc<StatusReporter>,
+    rights: Rc<Rights>,
+    dispatcher: Rc<Dispatcher>,
+    filter: Rc<RequestFilter>,
 }
 
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
     pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, peers, siblings, node } =
-            opened;
+        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, mode } = opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
             .with_fast_path()
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
-        engine.set_tracer(peers.as_ref().and_then(|_| Trace::wanted(&name)));
-        let own = siblings.as_ref().map(Siblings::own);
-        let enforcer =
-            Enforcer::open(&options.retention_file(own.unwrap_or(FIRST_SHARD)), cluster, bounds, &mut engine)?;
-        let aux_bytes = options.aux_bytes / if siblings.is_some() { tree.shards.len() as u64 } else { 1 };
-        let shard = own.or_else(|| Some(peers.as_ref()?.replica?.1));
-        let monitor = Monitor::new(Report::new(&name, cluster, &access, &mut engine));
-        let server = Rc::new(Self {
-            name,
-            cluster,
-            directory: options.directory.display().to_string(),
-            engine: RefCell::new(engine),
-            driver: Driver::new(),
-            monitor,
-            connections: Connections::default(),
-            access,
-            access_state: AccessState::default(),
-            catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
-            metadata,
-            retention: RetentionTask::new(enforcer),
-            auxiliary: RefCell::new(Auxiliary::new(aux_bytes)),
+        engine.set_tracer(mode.peers().and_then(|_| Trace::wanted(&name)));
+        // The shards of one process share its folder and its memory.
+        let (file_shard, aux_bytes) = match &mode {
+            Mode::UpShard { siblings, .. } => (siblings.own(), options.aux_bytes / tree.shards.len() as u64),
+            _ => (FIRST_SHARD, options.aux_bytes),
+        };
+        let enforcer = Enforcer::open(&options.retention_file(file_shard), cluster, bounds, &mut engine)?;
+        let report = Report::new(&name, cluster, &access, &mut engine);
+
+        let server = Rc::new_cyclic(|server: &Weak<Self>| {
+            // The state that most parts use.
+            let directory = options.directory.display().to_string();
+            let identity = Rc::new(Identity { name: name.clone(), cluster, directory });
+            let mode = Rc::new(mode);
             // A replica has no startup phase of its own: it serves as soon as it has a leader.
-            state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Ready }),
-            holder: candidacy.map(PositionHolder::new),
-            peers,
-            delayed: Delayed::default(),
-            rebalancer: Rebalancer::default(),
-            siblings,
-            node,
-            stopping: watch::Sender::new(false),
+            let lifecycle = Rc::new(Lifecycle::new(if candidacy.is_some() { State::Starting } else { State::Ready }));
+            let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), tree, mode.shard()));
+            let driver = Rc::new(Driver::new(engine, Self::run_callback(server.clone())));
+            let connections = Rc::<Connections>::default();
+
+            // The position, and changes of colors and of the cluster.
+            let rebalancer = Rc::<Rebalancer>::default();
+            let hold = |candidacy| PositionHolder::new(candidacy, &driver, &catalog, &mode, &lifecycle, &rebalancer);
+            let holder = candidacy.map(hold).map(Rc::new);
+            let holder = holder.as_ref();
+            let retention = Rc::new(RetentionTask::new(enforcer, &driver, &catalog, &mode, &lifecycle));
+            let deleter = Rc::new(Deleter::new(&driver, &catalog, &retention));
+            let versions = Rc::new(Versions::new(&catalog, &mode));
+            let creator = Rc::new(Creator::new(&name, &catalog, &mode, holder, &versions));
+            let operations =
+                Operations::new(&name, &catalog, &mode, holder, &rebalancer, &creator, &deleter, &versions);
+
+            // Rights and reports.
+            let rights = Rc::new(Rights::new(&name, &access, &driver, &catalog, &mode, &connections));
+            let monitor =
+                Rc::new(Monitor::new(report, &identity, &driver, &catalog, &mode, &lifecycle, holder, &connections));
+            let reporter =
+                StatusReporter::new(&identity, &driver, &catalog, &mode, holder, &connections, &monitor, &rights);
+            let reporter = Rc::new(reporter);
+
+            // The path of a request, from its end to its beginning.
+            let requests =
+                MetadataRequests::new(operations, &catalog, &creator, &deleter, &retention, &versions, &reporter);
+            let auxiliary = Auxiliary::new(aux_bytes);
+            let dispatcher =
+                Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention, &versions);
+            let dispatcher = Rc::new(dispatcher);
+            let decisions = Decisions::new(Self::serve_callback(server.clone()), &identity, &access, &catalog, &mode);
+            let filter = Rc::new(RequestFilter::new(decisions, &rights, &dispatcher));
+            Self {
+                identity,
+                mode,
+                lifecycle,
+                catalog,
+                driver,
+                connections,
+                holder: holder.cloned(),
+                retention,
+                rebalancer,
+                deleter,
+                versions,
+                monitor,
+                reporter,
+                rights,
+                dispatcher,
+                filter,
+            }
         });
-        deleted.iter().for_each(|tombstone| _ = server.note_deleted(tombstone));
-        server.start_driver(stores.fenced);
-        server.start_monitor();
-        server.start_access();
-        server.start_peers();
-        server.start_siblings();
-        server.start_hosting();
-        server.start_retention(options.sample_every);
-        if let Some(listener) = listener {
-            spawn_local(Rc::clone(&server).listen(listener));
+        for tombstone in &deleted {
+            server.deleter.note_deleted(tombstone);
         }
-        spawn_local(Rc::clone(&server).run_standby());
-        spawn_local(Rc::clone(&server).run_rebalancer());
-        spawn_local(Rc::clone(&server).run_forgetting());
+        server.driver.start(stores.fenced);
+        server.start_tasks(options, metadata, listener);
         Ok(server)
     }
 
-    /// Waits until the server serves or stands by. The error says why it never will.
-    pub(crate) async fn serves(&self) -> Result<(), String> {
-        let mut state = self.state.subscribe();
-        // The sender lives in `self`, so this ends only with a new state.
-        match state.wait_for(|state| *state != State::Starting).await.as_deref() {
-            Ok(State::Failed(why)) => Err(why.clone()),
-            _ => {
-                // Publish first, so that `/ready` agrees as soon as readiness is announced.
-                self.publish();
-                Ok(())
+    fn start_tasks(self: &Rc<Self>, options: &Options, metadata: Arc<dyn Metadata>, listener: Option<Listener>) {
+        let Self { driver, catalog, mode, lifecycle, retention, rebalancer, deleter, versions, .. } = &**self;
+        let holder = self.holder.as_ref();
+        let connect = || -> NodeConnector {
+            let server = Rc::clone(self);
+            Box::new(move || server.node_connector())
+        };
+        self.monitor.start();
+        self.rights.start(&metadata, &connect());
+        Rc::new(LinkEvents::new(driver, mode, holder)).start();
+        spawn_local(Follower::new(driver, catalog, mode, holder, retention, deleter, rebalancer).run());
+        let handoffs = match &**mode {
+            Mode::UpShard { siblings, .. } => siblings.take_handoffs(),
+            Mode::Hosted { directory, .. } => Some(directory.register(self.name())),
+            Mode::Up | Mode::Topology { .. } | Mode::Gateway { .. } => None,
+        };
+        if let Some(handoffs) = handoffs {
+            spawn_local(Rc::clone(self).accept_handoffs(handoffs));
+        }
+        let server = Rc::clone(self);
+        retention.start(options.sample_every, async move { server.serves().await.is_ok() });
+        if let Some(listener) = listener {
+            spawn_local(Rc::clone(self).listen(listener));
+        }
+        if let Some(holder) = holder {
+            spawn_local(Rc::clone(holder).run_standby());
+            let claim = Rc::clone(holder.claim());
+            spawn_local(Rc::clone(rebalancer).run(claim, metadata, Rc::clone(lifecycle), connect()));
+        }
+        let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter, versions);
+        spawn_local(forgetter.run(Rc::clone(lifecycle)));
+    }
+
+    /// Weak, because the server owns the part that calls it. A cycle would keep the stores' files open.
+    fn run_callback(server: Weak<Self>) -> impl Fn() {
+        move || {
+            if let Some(server) = server.upgrade() {
+                server.run();
             }
         }
     }
 
+    fn serve_callback(server: Weak<Self>) -> impl Fn(NodeConnection, Origin) {
+        move |connection, origin| {
+            if let Some(server) = server.upgrade() {
+                spawn_local(server.serve(connection, Vec::new(), origin));
+            }
+        }
+    }
+
+    /// Runs the engine, and passes each of its outputs to the part that executes it.
+    fn run(&self) {
+        let Self { driver, lifecycle, retention, holder, .. } = self;
+        let mut engine = driver.engine_mut();
+        let now = driver.advance(&mut engine);
+        if engine.growth().has_marked() {
+            // Check immediately: a separate task would see a whole burst as one sample.
+            retention.enforcer().check_marked(&mut engine);
+            driver.run_again();
+        }
+        self.monitor.report().set_written(engine.written());
+        self.connections.deliver(&mut engine, |answer| retention.enforcer().answered(answer));
+        if let Some(peers) = self.mode.peers() {
+            peers.send(now, &mut engine, &self.catalog);
+        }
+        driver.spawn_work(&mut engine);
+        let events = driver::take_events(&mut engine, |by, shard, from, to| {
+            if let Some(holder) = holder {
+                spawn_local(Rc::clone(holder.views()).change_view(by, shard, from, to));
+            }
+        });
+        if events.serves {
+            lifecycle.set(State::Ready);
+        }
+        if lifecycle.is_starting()
+            && let Some(why) = engine.trouble()
+        {
+            lifecycle.set(State::Failed(why));
+        }
+        driver.rearm(&engine);
+        drop(engine);
+        if let Some(holder) = holder {
+            holder.after_run(events);
+        }
+    }
+
+    /// Waits until the server serves or stands by. The error says why it never will.
+    pub(crate) async fn serves(&self) -> Result<(), String> {
+        self.lifecycle.started().await?;
+        // Publish first, so that `/ready` agrees as soon as readiness is announced.
+        self.monitor.publish();
+        Ok(())
+    }
+
     /// Closes every connection, and persists the audit log and the retention state.
     pub(crate) async fn stop(&self) {
-        self.stopping.send_replace(true);
-        self.publish();
+        self.lifecycle.stop();
+        self.monitor.publish();
         self.connections.closed().await;
-        self.access.audit.flush();
-        self.engine.borrow_mut().set_tracer(None);
-        let has_failed = matches!(*self.state.borrow(), State::Failed(_));
-        if !has_failed {
-            self.stop_retention().await;
+        self.access().audit.flush();
+        self.driver.engine_mut().set_tracer(None);
+        if !self.lifecycle.has_failed() {
+            self.retention.stop().await;
         }
+    }
+
+    /// The builder and connector for a client with a node's rights.
+    pub(crate) fn node_connector(self: &Rc<Self>) -> (ClientBuilder, in_process::Connector) {
+        let (connector, listener) = in_process::listen(self.name().to_owned(), self.hello());
+        spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
+        let mut builder = Client::builder();
+        if let Some(dialer) = self.mode.dialer() {
+            builder = builder.dialer(dialer.for_client());
+        }
+        (builder, connector)
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.identity.name
     }
 
     /// The handshake message of this server.
     pub(crate) fn hello(&self) -> Hello {
-        hello(self.cluster, Role::Node)
+        self.identity.hello()
+    }
+
+    pub(crate) fn metadata(&self) -> &dyn Metadata {
+        self.catalog.metadata()
     }
 
     /// This process's part of the embedded metadata store, in a multi-process cluster.
     pub(crate) fn host(&self) -> Option<&dyn MetadataHost> {
-        self.peers.as_ref()?.host.as_deref()
+        self.mode.host()
     }
 
-    /// Completes when the server is told to stop.
-    async fn stopping(&self) {
-        // The sender lives in `self`.
-        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
+    pub(crate) fn access(&self) -> &Arc<Access> {
+        self.rights.access()
     }
 
-    /// Runs `work`; returns `None` if the server is told to stop first.
-    async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            done = work => Some(done),
-            () = self.stopping() => None,
-        }
+    /// A copy of the tree as this server last saw it.
+    pub(crate) fn tree(&self) -> Tree {
+        self.catalog.tree().clone()
     }
 
-    /// Whether this process is the whole cluster.
-    fn is_single_process(&self) -> bool {
-        self.peers.is_none() || self.siblings.is_some()
+    /// Signals each time this server has applied changes of the metadata.
+    pub(crate) fn metadata_changes(&self) -> watch::Receiver<Revision> {
+        self.catalog.applied()
     }
 
-    fn is_starting(&self) -> bool {
-        *self.state.borrow() == State::Starting
+    /// Whether the latest snapshot shows a store that has failed.
+    pub(crate) fn has_failed_store(&self) -> bool {
+        let snapshot = self.monitor.report().snapshot();
+        snapshot.shards.iter().flat_map(|shard| &shard.status.replicas).any(|replica| !replica.is_ok())
+    }
+
+    /// Describes each replica's device and its durability guarantee. Omits replicas whose stores did not open.
+    pub(crate) fn devices(&self) -> Vec<String> {
+        let replicas = self.driver.engine().shards().into_iter().flat_map(|shard| shard.replicas);
+        replicas.map(|replica| replica.device).filter(|device| !device.is_empty()).collect()
     }
 }
 

@@ -71,8 +71,8 @@ async fn disputed(server: &Server) -> StartError {
     let Some(mut disputes) = server.host().and_then(|host| host.disputes()) else {
         return std::future::pending().await;
     };
-    let metadata_name = server.metadata.describe();
-    let name = &server.name;
+    let metadata_name = server.metadata().describe();
+    let name = server.name();
     loop {
         let dispute = disputes.borrow_and_update().clone();
         if let Some(served::Dispute { peer, is_ours }) = dispute {
@@ -85,7 +85,7 @@ async fn disputed(server: &Server) -> StartError {
                 ));
             }
             // A process that dials the wrong address must not stop a cluster that has records.
-            let tree = operations::tree(&*server.metadata).await;
+            let tree = operations::tree(server.metadata()).await;
             if tree.is_ok_and(|tree| tree.replicas.iter().all(|replica| replica.store == StoreState::Fresh)) {
                 return StartError::NewCluster(format!(
                     "{metadata_name} is that of a new cluster, but the process at {peer} is of one that is there: \

@@ -1,6 +1,5 @@
 //! Joins a node to the cluster that it has found: registers it in the metadata, and starts its gateway.
 
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
 use crate::port_dialer::PortDialer;
-use crate::server::{Gateway, NodePart, Opened, Peers, Server, reply};
+use crate::server::{Dialer, Mode, Opened, Peers, Server, reply};
 use crate::stores::Stores;
 
 /// Waits for the metadata, and starts the gateway. Returns a reason if the node must end instead.
@@ -117,11 +116,13 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
 
     let transport = node.connector.transport.clone();
     let links = links(&tree, Vec::new(), transport.clone(), node.connector.key.clone(), cluster);
-    let host = Some(Arc::clone(&node.voter) as Arc<dyn MetadataHost>);
-    let peers = Peers { links, transport, host, revision, replica: None, standbys: BTreeMap::new() };
     // Weak, because the node owns the gateway.
     let weak = Rc::downgrade(node);
-    let gateway = Gateway {
+    let mode = Mode::Gateway {
+        peers: Peers::new(links, revision),
+        dialer: Dialer::new(transport, access.key.clone(), cluster),
+        host: Arc::clone(&node.voter) as Arc<dyn MetadataHost>,
+        directory: Arc::clone(&node.supervisor.directory),
         operator: Box::new(move |operation| Box::pin(operate_if_alive(weak.clone(), operation))),
         needs_proof: node.options.needs_proof(),
     };
@@ -135,9 +136,7 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
         bounds: Vec::new(),
         deleted,
         candidacy: None,
-        peers: Some(peers),
-        siblings: None,
-        node: Some(NodePart { directory: Arc::clone(&node.supervisor.directory), gateway: Some(gateway) }),
+        mode,
     };
     let server = Server::start(&crate::options::Options::new(node.folder.path()), opened, None)?;
     let (_, connector) = server.node_connector();

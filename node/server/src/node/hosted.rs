@@ -1,7 +1,6 @@
 //! One hosted server of a node: a replica with the candidacy for its shard's leaf, or a candidacy alone.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Directory, NodePart, Opened, Peers, Server, bounds_of, trimmed_by};
+use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of, trimmed_by};
 use crate::start;
 use crate::stores::{Stores, is_damage, replica_folder};
 use crate::threads::ThreadContext;
@@ -139,9 +138,12 @@ impl HostedServer {
             stores,
             bounds,
             deleted,
-            peers: Some(Peers { links, transport, host: None, revision, replica: *replica, standbys: BTreeMap::new() }),
-            siblings: None,
-            node: Some(NodePart { directory: Arc::clone(&self.directory), gateway: None }),
+            mode: Mode::Hosted {
+                peers: Peers::new(links, revision),
+                dialer: Dialer::new(transport, self.access.key.clone(), cluster),
+                directory: Arc::clone(&self.directory),
+                replica: *replica,
+            },
         })
     }
 

@@ -7,6 +7,7 @@
 
 mod backlog;
 mod commands;
+mod decisions;
 mod delayed;
 mod listings;
 mod quota;
@@ -21,25 +22,29 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::Answer;
+use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::net::Shown;
-use flexlog_tree_config::access::{ANYONE, Policy};
+use flexlog_tree_config::access::{ANYONE, Policy, composed};
+use flexlog_tree_config::{Metadata, operations};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
+pub(super) use self::decisions::Decisions;
 use self::delayed::DelayedRequests;
-use self::sessions::{Adopted, Opening};
-use super::Server;
-use super::driver::ticks;
-use super::requests::Client;
+use self::quota::TagQuota;
+use self::sessions::Sessions;
+use super::NodeConnector;
+use super::catalog::Catalog;
+use super::connections::Connections;
+use super::driver::{Driver, ticks};
+use super::mode::Mode;
+use super::requests::{Client, Dispatcher};
 use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
-use crate::access::tag_shares::TagShares;
 use crate::access::{Access, secret, unix_now};
-use crate::options::FIRST_SHARD;
 
 /// Interval between checks of connections for expired tokens.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
@@ -50,31 +55,21 @@ const AUDIT_EVERY: Duration = Duration::from_secs(10);
 /// The most color names that a thread caches.
 const MAX_NAMES: usize = 1 << 16;
 
-/// A server's own access control state.
-pub(super) struct AccessState {
-    /// A cache of color names, in composed Unicode form.
-    names: RefCell<Cache<Color, Arc<str>>>,
+/// Passes on the requests that roles and rate limits allow, and refuses or delays the others.
+pub(super) struct RequestFilter {
     backlogs: backlog::Backlogs,
-    opening: RefCell<Opening>,
-    adopted: RefCell<Adopted>,
-    tag_shares: RefCell<TagShares>,
-    /// When the shares next learn the writers of colors. Locked while they do.
-    tag_writers_due: tokio::sync::Mutex<Duration>,
-    /// A link was accepted from a process that did not authenticate as a node.
-    pub(super) has_unproven_links: Cell<bool>,
+    decisions: Decisions,
+    rights: Rc<Rights>,
+    dispatcher: Rc<Dispatcher>,
 }
 
-impl Default for AccessState {
-    fn default() -> Self {
-        let names = RefCell::new(Cache::new(MAX_NAMES));
+impl RequestFilter {
+    pub(super) fn new(decisions: Decisions, rights: &Rc<Rights>, dispatcher: &Rc<Dispatcher>) -> Self {
         Self {
-            names,
             backlogs: backlog::Backlogs::default(),
-            opening: RefCell::default(),
-            adopted: RefCell::default(),
-            tag_shares: RefCell::default(),
-            tag_writers_due: tokio::sync::Mutex::default(),
-            has_unproven_links: Cell::new(false),
+            decisions,
+            rights: Rc::clone(rights),
+            dispatcher: Rc::clone(dispatcher),
         }
     }
 }
@@ -177,15 +172,75 @@ pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item 
     numbered == Some("replica") || positions.any(|position| position == name || Some(position) == of_standby)
 }
 
-impl Server {
-    pub(super) fn start_access(self: &Rc<Self>) {
-        spawn_local(Rc::clone(self).review_connections());
-        // The servers of a process share their access state, and one of them maintains it.
-        if !self.is_hosted() && self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
-            spawn_local(Arc::clone(&self.access).follow(Arc::clone(&self.metadata)));
-            spawn_local(write_audit(Arc::clone(&self.access)));
-            *self.access.as_node.lock() = Some(self.node_connector());
+/// A server's own access control state: who its clients are, and what they own.
+pub(super) struct Rights {
+    /// A cache of color names, in composed Unicode form.
+    names: RefCell<Cache<Color, Arc<str>>>,
+    sessions: Sessions,
+    tags: TagQuota,
+    /// A link was accepted from a process that did not authenticate as a node.
+    has_unproven_links: Cell<bool>,
+    name: String,
+    access: Arc<Access>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    connections: Rc<Connections>,
+}
+
+impl Rights {
+    pub(super) fn new(
+        name: &str,
+        access: &Arc<Access>,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        connections: &Rc<Connections>,
+    ) -> Self {
+        Self {
+            names: RefCell::new(Cache::new(MAX_NAMES)),
+            sessions: Sessions::default(),
+            tags: TagQuota::default(),
+            has_unproven_links: Cell::new(false),
+            name: name.to_owned(),
+            access: Arc::clone(access),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            connections: Rc::clone(connections),
         }
+    }
+
+    pub(super) fn start(self: &Rc<Self>, metadata: &Arc<dyn Metadata>, connect: &NodeConnector) {
+        spawn_local(Rc::clone(self).review_connections());
+        if self.mode.maintains_access() {
+            spawn_local(Arc::clone(&self.access).follow(Arc::clone(metadata)));
+            spawn_local(write_audit(Arc::clone(&self.access)));
+            *self.access.as_node.lock() = Some(connect());
+        }
+    }
+
+    /// The state that all servers of the process share.
+    pub(super) fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
+    /// Has all incoming links closed when rights are turned on.
+    pub(super) fn note_unproven_link(&self) {
+        self.has_unproven_links.set(true);
+    }
+
+    /// The composed name of a color; `None` if there is no such color.
+    async fn name_of(&self, color: Color) -> Result<Option<Arc<str>>, Failure> {
+        if let Some(name) = self.names.borrow().get(&color) {
+            return Ok(Some(Arc::clone(name)));
+        }
+        let record = operations::color(self.catalog.metadata(), color).await.map_err(|error| {
+            Failure::NotReady(format!("rights go by the color's name, which only the metadata knows: {error}"))
+        })?;
+        let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());
+        name.iter().for_each(|name| self.names.borrow_mut().insert(color, Arc::clone(name)));
+        Ok(name)
     }
 
     /// The credential that a handshake proves.
@@ -193,32 +248,27 @@ impl Server {
         let tree = self.catalog.tree();
         let positions = tree.positions.iter().map(|record| record.name.as_str());
         match (shown.certificate, shown.node_key) {
-            (Some(_), Some(_)) if self.node.is_some() && shown.has_node_certificate => Credential::Node,
-            (Some(name), _) if self.node.is_some() => Credential::Certificate(name.to_owned()),
-            (Some(name), key) if !self.is_single_process() && is_process_name(name, positions) => {
+            (Some(_), Some(_)) if self.mode.is_node() && shown.has_node_certificate => Credential::Node,
+            (Some(name), _) if self.mode.is_node() => Credential::Certificate(name.to_owned()),
+            (Some(name), key) if !self.mode.is_single_process() && is_process_name(name, positions) => {
                 // Without a key field, even an empty one, the peer is an older release or a gateway that acts for
                 // others.
                 if key.is_some() { Credential::Node } else { Credential::Nothing }
             }
             (Some(name), _) => Credential::Certificate(name.to_owned()),
-            (None, Some(key)) if self.is_keyed() && self.access.key.is(key) => Credential::Node,
+            (None, Some(key)) if self.mode.is_keyed() && self.access.key.is(key) => Credential::Node,
             (None, _) => Credential::Nothing,
         }
-    }
-
-    /// Whether the processes authenticate each other with the node key rather than with certificates.
-    fn is_keyed(&self) -> bool {
-        !self.is_single_process() && self.peers.as_ref().is_some_and(|peers| !peers.transport.has_certificates())
     }
 
     /// Audits a peer that failed to authenticate as a node, and returns the reason for its refusal.
     pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
         let why = match shown.node_key {
             None => "it did not authenticate as a node: update its program".to_owned(),
-            Some(_) if self.is_keyed() && self.node.is_some() => {
+            Some(_) if self.mode.is_keyed() && self.mode.is_node() => {
                 format!("it lacks the secret of '{}': give all nodes the same --secret-file", self.name)
             }
-            Some(_) if self.is_keyed() => {
+            Some(_) if self.mode.is_keyed() => {
                 format!("it lacks this node's key: copy node.key from the data folder of '{}' to its own", self.name)
             }
             Some(_) => "its certificate is not that of one of the cluster's processes".to_owned(),
@@ -341,10 +391,11 @@ impl Server {
                 _ = due.tick() => {}
             }
             let policy = self.access.policy();
-            if let Some(peers) =
-                self.peers.as_ref().filter(|_| policy.is_on && self.access_state.has_unproven_links.take())
+            if let Some(links) = self.mode.links()
+                && policy.is_on
+                && self.has_unproven_links.take()
             {
-                peers.links.close_incoming();
+                links.close_incoming();
             }
             if policy.version > 0 {
                 self.connections.all().iter().for_each(|client| self.review(client, &policy));

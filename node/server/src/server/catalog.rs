@@ -1,6 +1,6 @@
 //! The catalog: this server's copy of the tree, and its access to the colors in the metadata.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -12,7 +12,6 @@ use flexlog_tree_config::{ColorName, ColorRecord, Metadata, Revision};
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 
-use super::placement::Probes;
 use super::tombstones::Tombstones;
 use crate::logging;
 
@@ -61,21 +60,14 @@ pub(super) struct Catalog {
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
-    pub(super) tombstones: RefCell<Tombstones>,
-    /// The bound that the last restore used.
-    pub(super) deletion_bound: Cell<operations::DeletionBound>,
+    tombstones: RefCell<Tombstones>,
     /// The revision up to which the metadata watch has applied all changes.
-    pub(super) applied: watch::Sender<Revision>,
-    /// All processes of the cluster are known to support shard commands.
-    pub(super) is_prepared: Cell<bool>,
-    /// All processes of the cluster are known to support extended records and labels.
-    pub(super) has_extensions: Cell<bool>,
+    applied: watch::Sender<Revision>,
     /// A cache of each color's shards, for relays.
     color_shards: RefCell<FxHashMap<Color, Rc<[ShardId]>>>,
     /// Serializes the creation and deletion of colors. Each one updates the same record, so of concurrent attempts all
     /// but one would retry.
-    pub(super) changing: tokio::sync::Mutex<()>,
-    pub(super) probes: Probes,
+    changing: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
@@ -86,14 +78,33 @@ impl Catalog {
             shard,
             served: RefCell::default(),
             tombstones: RefCell::default(),
-            deletion_bound: Cell::default(),
             applied: watch::Sender::default(),
-            is_prepared: Cell::default(),
-            has_extensions: Cell::default(),
             color_shards: RefCell::default(),
             changing: tokio::sync::Mutex::default(),
-            probes: Probes::default(),
         }
+    }
+
+    pub(super) fn metadata(&self) -> &dyn Metadata {
+        &*self.metadata
+    }
+
+    /// Subscribes to the revision up to which all changes of the metadata are applied.
+    pub(super) fn applied(&self) -> watch::Receiver<Revision> {
+        self.applied.subscribe()
+    }
+
+    pub(super) fn set_applied(&self, revision: Revision) {
+        self.applied.send_replace(revision);
+    }
+
+    /// Waits until no other color is being created or deleted through this server.
+    pub(super) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.changing.lock().await
+    }
+
+    /// The borrow must not be held across an await.
+    pub(super) fn tombstones(&self) -> Ref<'_, Tombstones> {
+        self.tombstones.borrow()
     }
 
     /// The borrow must not be held while the engine runs, or across an await.

@@ -8,19 +8,25 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
+use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
 use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::limits::MAX_CONNECTIONS;
 use flexlog_protocol::net::{self, Accepted, NodeConnection, Shown, in_process};
 use flexlog_replica::ConnId;
 use rustc_hash::FxHashMap;
+use tokio::sync::mpsc;
 use tokio::task::spawn_local;
+use tokio::time::timeout;
 
 use super::Server;
 use super::access::Origin;
+use super::handover::Handoff;
+use super::mode::Mode;
 use super::outbox::Outbox;
 use super::relay::Relays;
 use super::requests::Client;
+use super::siblings::Siblings;
 use super::throttle::Throttle;
 use crate::access::caller::Credential;
 use crate::engine::Engine;
@@ -29,6 +35,9 @@ use crate::transport::{Incoming, Listener};
 
 /// Timeout for a handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a connection's first request before it stays on the accepting thread. A client binds at once or
+/// not at all.
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connected clients.
 #[derive(Default)]
@@ -46,6 +55,10 @@ impl Connections {
             let conn = ConnId(self.next.replace(self.next.get() + 1));
             Rc::clone(clients.entry(conn).or_insert(Rc::new(Client::new(conn, origin))))
         })
+    }
+
+    fn remove(&self, conn: ConnId) {
+        self.clients.borrow_mut().remove(&conn);
     }
 
     pub(super) fn all(&self) -> Vec<Rc<Client>> {
@@ -102,17 +115,17 @@ impl Server {
     pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
         // A position needs its peers' connections before it can serve. A single-process cluster does not, so it accepts
         // none until then.
-        if self.is_single_process() && self.serves().await.is_err() {
+        if self.mode.is_single_process() && self.serves().await.is_err() {
             return;
         }
-        while let Some(incoming) = self.until_stopped(next_connection(&listener)).await {
+        while let Some(incoming) = self.lifecycle.until_stopped(next_connection(&listener)).await {
             spawn_local(Rc::clone(&self).handshake(incoming));
         }
     }
 
     /// Accepts in-process clients until the server stops. Each has `credential` until it presents a token.
     pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener, credential: Credential) {
-        while let Some(Some(connection)) = self.until_stopped(listener.accept()).await {
+        while let Some(Some(connection)) = self.lifecycle.until_stopped(listener.accept()).await {
             spawn_local(Rc::clone(&self).route_in_process_client(connection, credential.clone()));
         }
     }
@@ -120,41 +133,40 @@ impl Server {
     /// Authenticates a peer, and serves it here or on the thread of the server that it names.
     pub(crate) async fn handshake(self: Rc<Self>, incoming: Incoming) {
         // A node accepts until its last server has stopped. Clients that keep reconnecting would delay that.
-        if *self.stopping.borrow() {
+        if self.lifecycle.is_stopping() {
             return;
         }
-        let policy = self.access.policy();
+        let policy = self.access().policy();
         let credential = Cell::default();
         let is_absent = Cell::new(false);
-        let needs_proof = || self.access.is_on() || self.gateway().is_some_and(|gateway| gateway.needs_proof);
+        let always_needs_proof = matches!(*self.mode, Mode::Gateway { needs_proof: true, .. });
+        let needs_proof = || self.access().is_on() || always_needs_proof;
         let refusal = |theirs: &Hello, shown: Shown<'_>| {
             if let Some(name) = shown.server.filter(|name| !name.is_empty())
-                && !self.node.as_ref().is_some_and(|node| node.directory.is_running(name))
+                && !self.mode.hosts(name)
             {
                 // An empty reason looks as if nothing listened, so the peer retries.
                 is_absent.set(true);
                 return Some(String::new());
             }
-            let proven = self.credential(shown);
+            let proven = self.rights.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
             let has_wrong_secret = !is_node && shown.node_key.is_some_and(|key| !key.is_empty());
             match theirs.role {
                 // A node asks for the cluster as a client, and must learn then why it could not join.
-                Role::Client if has_wrong_secret && self.gateway().is_some_and(|gateway| gateway.needs_proof) => {
-                    Some(self.unproven(shown))
-                }
+                Role::Client if has_wrong_secret && always_needs_proof => Some(self.rights.unproven(shown)),
                 Role::Client => None,
-                Role::Node if self.is_single_process() => {
+                Role::Node if self.mode.is_single_process() => {
                     Some("this node is a cluster of its own: is the address right?".to_owned())
                 }
-                Role::Metadata if self.host().is_none() => {
+                Role::Metadata if self.mode.host().is_none() => {
                     Some("the metadata is not kept here: is the address that of the root?".to_owned())
                 }
-                Role::Node | Role::Metadata => (needs_proof() && !is_node).then(|| self.unproven(shown)),
+                Role::Node | Role::Metadata => (needs_proof() && !is_node).then(|| self.rights.unproven(shown)),
             }
         };
-        let admits_anonymous = if self.is_gateway() { self.access.admits_anonymous() } else { policy.is_on };
+        let admits_anonymous = if self.mode.is_gateway() { self.access().admits_anonymous() } else { policy.is_on };
         let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, admits_anonymous, &refusal).await {
             Ok(accepted) => accepted,
             Err(_) if is_absent.get() => return,
@@ -166,28 +178,32 @@ impl Server {
             Err(_) => return,
         };
         let mut origin = Origin::new(&policy, credential.take(), accepted.peer());
-        origin.needs_relay = self.is_gateway() && accepted.server().is_none();
-        match (&self.node, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
-            (Some(node), Some(name)) => node.directory.hand_over(&name, accepted, origin).await,
+        origin.needs_relay = self.mode.is_gateway() && accepted.server().is_none();
+        match (&*self.mode, accepted.server().filter(|name| !name.is_empty()).map(str::to_owned)) {
+            (Mode::Gateway { directory, .. }, Some(name)) => {
+                directory.send(&name, Handoff::Socket(Box::new(accepted), origin)).await;
+            }
             _ => self.admit(accepted, origin).await,
         }
     }
 
     /// Serves an authenticated peer in the role of its handshake.
-    pub(super) async fn admit(self: Rc<Self>, accepted: Accepted, origin: Origin) {
+    async fn admit(self: Rc<Self>, accepted: Accepted, origin: Origin) {
         let is_unproven = origin.credential != Credential::Node;
-        match (accepted.hello().role, &self.peers, self.host()) {
+        match (accepted.hello().role, self.mode.links(), self.mode.host()) {
             // Rights were turned on during the handshake.
-            (Role::Node | Role::Metadata, ..) if is_unproven && self.access.is_on() => {}
-            (Role::Node, Some(peers), _) => {
-                self.access_state.has_unproven_links.set(self.access_state.has_unproven_links.get() || is_unproven);
-                peers.links.incoming(accepted.into_connection());
+            (Role::Node | Role::Metadata, ..) if is_unproven && self.access().is_on() => {}
+            (Role::Node, Some(links), _) => {
+                if is_unproven {
+                    self.rights.note_unproven_link();
+                }
+                links.incoming(accepted.into_connection());
             }
             (Role::Metadata, _, Some(metadata)) => {
                 let peer = accepted.peer().to_owned();
                 let served = tokio::select! {
                     served = metadata.serve(accepted.into_connection()) => served,
-                    () = self.rights_are_on(), if is_unproven => Ok(()),
+                    () = self.rights.rights_are_on(), if is_unproven => Ok(()),
                 };
                 if let Err(error) = served {
                     logging::info!(peer, %error, "a metadata connection closed");
@@ -197,6 +213,66 @@ impl Server {
             // A hosted server has no copy of the metadata.
             (Role::Node | Role::Metadata, ..) => {}
         }
+    }
+
+    /// Serves what other threads hand over, until the server stops.
+    pub(super) async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
+        while let Some(Some(handoff)) = self.lifecycle.until_stopped(handoffs.recv()).await {
+            spawn_local(Rc::clone(&self).accept_handoff(handoff));
+        }
+    }
+
+    async fn accept_handoff(self: Rc<Self>, handoff: Handoff) {
+        match handoff {
+            Handoff::Socket(accepted, origin) => match accepted.register_here() {
+                Ok(accepted) => self.admit(accepted, origin).await,
+                Err(error) => {
+                    // Operators' log filters name this target.
+                    const TARGET: &str = "flexlog_node::server::siblings";
+                    tracing::warn!(target: TARGET, %error, "cannot move a connection to its server's thread");
+                }
+            },
+            Handoff::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
+            Handoff::Link(connection) => {
+                if let Some(links) = self.mode.links() {
+                    links.incoming(connection);
+                }
+            }
+            // The requesting thread may have timed out.
+            Handoff::Status(answer) => _ = answer.send(self.reporter.own_status().await),
+        }
+    }
+
+    /// Serves a client on the thread that its first request selects.
+    async fn route_client(self: Rc<Self>, mut accepted: Accepted, origin: Origin) {
+        if let Some((siblings, shard)) = self.bound_elsewhere(accepted.peek()).await {
+            siblings.hand_over(shard, Handoff::Socket(Box::new(accepted), origin)).await;
+        } else {
+            self.serve(accepted.into_connection(), Vec::new(), origin).await;
+        }
+    }
+
+    /// Like [`Server::route_client`], for an in-process client.
+    async fn route_in_process_client(self: Rc<Self>, mut connection: NodeConnection, credential: Credential) {
+        let origin = Origin::new(&self.access().policy(), credential, "this process");
+        let mut requests = Vec::new();
+        let first = async {
+            connection.receiver.recv(&mut requests).await.ok()?;
+            requests.first().cloned()
+        };
+        if let Some((siblings, shard)) = self.bound_elsewhere(first).await {
+            siblings.hand_over(shard, Handoff::Client(connection, requests, origin)).await;
+        } else {
+            self.serve(connection, requests, origin).await;
+        }
+    }
+
+    /// The other shard that a connection's `first` request binds it to. With a single shard, the request is not
+    /// awaited.
+    async fn bound_elsewhere(&self, first: impl Future<Output = Option<Request>>) -> Option<(&Siblings, ShardId)> {
+        let Mode::UpShard { siblings, .. } = &*self.mode else { return None };
+        let shard = timeout(BIND_TIMEOUT, first).await.ok()??.bound_shard()?;
+        siblings.has(shard).then_some((siblings, shard))
     }
 
     /// Serves a client until it disconnects. `requests` were already received from it.
@@ -210,24 +286,24 @@ impl Server {
         let conn = client.conn;
         let outbox = &client.outbox;
         outbox.writer.open(sender);
-        outbox.report_to(&self.monitor.report);
+        outbox.report_to(self.monitor.report());
         logging::debug!(peer, "a client has connected");
 
         let read = async {
-            let mut relays = Relays::of(&self, &client);
+            let mut relays = Relays::of(&self.identity, &self.catalog, &self.mode, &self.rights, &client);
             let mut decoded = Vec::new();
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
                 decoded.extend(requests.drain(..).map(DecodedRequest::from));
                 let handled = async {
-                    self.authenticate(&client, &mut decoded);
+                    self.rights.authenticate(&client, &mut decoded);
                     if let Some(relays) = &mut relays {
                         relays.forward(&mut decoded).await?;
                     }
-                    if self.access.is_on() || client.auth.delayed.is_active() {
+                    if self.access().is_on() || client.auth.delayed.is_active() {
                         // Boxed, so that it does not enlarge the future of a connection without rights.
-                        Box::pin(self.handle_checked(&client, &mut decoded)).await;
+                        Box::pin(self.filter.handle_checked(&client, &mut decoded)).await;
                     } else {
-                        self.handle(&client, &mut decoded).await;
+                        self.dispatcher.handle(&client, &mut decoded).await;
                     }
                     outbox.wait_for_space().await;
                     Ok::<(), net::NetError>(())
@@ -246,7 +322,7 @@ impl Server {
                     return reason.to_string();
                 }
                 // Also before the first wait: the outbox may have filled and drained before this was first polled.
-                self.step(|engine| engine.set_full(conn, outbox.is_full()));
+                self.driver.step(|engine| engine.set_full(conn, outbox.is_full()));
                 outbox.emptied.notified().await;
             }
         };
@@ -254,16 +330,16 @@ impl Server {
             ended = read => ended.err().map(|error| error.to_string()),
             error = outbox.write_backlog() => Some(error.to_string()),
             reason = resume_reads => Some(reason),
-            () = self.stopping() => Some("the node stops".to_owned()),
+            () = self.lifecycle.stopping() => Some("the node stops".to_owned()),
         };
         client.auth.delayed.cancel();
-        self.step(|engine| engine.disconnected(conn));
+        self.driver.step(|engine| engine.disconnected(conn));
         if let Some(reason) = reason
             && let Some(mut sender) = outbox.writer.take()
         {
             logging::info!(peer, reason, "a connection ends");
             net::close(&mut *sender, &mut *receiver, reason).await;
         }
-        self.connections.clients.borrow_mut().remove(&conn);
+        self.connections.remove(conn);
     }
 }

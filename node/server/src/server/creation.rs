@@ -6,26 +6,71 @@
 //! | a deleted color of another owner | waits until its owner serves in a later epoch than that one |
 //! | a forgotten color, or one of a backup's cluster | waits until its owner serves above the epoch recorded for those |
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::{Color, Epoch, Labels, Position};
-use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement};
+use flexlog_tree_config::operations::{self, Deletions, OperationError, Placement, Tree};
 use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Revision};
 use tokio::time::timeout;
 
-use super::Server;
-use super::catalog::{color_name, metadata_failure, place};
+use super::catalog::{Catalog, color_name, metadata_failure, place};
+use super::mode::Mode;
+use super::operations::renew;
+use super::placement::Probes;
+use super::position::PositionHolder;
+use super::predecessor::check_deletion_is_known;
+use super::versions::Versions;
 use crate::logging;
 
 /// How long a creation waits for the metadata watch to catch up.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Server {
+/// Places and creates colors.
+pub(super) struct Creator {
+    probes: Probes,
+    /// The bound that the last restore used.
+    deletion_bound: Cell<operations::DeletionBound>,
+    name: String,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    versions: Rc<Versions>,
+}
+
+impl Creator {
+    pub(super) fn new(
+        name: &str,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        versions: &Rc<Versions>,
+    ) -> Self {
+        Self {
+            probes: Probes::default(),
+            deletion_bound: Cell::default(),
+            name: name.to_owned(),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            versions: Rc::clone(versions),
+        }
+    }
+
+    /// See [`Probes::avoid_lost_shards`].
+    pub(super) async fn avoid_lost_shards(
+        &self,
+        preferred: Placement,
+        choose: impl Fn(&Tree) -> Result<Placement, Failure>,
+    ) -> Placement {
+        self.probes.avoid_lost_shards(&self.catalog, &self.mode, preferred, choose).await
+    }
+
     /// Finds a color by name, or creates it with `labels` if `create` gives a placement.
     pub(super) async fn find_or_create(
-        self: &Rc<Self>,
+        &self,
         name: &str,
         create: Option<api::Placement>,
         labels: &Labels,
@@ -44,7 +89,8 @@ impl Server {
         };
         let create = async |deletions| {
             self.check_sealed(&name, &placement).await?;
-            operations::try_create_color_with_labels(&*self.metadata, &name, &placement, deletions, labels).await
+            operations::try_create_color_with_labels(self.catalog.metadata(), &name, &placement, deletions, labels)
+                .await
         };
         let record = self.take_name(&name, placement.owner, failure, create).await?;
         // The color may belong to another shard.
@@ -54,7 +100,7 @@ impl Server {
 
     /// Refuses a shard that the owner serves without: a deposed leader could still number there in an earlier epoch.
     async fn check_sealed(&self, name: &ColorName, placement: &Placement) -> Result<(), OperationError> {
-        let owner = operations::position(&*self.metadata, placement.owner).await?;
+        let owner = operations::position(self.catalog.metadata(), placement.owner).await?;
         let (epoch, missing) = owner.served_without();
         match placement.shards.iter().find(|shard| epoch > owner.served_epoch() && missing.contains(shard)) {
             Some(shard) => Err(OperationError::Transfer {
@@ -68,7 +114,7 @@ impl Server {
     /// Repeats `attempt`, which creates a color of this name and owner, until it returns a value. Before each attempt
     /// it moves the owner to a later epoch if the name requires that.
     pub(super) async fn take_name<T>(
-        self: &Rc<Self>,
+        &self,
         name: &ColorName,
         owner: Position,
         failure: impl Fn(OperationError) -> Failure,
@@ -77,20 +123,24 @@ impl Server {
         let mut passed = Epoch(0);
         let mut checked = None;
         loop {
-            let guard = self.catalog.changing.lock().await;
+            let guard = self.catalog.lock_changes().await;
             let (version, cluster) = self.versioned_cluster().await.map_err(&failure)?;
             self.wait_for_watch(version).await?;
             // Older ones were checked when the next was created.
-            let newest = self.catalog.tombstones.borrow().named(name).min_by_key(|color| cluster.age_of(*color));
-            if let Some(color) = newest.filter(|_| newest != checked && !self.is_single_process()) {
+            let newest = self.catalog.tombstones().named(name).min_by_key(|color| cluster.age_of(*color));
+            if let Some(color) = newest
+                && newest != checked
+                && let Some(dialer) = self.mode.dialer()
+            {
                 drop(guard);
-                self.check_deletion_is_known(color).await?;
+                check_deletion_is_known(&self.catalog, dialer, color).await?;
                 checked = newest;
                 continue;
             }
-            let earlier_owners = self.catalog.tombstones.borrow().owners_of(name);
-            let floor =
-                operations::epoch_to_pass(&*self.metadata, &cluster, owner, &earlier_owners).await.map_err(&failure)?;
+            let earlier_owners = self.catalog.tombstones().owners_of(name);
+            let floor = operations::epoch_to_pass(self.catalog.metadata(), &cluster, owner, &earlier_owners)
+                .await
+                .map_err(&failure)?;
             if let Some(floor) = floor.filter(|floor| *floor > passed) {
                 // An owner that is down must not block the colors of others.
                 drop(guard);
@@ -115,41 +165,41 @@ impl Server {
     }
 
     async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
-        let found = self.metadata.get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        let found = self.catalog.metadata().get(&Key::Cluster).await?.ok_or(OperationError::Missing(Key::Cluster))?;
         let cluster = found.value.try_into().map_err(|_| OperationError::Misplaced(Key::Cluster))?;
         Ok((found.version, cluster))
     }
 
     /// Waits until the catalog has all tombstones up to `revision`. A cluster's only server writes them all itself.
     async fn wait_for_watch(&self, revision: Revision) -> Result<(), Failure> {
-        let mut applied = self.catalog.applied.subscribe();
-        let caught_up = applied.wait_for(|applied| self.peers.is_none() || *applied >= revision);
+        let mut applied = self.catalog.applied();
+        let caught_up = applied.wait_for(|applied| self.mode.is_only_server() || *applied >= revision);
         let lagging = |_| Failure::NotReady(format!("'{}' is catching up with the metadata: try again", self.name));
         timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
     }
 
     /// Moves the owner of a color that is being restored past the epochs of the deleted colors of its name.
-    pub(super) async fn pass_deletions(self: &Rc<Self>, name: &ColorName, color: Color) -> Result<(), Failure> {
+    pub(super) async fn pass_deletions(&self, name: &ColorName, color: Color) -> Result<(), Failure> {
         // `take_name` has dealt with those of other owners.
         if !color.is_successor() {
             return Ok(());
         }
-        let deleted: Vec<Color> = self.catalog.tombstones.borrow().named(name).collect();
-        let known = self.catalog.deletion_bound.get();
-        let bound = known.covering(&*self.metadata, &deleted).await.map_err(metadata_failure)?;
-        self.catalog.deletion_bound.set(bound);
-        self.renew(color.owner(), bound.epoch()).await.map(drop)
+        let deleted: Vec<Color> = self.catalog.tombstones().named(name).collect();
+        let known = self.deletion_bound.get();
+        let bound = known.covering(self.catalog.metadata(), &deleted).await.map_err(metadata_failure)?;
+        self.deletion_bound.set(bound);
+        renew(&self.catalog, &self.mode, self.holder.as_ref(), color.owner(), bound.epoch()).await.map(drop)
     }
 
-    async fn pass_epoch(self: &Rc<Self>, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {
-        match self.prepare().await {
+    async fn pass_epoch(&self, name: &ColorName, owner: Position, floor: Epoch) -> Result<(), Failure> {
+        match self.versions.prepare().await {
             // Creating a color must keep working during a rolling upgrade.
             Err(Failure::Metadata(why)) => {
                 logging::warn!(%name, why, "a recreated color may reuse its name's numbers; restart its readers at 0.0");
                 Ok(())
             }
             Err(why) => Err(why),
-            Ok(()) => self.renew(owner, floor).await.map(drop),
+            Ok(()) => renew(&self.catalog, &self.mode, self.holder.as_ref(), owner, floor).await.map(drop),
         }
     }
 }

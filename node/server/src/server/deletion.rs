@@ -1,19 +1,32 @@
 //! Deletion of colors: writing the tombstone to the metadata, and a server's reaction to one.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Failure, Retention};
 use flexlog_tree_config::{ColorRecord, operations};
 
-use super::Server;
-use super::catalog::{NotServed, metadata_failure};
+use super::catalog::{Catalog, NotServed, metadata_failure};
+use super::driver::Driver;
+use super::retention::RetentionTask;
 
-impl Server {
+/// Applies tombstones to the catalog, the engine and retention together.
+pub(super) struct Deleter {
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    retention: Rc<RetentionTask>,
+}
+
+impl Deleter {
+    pub(super) fn new(driver: &Rc<Driver>, catalog: &Rc<Catalog>, retention: &Rc<RetentionTask>) -> Self {
+        Self { driver: Rc::clone(driver), catalog: Rc::clone(catalog), retention: Rc::clone(retention) }
+    }
+
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known.
-    pub(super) async fn delete_color(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
-        let _guard = self.catalog.changing.lock().await;
-        let tombstones = operations::delete_color(&*self.metadata, color).await.map_err(metadata_failure)?;
+    pub(super) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
+        let _guard = self.catalog.lock_changes().await;
+        let tombstones = operations::delete_color(self.catalog.metadata(), color).await.map_err(metadata_failure)?;
         if tombstones.is_empty() {
             return Err(NotServed::NoSuchColor.failure(color));
         }
@@ -24,23 +37,41 @@ impl Server {
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to
     /// this server's replicas.
     pub(super) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
-        let is_new = self.catalog.mark_deleted(tombstone) && self.engine.borrow().has_members();
+        let is_new = self.catalog.mark_deleted(tombstone) && self.driver.engine().has_members();
         if is_new {
             self.retention.enforcer().reaper.add(tombstone.color);
         }
         is_new
     }
 
-    /// Like [`Server::note_deleted`], for a running server: also ends the color's readers and its retention.
-    pub(super) fn color_deleted(self: &Rc<Self>, tombstone: &ColorRecord) {
+    /// Like [`Deleter::note_deleted`], for a running server: also ends the color's readers and its retention.
+    pub(super) fn color_deleted(&self, tombstone: &ColorRecord) {
         let color = tombstone.color;
         if self.note_deleted(tombstone) {
-            self.change_bounds(|enforcer, engine| {
+            self.retention.change_bounds(|enforcer, engine| {
                 engine.color_deleted(color);
                 if !enforcer.bounds(color).is_unlimited() {
                     enforcer.set(engine, color, Retention::default());
                 }
             });
         }
+    }
+
+    /// Handles the removal of a tombstone.
+    pub(super) fn color_forgotten(&self, color: Color) {
+        self.catalog.forget(color);
+        self.retention.enforcer().reaper.remove(color);
+    }
+
+    /// Replaces all known tombstones, after the metadata watch has missed changes.
+    pub(super) fn replace_tombstones(&self, tombstones: &[ColorRecord]) {
+        let mut removed: BTreeSet<Color> = self.catalog.tombstones().colors().collect();
+        for tombstone in tombstones {
+            removed.remove(&tombstone.color);
+            self.color_deleted(tombstone);
+        }
+        removed.into_iter().for_each(|color| self.color_forgotten(color));
+        // A color may have been both deleted and forgotten meanwhile.
+        self.catalog.evict_served(|_| true);
     }
 }

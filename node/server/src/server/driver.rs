@@ -1,19 +1,17 @@
-//! Runs the engine and executes its outputs: answers, messages, timers, and work for other threads.
+//! Owns the engine, and runs it when a timer expires or another thread has finished work for it.
 
-use std::cell::Cell;
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_engine::standby;
-use flexlog_protocol::Time;
 use flexlog_protocol::media::Background;
+use flexlog_protocol::{Incarnation, ShardId, Time, View};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::polling::BusyPoll;
-use super::{Server, State};
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
 use crate::logging;
 
@@ -22,8 +20,18 @@ const SLOW_READERS: usize = 4;
 /// Interval between checks of the stores' files.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The engine's clock, its wake-ups and its threads.
+/// What a run of the engine means for the position.
+#[derive(Default)]
+pub(super) struct PositionEvents {
+    pub(super) serves: bool,
+    pub(super) claim_again: bool,
+}
+
+/// The engine, with its clock, its wake-ups and its threads.
 pub(super) struct Driver {
+    engine: RefCell<Engine>,
+    /// Has the server run the engine, and pass its outputs to the other parts.
+    run: Box<dyn Fn()>,
     started: Instant,
     /// Notified when the engine has more work after its answers are sent.
     unfinished: Notify,
@@ -33,12 +41,14 @@ pub(super) struct Driver {
     readers: Semaphore,
     /// Limits background work to one store at a time, because each holds the segments that it moves in memory.
     worker: Semaphore,
-    pub(super) busy_poll: Option<BusyPoll>,
+    busy_poll: Option<BusyPoll>,
 }
 
 impl Driver {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(engine: Engine, run: impl Fn() + 'static) -> Self {
         Self {
+            engine: RefCell::new(engine),
+            run: Box::new(run),
             started: Instant::now(),
             unfinished: Notify::new(),
             armed: Cell::new(None),
@@ -60,17 +70,8 @@ impl Driver {
             None => std::future::pending().await,
         }
     }
-}
 
-/// An interval that does not catch up on missed ticks.
-pub(super) fn ticks(every: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
-}
-
-impl Server {
-    pub(super) fn start_driver(self: &Rc<Self>, fenced: Arc<Notify>) {
+    pub(super) fn start(self: &Rc<Self>, fenced: Arc<Notify>) {
         spawn_local(Rc::clone(self).run_timer());
         spawn_local(Rc::clone(self).follow_fences(fenced));
         spawn_local(Rc::clone(self).resume());
@@ -81,77 +82,70 @@ impl Server {
     }
 
     /// Passes an input to the engine, and runs it.
-    pub(super) fn step(self: &Rc<Self>, input: impl FnOnce(&mut Engine)) {
+    pub(super) fn step(&self, input: impl FnOnce(&mut Engine)) {
         input(&mut self.engine.borrow_mut());
         self.run();
     }
 
-    /// Runs the engine, and executes its outputs.
-    pub(super) fn run(self: &Rc<Self>) {
-        let driver = &self.driver;
-        let mut engine = self.engine.borrow_mut();
-        let now = driver.now();
-        driver.busy_poll.iter().for_each(|poll| poll.extend(now));
+    /// Runs the engine, and executes its outputs. These may reach any part, so the caller must hold no borrow.
+    pub(super) fn run(&self) {
+        (self.run)();
+    }
+
+    /// Schedules another run, after the current one's answers are sent.
+    pub(super) fn run_again(&self) {
+        self.unfinished.notify_one();
+    }
+
+    /// The borrow must not be held across [`Driver::run`] or an await.
+    pub(super) fn engine(&self) -> Ref<'_, Engine> {
+        self.engine.borrow()
+    }
+
+    /// For inputs, which take effect at the next [`Driver::run`].
+    pub(super) fn engine_mut(&self) -> RefMut<'_, Engine> {
+        self.engine.borrow_mut()
+    }
+
+    /// Has the engine process its inputs. Returns the time of this run.
+    pub(super) fn advance(&self, engine: &mut Engine) -> Time {
+        let now = self.now();
+        if let Some(poll) = &self.busy_poll {
+            poll.extend(now);
+        }
         if engine.run(now) {
-            driver.unfinished.notify_one();
+            self.run_again();
         }
-        if engine.growth().has_marked() {
-            // Check immediately: a separate task would see a whole burst as one sample.
-            self.retention.enforcer().check_marked(&mut engine);
-            driver.unfinished.notify_one();
-        }
-        self.monitor.report.set_written(engine.written());
-        self.connections.deliver(&mut engine, |answer| self.retention.enforcer().answered(answer));
-        self.send_to_peers(now, &mut engine);
+        now
+    }
+
+    /// Starts the engine's reads of SSD files and its stores' background work.
+    pub(super) fn spawn_work(self: &Rc<Self>, engine: &mut Engine) {
         for read in engine.take_reads() {
             spawn_local(Rc::clone(self).run_slow_read(read));
         }
         for (store, work) in engine.take_work() {
             spawn_local(Rc::clone(self).work(store, work));
         }
-        let mut claim_again = false;
-        let mut serves = false;
-        for event in engine.take_events() {
-            match event {
-                Event::Serving => serves = true,
-                Event::ClaimAgain => claim_again = true,
-                Event::ChangeView { by, shard, from, to } => {
-                    spawn_local(Rc::clone(self).change_view(by, shard, from, to));
-                }
-                // The metadata watch will report the new holder.
-                Event::Deposed => logging::warn!("another process holds the position"),
-            }
+    }
+
+    /// Wakes the timer if the engine's deadline has become earlier.
+    pub(super) fn rearm(&self, engine: &Engine) {
+        if engine.next_deadline().is_some_and(|deadline| self.armed.get().is_none_or(|armed| deadline < armed)) {
+            self.rearm.notify_one();
         }
-        if serves {
-            self.state.send_replace(State::Ready);
-        }
-        if self.is_starting()
-            && let Some(why) = engine.trouble()
-        {
-            self.state.send_replace(State::Failed(why));
-        }
-        let stalled = engine.stopped().filter(|_| !self.is_starting()).map(str::to_owned);
-        if engine.next_deadline().is_some_and(|deadline| driver.armed.get().is_none_or(|armed| deadline < armed)) {
-            driver.rearm.notify_one();
-        }
-        drop(engine);
-        self.check_stalled(stalled);
-        self.check_missing_shards();
-        if self.recall_drained() {
-            driver.unfinished.notify_one();
-        }
-        if claim_again {
-            self.drive_standby(standby::Input::Again);
-        } else if serves {
-            self.check_position();
-            self.rebalancer.wake();
+    }
+
+    async fn poll_busily(self: Rc<Self>) {
+        if let Some(poll) = &self.busy_poll {
+            poll.run(|| self.now()).await;
         }
     }
 
     /// Runs a read on a thread where blocking on the disk delays nothing else.
     async fn run_slow_read(self: Rc<Self>, read: SlowRead) {
         // The semaphores are never closed.
-        let Ok(_permit) = self.driver.readers.acquire().await else { return };
+        let Ok(_permit) = self.readers.acquire().await else { return };
         match spawn_blocking(move || read.run()).await {
             Ok(done) => self.engine.borrow_mut().read_done(done),
             Err(error) => logging::error!(%error, "a read of SSD files panicked or was cancelled"),
@@ -160,7 +154,7 @@ impl Server {
     }
 
     async fn work(self: Rc<Self>, store: StoreAt, work: Background) {
-        let Ok(_permit) = self.driver.worker.acquire().await else { return };
+        let Ok(_permit) = self.worker.acquire().await else { return };
         if let Err(error) = spawn_blocking(work).await {
             logging::error!(%error, "a store's background work panicked or was cancelled");
         }
@@ -170,10 +164,10 @@ impl Server {
     async fn run_timer(self: Rc<Self>) {
         loop {
             let deadline = self.engine.borrow().next_deadline();
-            self.driver.armed.set(deadline);
+            self.armed.set(deadline);
             tokio::select! {
-                () = self.driver.rearm.notified() => {}
-                () = self.driver.sleep_until(deadline) => self.step(Engine::tick),
+                () = self.rearm.notified() => {}
+                () = self.sleep_until(deadline) => self.step(Engine::tick),
             }
         }
     }
@@ -196,7 +190,7 @@ impl Server {
 
     async fn resume(self: Rc<Self>) {
         loop {
-            self.driver.unfinished.notified().await;
+            self.unfinished.notified().await;
             if self.engine.borrow().is_searching() {
                 // Let the connections run first.
                 tokio::task::yield_now().await;
@@ -204,4 +198,29 @@ impl Server {
             self.run();
         }
     }
+}
+
+/// Takes the engine's events, and calls `change_view` for each requested change from one view to another.
+pub(super) fn take_events(
+    engine: &mut Engine,
+    change_view: impl Fn(Incarnation, ShardId, View, View),
+) -> PositionEvents {
+    let mut events = PositionEvents::default();
+    for event in engine.take_events() {
+        match event {
+            Event::Serving => events.serves = true,
+            Event::ClaimAgain => events.claim_again = true,
+            Event::ChangeView { by, shard, from, to } => change_view(by, shard, from, to),
+            // The metadata watch will report the new holder.
+            Event::Deposed => logging::warn!("another process holds the position"),
+        }
+    }
+    events
+}
+
+/// An interval that does not catch up on missed ticks.
+pub(super) fn ticks(every: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }

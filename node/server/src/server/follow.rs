@@ -17,10 +17,16 @@ use flexlog_tree_config::record::PositionRecord;
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::time::timeout;
 
-use super::retention::{bounds_of, trimmed_by};
+use super::catalog::Catalog;
+use super::deletion::Deleter;
+use super::driver::Driver;
+use super::mode::Mode;
+use super::peers::Peers;
+use super::position::PositionHolder;
+use super::rebalancer::Rebalancer;
+use super::retention::{RetentionTask, bounds_of};
 use super::throttle::Throttle;
-use super::{Peers, Server};
-use crate::links::Peer;
+use crate::links::{Links, Peer};
 use crate::logging;
 
 /// Delay before a watch that ended is restarted.
@@ -40,52 +46,81 @@ pub(crate) fn address_of(record: &PositionRecord) -> &str {
     holder.filter(|address| !address.is_empty()).unwrap_or(&record.address)
 }
 
-/// Watches the metadata for the lifetime of the server.
-pub(super) async fn follow(server: Rc<Server>) {
-    let Some(peers) = &server.peers else { return };
-    let mut follower = Follower { server: &server, peers, after: peers.revision, warned: false, stale_bounds: false };
-    let reasons = Throttle::default();
-    loop {
-        let Err(error) = follower.watch().await;
-        // Log each distinct error, because each may need a different remedy.
-        if reasons.admits(&error.to_string()) | !mem::replace(&mut follower.warned, true) {
-            logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
-        }
-        tokio::time::sleep(RETRY_AFTER).await;
-    }
-}
-
-struct Follower<'a> {
-    server: &'a Rc<Server>,
-    peers: &'a Peers,
+/// The task that applies changes of the metadata to the parts that depend on them.
+pub(super) struct Follower {
     /// All changes up to this revision are applied.
     after: Revision,
     warned: bool,
     /// The retention limits that this server enforces must be reloaded.
     stale_bounds: bool,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    retention: Rc<RetentionTask>,
+    deleter: Rc<Deleter>,
+    rebalancer: Rc<Rebalancer>,
 }
 
-impl Follower<'_> {
+impl Follower {
+    pub(super) fn new(
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        retention: &Rc<RetentionTask>,
+        deleter: &Rc<Deleter>,
+        rebalancer: &Rc<Rebalancer>,
+    ) -> Self {
+        Self {
+            after: mode.peers().map(Peers::revision).unwrap_or_default(),
+            warned: false,
+            stale_bounds: false,
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            retention: Rc::clone(retention),
+            deleter: Rc::clone(deleter),
+            rebalancer: Rc::clone(rebalancer),
+        }
+    }
+
+    /// Watches the metadata for the lifetime of the server, unless that is the cluster's only one.
+    pub(super) async fn run(mut self) {
+        let mode = Rc::clone(&self.mode);
+        let Some(links) = mode.links() else { return };
+        let reasons = Throttle::default();
+        loop {
+            let Err(error) = self.watch(links).await;
+            // Log each distinct error, because each may need a different remedy.
+            if reasons.admits(&error.to_string()) | !mem::replace(&mut self.warned, true) {
+                logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
     /// Applies changes until the watch ends.
-    async fn watch(&mut self) -> Result<Infallible, OperationError> {
-        let server = self.server;
-        let metadata = &*self.server.metadata;
+    async fn watch(&mut self, links: &Links) -> Result<Infallible, OperationError> {
+        let catalog = Rc::clone(&self.catalog);
+        let metadata = catalog.metadata();
         let mut watch = metadata.watch(self.after).await?;
         if mem::take(&mut self.warned) {
             logging::info!("watching the metadata again");
         }
         loop {
-            server.catalog.applied.send_replace(self.after);
+            self.catalog.set_applied(self.after);
             if self.stale_bounds {
                 let bounds = bounds_of(metadata, self.trimmed_shard()).await?;
-                server.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
+                self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
             }
             let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
                 // These reads fail if the metadata has lost something that was seen before.
                 revision(metadata).await?;
                 // A node's gateway checks for all its servers, or the load would grow with the square of the tree.
-                if !server.is_hosted() {
+                if !self.mode.is_hosted() {
                     operations::tree(metadata).await?;
                 }
                 continue;
@@ -94,133 +129,147 @@ impl Follower<'_> {
                 Event::Changes(changes) => {
                     for change in &changes.changes {
                         match (&change.value, &change.key) {
-                            (Some(value), _) => self.apply(value.clone()),
-                            (None, Key::Replica(replica)) => self.remove(*replica),
-                            (None, Key::Color(color)) => server.color_forgotten(*color),
+                            (Some(value), _) => self.apply(links, value.clone()),
+                            (None, Key::Replica(replica)) => self.remove(links, *replica),
+                            (None, Key::Color(color)) => self.deleter.color_forgotten(*color),
                             (None, _) => {}
                         }
                     }
                     self.after = changes.revision;
                 }
                 Event::Lagged { revision } => {
-                    self.replace_tree(operations::tree(metadata).await?);
-                    operations::cluster(metadata).await?.into_iter().for_each(|record| self.apply(record.into()));
-                    server.replace_tombstones(&operations::tombstones(metadata).await?);
+                    self.replace_tree(links, operations::tree(metadata).await?);
+                    if let Some(record) = operations::cluster(metadata).await? {
+                        self.apply(links, record.into());
+                    }
+                    self.deleter.replace_tombstones(&operations::tombstones(metadata).await?);
                     // There are many colors, so only those with a retention are reloaded.
-                    self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
+                    self.stale_bounds = self.mode.shard().is_some();
                     self.after = revision;
                 }
             }
         }
     }
 
-    fn replace_tree(&mut self, tree: Tree) {
-        let known: Vec<ReplicaId> = self.server.catalog.tree().replicas.iter().map(|record| record.replica).collect();
-        known.into_iter().filter(|replica| tree.replica(*replica).is_none()).for_each(|replica| self.remove(replica));
-        self.server.catalog.update_tree(|known| {
+    fn replace_tree(&mut self, links: &Links, tree: Tree) {
+        let known: Vec<ReplicaId> = self.catalog.tree().replicas.iter().map(|record| record.replica).collect();
+        for replica in known {
+            if tree.replica(replica).is_none() {
+                self.remove(links, replica);
+            }
+        }
+        self.catalog.update_tree(|known| {
             known.shards.retain(|record| tree.shard(record.shard).is_some());
             known.positions.retain(|record| tree.position(record.position).is_some());
         });
-        tree.replicas.into_iter().for_each(|record| self.apply(record.into()));
-        tree.shards.into_iter().for_each(|record| self.apply(record.into()));
-        tree.positions.into_iter().for_each(|record| self.apply(record.into()));
-        self.server.check_position();
+        tree.replicas.into_iter().for_each(|record| self.apply(links, record.into()));
+        tree.shards.into_iter().for_each(|record| self.apply(links, record.into()));
+        tree.positions.into_iter().for_each(|record| self.apply(links, record.into()));
+        self.check_position();
     }
 
     /// Applies a record, and notifies the parts that depend on it if it has changed.
-    fn apply(&mut self, value: Value) {
-        let server = self.server;
-        let links = &self.peers.links;
-        let is_changed = server.catalog.update_tree(|tree| tree.take(&value));
+    fn apply(&mut self, links: &Links, value: Value) {
+        let is_changed = self.catalog.update_tree(|tree| tree.take(&value));
         match value {
-            Value::Color(record) if record.is_tombstone() => server.color_deleted(&record),
+            Value::Color(record) if record.is_tombstone() => self.deleter.color_deleted(&record),
             Value::Color(record) => {
                 let is_enforced = self.trimmed_shard().is_some_and(|shard| record.shards.contains(&shard));
-                if is_enforced && server.retention.enforcer().bounds(record.color) != record.retention {
-                    server.change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
+                if is_enforced && self.retention.enforcer().bounds(record.color) != record.retention {
+                    self.retention
+                        .change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
                 }
             }
             Value::Cluster(record) => {
-                server.host().into_iter().for_each(|host| host.learn_voters(record.voters()));
-                server.rebalancer.wake_if_needed(&record);
+                self.mode.host().into_iter().for_each(|host| host.learn_voters(record.voters()));
+                self.rebalancer.wake_if_needed(&record);
             }
             _ if !is_changed => {}
-            Value::Position(record) => match &server.holder {
-                _ if record.stage() == Stage::Removed => self.position_removed(record.position),
-                Some(holder) if holder.position() == record.position => {
+            Value::Position(record) => match &self.holder {
+                _ if record.stage() == Stage::Removed => self.position_removed(links, record.position),
+                Some(holder) if holder.claim().position() == record.position => {
                     let address = address_of(&record).to_owned();
-                    server.drive_standby(Input::Told(record.holder));
+                    holder.drive_standby(Input::Told(record.holder));
                     // This server's replica follows whichever candidate holds the position.
-                    if self.peers.replica.is_some() {
+                    if self.mode.replica().is_some() {
                         links.locate(Peer::Position(record.position), address);
                     }
                 }
                 // The threads of one process never change their addresses.
-                _ if server.is_single_process() => {}
+                _ if self.mode.is_single_process() => {}
                 _ => links.locate(Peer::Position(record.position), address_of(&record)),
             },
             Value::Replica(record) => {
                 if let Some(address) = record.addresses.first() {
                     links.locate(Peer::Replica(record.replica), address);
-                    server.replicas_changed(record.shard);
+                    self.replicas_changed(record.shard);
                 }
             }
             Value::Shard(record) => {
-                self.forget_replaced();
-                if !server.is_single_process() {
-                    server.step(|engine| engine.view_known(record.shard, &record.view));
+                self.forget_replaced(links);
+                if !self.mode.is_single_process() {
+                    self.driver.step(|engine| engine.view_known(record.shard, &record.view));
                 }
                 // The first member of the view, which enforces retention, may have changed.
-                self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
+                self.stale_bounds |= self.mode.replica().is_some_and(|(_, shard)| shard == record.shard);
             }
             Value::ColorName(_) | Value::Access(_) => {}
         }
         if is_changed {
-            server.check_position();
+            self.check_position();
         }
     }
 
-    fn position_removed(&self, position: Position) {
-        if self.server.holder.as_ref().is_some_and(|holder| holder.position() == position) {
-            if self.server.node.is_none() {
+    fn position_removed(&self, links: &Links, position: Position) {
+        if self.holder.as_ref().is_some_and(|holder| holder.claim().position() == position) {
+            if !self.mode.is_node() {
                 logging::warn!("the sequencer of this process was removed from the cluster: stop it");
             }
         } else {
-            self.peers.links.forget(Peer::Position(position));
+            links.forget(Peer::Position(position));
         }
     }
 
     /// Handles the replacement or removal of a replica.
-    fn remove(&self, replica: ReplicaId) {
-        if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
+    fn remove(&self, links: &Links, replica: ReplicaId) {
+        if let Some(record) = self.catalog.update_tree(|tree| tree.remove_replica(replica)) {
             // A node stops its servers itself.
-            if self.server.node.is_none() && self.peers.replica.is_some_and(|(own, _)| own == replica) {
+            if !self.mode.is_node() && self.mode.replica().is_some_and(|(own, _)| own == replica) {
                 logging::warn!("the replica of this process was replaced, or removed from the cluster: stop it");
             }
-            self.server.replicas_changed(record.shard);
-            self.forget_replaced();
+            self.replicas_changed(record.shard);
+            self.forget_replaced(links);
         }
     }
 
-    /// Drops the links to replaced replicas that are no longer in any view.
-    fn forget_replaced(&self) {
-        let tree = self.server.catalog.tree();
-        for link in self.peers.links.status() {
-            if let Peer::Replica(replica) = link.peer
-                && tree.replica(replica).is_none()
-                && tree.shards.iter().all(|shard| !shard.view.members.contains(&replica))
-            {
-                logging::info!(%replica, "dropped the link to a replaced replica");
-                self.peers.links.forget(link.peer);
-            }
+    fn check_position(&self) {
+        if let Some(holder) = &self.holder {
+            holder.check_position();
+        }
+    }
+
+    fn replicas_changed(&self, shard: ShardId) {
+        if let Some(holder) = &self.holder {
+            holder.roster().replicas_changed(shard);
         }
     }
 
     /// The shard whose retention this server enforces.
     fn trimmed_shard(&self) -> Option<ShardId> {
-        match &self.server.siblings {
-            Some(siblings) => Some(siblings.own()),
-            None => trimmed_by(&self.server.catalog.tree(), self.peers.replica?),
+        self.mode.trimmed_shard(&self.catalog.tree())
+    }
+
+    /// Drops the links to replaced replicas that are no longer in any view.
+    fn forget_replaced(&self, links: &Links) {
+        let tree = self.catalog.tree();
+        for link in links.status() {
+            if let Peer::Replica(replica) = link.peer
+                && tree.replica(replica).is_none()
+                && tree.shards.iter().all(|shard| !shard.view.members.contains(&replica))
+            {
+                logging::info!(%replica, "dropped the link to a replaced replica");
+                links.forget(link.peer);
+            }
         }
     }
 }

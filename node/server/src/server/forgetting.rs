@@ -3,7 +3,7 @@
 //! The root's holder first has the shards discard their state, then removes the tombstones, and finally has every
 //! position claimed again, which drops the sequencers' counters. It keeps no state: each step is safe to repeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,7 +16,15 @@ use flexlog_tree_config::{ColorRecord, operations};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::Server;
+use super::NodeConnector;
+use super::catalog::Catalog;
+use super::deletion::Deleter;
+use super::driver::Driver;
+use super::lifecycle::Lifecycle;
+use super::mode::Mode;
+use super::operations::renew;
+use super::position::PositionHolder;
+use super::versions::Versions;
 use crate::logging;
 
 /// The operation that a process accepts if it can forget colors.
@@ -30,28 +38,59 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Delay after a failed batch.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-impl Server {
-    pub(super) async fn run_forgetting(self: Rc<Self>) {
-        self.until_stopped(async { tokio::join!(self.evict_known_colors(), self.forget_batches()) }).await;
+/// The task that forgets deleted colors.
+pub(super) struct Forgetter {
+    connect: NodeConnector,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    deleter: Rc<Deleter>,
+    versions: Rc<Versions>,
+}
+
+impl Forgetter {
+    pub(super) fn new(
+        connect: NodeConnector,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        deleter: &Rc<Deleter>,
+        versions: &Rc<Versions>,
+    ) -> Self {
+        Self {
+            connect,
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            deleter: Rc::clone(deleter),
+            versions: Rc::clone(versions),
+        }
+    }
+
+    pub(super) async fn run(self, lifecycle: Rc<Lifecycle>) {
+        lifecycle.until_stopped(async { tokio::join!(self.evict_known_colors(), self.forget_batches()) }).await;
     }
 
     /// Once the replica knows a color, its knowledge replaces the catalog's cache. So even a server that is cut off
     /// from the metadata stops serving a color when its shard forgets it.
     async fn evict_known_colors(&self) {
-        while self.engine.borrow().has_members() {
+        while self.driver.engine().has_members() {
             sleep(CHECK_EVERY).await;
-            self.catalog.evict_served(|color| self.engine.borrow().knows(color));
+            self.catalog.evict_served(|color| self.driver.engine().knows(color));
         }
     }
 
-    async fn forget_batches(self: &Rc<Self>) {
+    async fn forget_batches(&self) {
         let batch = batch_size();
         let mut kept = 0;
         loop {
             sleep(CHECK_EVERY).await;
             let tombstones = self.catalog.deleted();
             kept = tombstones.min(kept);
-            if !self.holds_root() || tombstones - kept < batch {
+            if !self.holder.as_ref().is_some_and(|holder| holder.claim().holds_root()) || tombstones - kept < batch {
                 continue;
             }
             match self.forget_batch().await {
@@ -65,23 +104,25 @@ impl Server {
     }
 
     /// Returns the number of removed tombstones.
-    async fn forget_batch(self: &Rc<Self>) -> Result<u64, Box<dyn Error>> {
-        let metadata = &*self.metadata;
+    async fn forget_batch(&self) -> Result<u64, Box<dyn Error>> {
+        let metadata = self.catalog.metadata();
         let tombstones = operations::forgettable(metadata).await?;
-        let (builder, connector) = self.node_connector();
+        let (builder, connector) = (self.connect)();
         let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
         self.allow_forgetting(&cluster).await?;
-        operations::end_forwarding(metadata, &tombstones).await?.iter().for_each(|ended| self.color_deleted(ended));
+        for ended in operations::end_forwarding(metadata, &tombstones).await? {
+            self.deleter.color_deleted(&ended);
+        }
         sleep(GRACE).await;
         let colors = forget_on_shards(&cluster, &tombstones).await?;
         if colors.is_empty() {
             return Ok(0);
         }
         let latest = operations::forget_colors(metadata, &colors).await?;
-        colors.iter().for_each(|color| self.color_forgotten(*color));
+        colors.iter().for_each(|color| self.deleter.color_forgotten(*color));
         for record in operations::tree(metadata).await?.positions {
             // The request stays in the metadata, so a position that is down follows later.
-            if let Err(why) = self.renew(record.position, latest).await {
+            if let Err(why) = renew(&self.catalog, &self.mode, self.holder.as_ref(), record.position, latest).await {
                 logging::debug!(%why, "a position has not yet dropped the counters of forgotten colors");
             }
         }
@@ -92,35 +133,18 @@ impl Server {
     /// Checks that all processes can forget colors, and records that in the metadata. An unreachable process is
     /// skipped: if it is of an older release, it will not start again.
     async fn allow_forgetting(&self, cluster: &Cluster) -> Result<(), Box<dyn Error>> {
-        if operations::cluster(&*self.metadata).await?.is_some_and(|record| record.format >= FORGETTING_FORMAT) {
+        if operations::cluster(self.catalog.metadata()).await?.is_some_and(|record| record.format >= FORGETTING_FORMAT)
+        {
             return Ok(());
         }
-        for address in self.process_addresses().await? {
+        for address in self.versions.process_addresses().await? {
             if let Ok(Ok(process)) = timeout(PROBE_TIMEOUT, cluster.at(&address)).await
                 && !process.client().operate(PROBE.into()).await.is_ok_and(|reply| reply == "true")
             {
                 return Err(format!("the process at {address} is of an earlier release: update it").into());
             }
         }
-        Ok(operations::allow_forgetting(&*self.metadata).await?)
-    }
-
-    /// Handles the removal of a tombstone.
-    pub(super) fn color_forgotten(&self, color: Color) {
-        self.catalog.forget(color);
-        self.retention.enforcer().reaper.remove(color);
-    }
-
-    /// Replaces all known tombstones, after the metadata watch has missed changes.
-    pub(super) fn replace_tombstones(self: &Rc<Self>, tombstones: &[ColorRecord]) {
-        let mut removed: BTreeSet<Color> = self.catalog.tombstones.borrow().colors().collect();
-        for tombstone in tombstones {
-            removed.remove(&tombstone.color);
-            self.color_deleted(tombstone);
-        }
-        removed.into_iter().for_each(|color| self.color_forgotten(color));
-        // A color may have been both deleted and forgotten meanwhile.
-        self.catalog.evict_served(|_| true);
+        Ok(operations::allow_forgetting(self.catalog.metadata()).await?)
     }
 }
 

@@ -1,14 +1,13 @@
 //! Answers requests about the labels of colors.
 
-use std::rc::Rc;
-
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
-use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::{ColorRecord, Metadata};
 
-use super::Server;
 use super::catalog::{color_name, metadata_failure};
+use super::creation::Creator;
+use super::versions::Versions;
 
 /// The most colors that one request lists.
 const COLORS_PER_PAGE: usize = 1000;
@@ -18,57 +17,54 @@ fn reply(record: &ColorRecord) -> LabelReply {
     LabelReply { colors, ..LabelReply::default() }
 }
 
-impl Server {
-    /// Answers a request that has passed authorization. A list has only the colors whose names are `is_visible`.
-    pub(super) async fn answer_labels(
-        self: &Rc<Self>,
-        request: LabelRequest,
-        is_visible: impl Fn(&str) -> bool,
-    ) -> Result<LabelReply, Failure> {
-        let metadata = &*self.metadata;
-        match request {
-            LabelRequest::Get(color) => {
-                let record = operations::locate(metadata, color).await.map_err(metadata_failure)?;
-                Ok(record.as_ref().map(reply).unwrap_or_default())
+/// Answers a request that has passed authorization. A list has only the colors whose names are `is_visible`.
+pub(super) async fn answer_labels(
+    metadata: &dyn Metadata,
+    creator: &Creator,
+    versions: &Versions,
+    request: LabelRequest,
+    is_visible: impl Fn(&str) -> bool,
+) -> Result<LabelReply, Failure> {
+    match request {
+        LabelRequest::Get(color) => {
+            let record = operations::locate(metadata, color).await.map_err(metadata_failure)?;
+            Ok(record.as_ref().map(reply).unwrap_or_default())
+        }
+        LabelRequest::Replace { color, change, expected, labels } => {
+            prepare_for_labels(versions).await?;
+            match operations::replace_labels(metadata, color, change, &expected, &labels).await {
+                Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
+                Err(error) => Err(metadata_failure(error)),
+                Ok(record) => Ok(LabelReply { is_replaced: record.label_change() == Some(change), ..reply(&record) }),
             }
-            LabelRequest::Replace { color, change, expected, labels } => {
-                self.prepare_for_labels().await?;
-                match operations::replace_labels(metadata, color, change, &expected, &labels).await {
-                    Err(OperationError::Missing(_)) => Ok(LabelReply::default()),
-                    Err(error) => Err(metadata_failure(error)),
-                    Ok(record) => {
-                        Ok(LabelReply { is_replaced: record.label_change() == Some(change), ..reply(&record) })
-                    }
+        }
+        LabelRequest::Create { name, placement, labels } => {
+            prepare_for_labels(versions).await?;
+            Ok(reply(&creator.find_or_create(&name, Some(placement), &labels).await?))
+        }
+        LabelRequest::List { after } => {
+            let mut after = after.as_deref().map(color_name).transpose()?;
+            // The cursor must be a visible name, so pages without one are skipped.
+            loop {
+                let page = operations::colors_by_name(metadata, after.as_ref(), COLORS_PER_PAGE).await;
+                let mut page = page.map_err(metadata_failure)?;
+                after = page.last().map(|last| last.name.clone());
+                page.retain(|record| is_visible(record.name.as_str()));
+                if after.is_none() || !page.is_empty() {
+                    let all = page.iter().map(|record| (record.color, record.labels()));
+                    let colors = all.filter(|(_, labels)| !labels.is_empty()).collect();
+                    let next = page.last().map(|last| last.name.to_string());
+                    return Ok(LabelReply { next, is_replaced: false, colors });
                 }
-            }
-            LabelRequest::Create { name, placement, labels } => {
-                self.prepare_for_labels().await?;
-                Ok(reply(&self.find_or_create(&name, Some(placement), &labels).await?))
-            }
-            LabelRequest::List { after } => {
-                let mut after = after.as_deref().map(color_name).transpose()?;
-                // The cursor must be a visible name, so pages without one are skipped.
-                loop {
-                    let page = operations::colors_by_name(metadata, after.as_ref(), COLORS_PER_PAGE).await;
-                    let mut page = page.map_err(metadata_failure)?;
-                    after = page.last().map(|last| last.name.clone());
-                    page.retain(|record| is_visible(record.name.as_str()));
-                    if after.is_none() || !page.is_empty() {
-                        let all = page.iter().map(|record| (record.color, record.labels()));
-                        let colors = all.filter(|(_, labels)| !labels.is_empty()).collect();
-                        let next = page.last().map(|last| last.name.to_string());
-                        return Ok(LabelReply { next, is_replaced: false, colors });
-                    }
-                    // Metadata in this process answers without yielding.
-                    tokio::task::yield_now().await;
-                }
+                // Metadata in this process answers without yielding.
+                tokio::task::yield_now().await;
             }
         }
     }
+}
 
-    /// An older process would not carry labels across a move, and the first release cannot read a record with them.
-    async fn prepare_for_labels(&self) -> Result<(), Failure> {
-        self.require_extensions("labels").await?;
-        self.prepare().await
-    }
+/// An older process would not carry labels across a move, and the first release cannot read a record with them.
+async fn prepare_for_labels(versions: &Versions) -> Result<(), Failure> {
+    versions.require_extensions("labels").await?;
+    versions.prepare().await
 }

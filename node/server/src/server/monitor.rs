@@ -14,9 +14,14 @@ use flexlog_tree_config::topology::Topology;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::driver::ticks;
+use super::Identity;
+use super::catalog::Catalog;
+use super::connections::Connections;
+use super::driver::{Driver, ticks};
+use super::lifecycle::Lifecycle;
+use super::mode::Mode;
+use super::position::PositionHolder;
 use super::throttle::Throttle;
-use super::{Server, State};
 use crate::engine::Engine;
 use crate::logging;
 use crate::metrics::{
@@ -28,38 +33,60 @@ const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 /// Interval between probes of the metadata, and their timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// The server's report, and the state that exists only to compute it.
+/// The server's report, and the state that exists only to compute it. It changes no other part.
 pub(super) struct Monitor {
-    pub(super) report: Arc<Report>,
+    report: Arc<Report>,
     is_metadata_unreachable: Cell<bool>,
     colors: Cell<Option<u64>>,
-    view_changes: RefCell<BTreeMap<ShardId, u64>>,
     /// The highest entry that each replica has acknowledged. Kept here because a leader forgets it when it drops the
     /// replica.
     acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
     forecasts: RefCell<BTreeMap<ReplicaId, Forecast>>,
     stalls: RefCell<BTreeMap<ShardId, Stalls>>,
     advisories: Throttle,
+    identity: Rc<Identity>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    lifecycle: Rc<Lifecycle>,
+    holder: Option<Rc<PositionHolder>>,
+    connections: Rc<Connections>,
 }
 
 impl Monitor {
-    pub(super) fn new(report: Report) -> Self {
+    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
+    pub(super) fn new(
+        report: Report,
+        identity: &Rc<Identity>,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        lifecycle: &Rc<Lifecycle>,
+        holder: Option<&Rc<PositionHolder>>,
+        connections: &Rc<Connections>,
+    ) -> Self {
         let report = Arc::new(report);
         metrics::register(&report);
         Self {
             report,
             is_metadata_unreachable: Cell::new(false),
             colors: Cell::new(None),
-            view_changes: RefCell::default(),
             acked: RefCell::default(),
             forecasts: RefCell::default(),
             stalls: RefCell::default(),
             advisories: Throttle::default(),
+            identity: Rc::clone(identity),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            lifecycle: Rc::clone(lifecycle),
+            holder: holder.cloned(),
+            connections: Rc::clone(connections),
         }
     }
 
-    pub(super) fn view_changed(&self, shard: ShardId) {
-        *self.view_changes.borrow_mut().entry(shard).or_default() += 1;
+    pub(super) fn report(&self) -> &Arc<Report> {
+        &self.report
     }
 
     fn shard(&self, engine: &Engine, tree: &Tree, status: ShardStatus, now: Time) -> Option<ShardState> {
@@ -88,33 +115,31 @@ impl Monitor {
             view: leader.map_or(&record.view, |leader| leader.view()).members.clone(),
             min_view: record.min_view,
             lags,
-            view_changes: self.view_changes.borrow().get(&status.shard).copied().unwrap_or(0),
+            view_changes: self.holder.as_ref().map_or(0, |holder| holder.views().applied(status.shard)),
             members: Vec::new(),
             stall: None,
             status,
         })
     }
-}
 
-impl Server {
-    pub(super) fn start_monitor(self: &Rc<Self>) {
-        let process = &self.name;
-        let directory = &self.directory;
-        let cluster = self.cluster;
+    pub(super) fn start(self: &Rc<Self>) {
+        let process = &self.identity.name;
+        let directory = &self.identity.directory;
+        let cluster = self.identity.cluster;
         logging::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
-        for status in self.engine.borrow().shards().iter().flat_map(|shard| &shard.replicas) {
+        for status in self.driver.engine().shards().iter().flat_map(|shard| &shard.replicas) {
             let replica = status.replica;
             let records = status.records + status.ssd_records;
             logging::info!(
                 %replica, state = status.state, records, device = status.device, path = status.path, "store"
             );
         }
-        let server = Rc::clone(self);
+        let monitor = Rc::clone(self);
         spawn_local(async move {
             let mut due = ticks(PUBLISH_EVERY);
             loop {
                 due.tick().await;
-                server.publish();
+                monitor.publish();
             }
         });
         spawn_local(Rc::clone(self).watch_metadata());
@@ -124,10 +149,10 @@ impl Server {
         let mut due = ticks(PROBE_EVERY);
         loop {
             due.tick().await;
-            let answer = timeout(PROBE_EVERY, operations::cluster(&*self.metadata)).await;
-            self.monitor.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
+            let answer = timeout(PROBE_EVERY, operations::cluster(self.catalog.metadata())).await;
+            self.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
             if let Ok(Ok(Some(cluster))) = answer {
-                self.monitor.colors.set(Some(cluster.live_colors(self.catalog.deleted())));
+                self.colors.set(Some(cluster.live_colors(self.catalog.deleted())));
             }
         }
     }
@@ -135,8 +160,8 @@ impl Server {
     /// Publishes a fresh snapshot. Must not be called while the engine runs.
     pub(super) fn publish(&self) {
         let snapshot = Arc::new(self.snapshot());
-        let before = self.monitor.report.publish(Arc::clone(&snapshot));
-        let process = &self.name;
+        let before = self.report.publish(Arc::clone(&snapshot));
+        let process = &self.identity.name;
         let old = match (before.phase, snapshot.phase) {
             (Phase::Running, Phase::Running) => findings(&before, before.taken),
             (Phase::Starting, Phase::Running) => {
@@ -149,7 +174,7 @@ impl Server {
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            if (finding.is_advisory() || *reason == "stalled") && self.monitor.advisories.admits(reason) {
+            if (finding.is_advisory() || *reason == "stalled") && self.advisories.admits(reason) {
                 logging::warn!(process, reason, "a problem: {detail}");
             } else {
                 logging::info!(process, reason, "a problem: {detail}");
@@ -162,7 +187,7 @@ impl Server {
 
     /// Warnings for `flexlog status` that no replica's state already shows.
     pub(super) fn advisories(&self) -> impl Iterator<Item = String> {
-        let snapshot = self.monitor.report.snapshot();
+        let snapshot = self.report.snapshot();
         findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_advisory).map(|finding| finding.detail)
     }
 
@@ -179,7 +204,7 @@ impl Server {
 
     fn stall(&self, engine: &Engine, status: &ShardStatus) -> Option<Wait> {
         let waits = self.waits(engine, status);
-        self.monitor.stalls.borrow_mut().entry(status.shard).or_default().sample(self.driver.now(), waits)
+        self.stalls.borrow_mut().entry(status.shard).or_default().sample(self.driver.now(), waits)
     }
 
     /// The causes of a shard's waiting appends, most specific first. Omits those with their own finding: a missing
@@ -194,7 +219,7 @@ impl Server {
         if !is_active {
             return waits;
         }
-        for link in self.peers.iter().flat_map(|peers| peers.links.status()).filter(|link| link.down.is_some()) {
+        for link in self.mode.link_statuses().into_iter().filter(|link| link.down.is_some()) {
             if let Peer::Replica(replica) = link.peer
                 && leader.is_some()
                 && is_in_view(replica)
@@ -219,14 +244,14 @@ impl Server {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let engine = self.engine.borrow();
+        let engine = self.driver.engine();
         let tree = self.catalog.tree();
         let now = self.driver.now();
         let members: Vec<_> = engine.member_states(now).collect();
         // All members of a server belong to one shard.
         let shard = |status| {
             let stall = self.stall(&engine, &status);
-            Some(ShardState { members: members.clone(), stall, ..self.monitor.shard(&engine, &tree, status, now)? })
+            Some(ShardState { members: members.clone(), stall, ..self.shard(&engine, &tree, status, now)? })
         };
         let link = |LinkStatus { peer, down, queued_bytes, .. }| Link {
             peer,
@@ -236,35 +261,31 @@ impl Server {
         };
         Snapshot {
             taken: Instant::now(),
-            phase: match *self.state.borrow() {
-                _ if *self.stopping.borrow() => Phase::Stopping,
-                State::Ready => Phase::Running,
-                State::Starting | State::Failed(_) => Phase::Starting,
-            },
-            is_hosted: self.is_hosted(),
+            phase: self.lifecycle.phase(),
+            is_hosted: self.mode.is_hosted(),
             connections: self.connections.count() as u64,
             position: self.position_state(&engine, &tree),
             shards: engine.shards().into_iter().filter_map(shard).collect(),
-            links: self.peers.iter().flat_map(|peers| peers.links.status()).map(link).collect(),
-            is_metadata_unreachable: self.monitor.is_metadata_unreachable.get(),
-            colors: self.monitor.colors.get(),
-            has_certificate_warning: self.peers.as_ref().is_some_and(|peers| !peers.transport.warnings().is_empty()),
+            links: self.mode.link_statuses().into_iter().map(link).collect(),
+            is_metadata_unreachable: self.is_metadata_unreachable.get(),
+            colors: self.colors.get(),
+            has_certificate_warning: !self.mode.certificate_warnings().is_empty(),
         }
     }
 
     fn position_state(&self, engine: &Engine, tree: &Tree) -> Option<PositionState> {
         let holder = self.holder.as_ref()?;
-        let status = self.position_status(engine)?;
+        let status = holder.status(engine)?;
         let name = |child: &Child| match child {
             Child::Position(position) => name_of(tree, Peer::Position(*position)),
             Child::Shard(shard) => format!("the replicas of shard {shard}"),
         };
         Some(PositionState {
-            is_held: holder.is_held(),
+            is_held: holder.claim().is_held(),
             awaited: status.awaited.iter().map(name).collect(),
             parent: tree.position(status.position).and_then(|record| record.parent).map(Peer::Position),
-            claims: holder.claims.get(),
-            failovers: holder.failovers.get(),
+            claims: holder.claims(),
+            failovers: holder.failovers(),
             status,
         })
     }

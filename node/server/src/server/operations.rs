@@ -1,30 +1,30 @@
 //! Executes an operator's [`Operation`], and locates moved colors.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flexlog_admin::node::NodeOperation;
 use flexlog_admin::operation::{NameOperation, Operation, Outcome, ShardOperation, Survey, Target, Transfer};
 use flexlog_engine::standby::Input;
-use flexlog_protocol::api::{self, ColorInfo, Failure, Hello, Role};
-use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
-use flexlog_protocol::transfer::WIRE_VERSION;
-use flexlog_protocol::{Color, Epoch, Position};
+use flexlog_protocol::api::{self, ColorInfo, Failure};
+use flexlog_protocol::{Color, Epoch, Position, ReplicaId};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
-use flexlog_tree_config::record::CHANGES_FORMAT;
-use futures::future::join_all;
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::catalog::{NotServed, color_name, metadata_failure, place};
-use super::{Server, hello};
+use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
+use super::creation::Creator;
+use super::deletion::Deleter;
+use super::lost_shards::give_up;
+use super::mode::Mode;
+use super::position::PositionHolder;
+use super::rebalancer::Rebalancer;
+use super::reconcile::Roster;
+use super::versions::Versions;
 use crate::error::is_transient;
 
-/// Timeout for learning a process's protocol version.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an operation waits for the metadata to change, and the longest pause between two polls.
 const WAIT: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
@@ -49,10 +49,45 @@ async fn wait_for<T>(poll: impl AsyncFn() -> Result<Option<T>, OperationError>) 
     }
 }
 
-impl Server {
+/// Executes operators' commands.
+pub(super) struct Operations {
+    name: String,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    rebalancer: Rc<Rebalancer>,
+    creator: Rc<Creator>,
+    deleter: Rc<Deleter>,
+    versions: Rc<Versions>,
+}
+
+impl Operations {
+    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
+    pub(super) fn new(
+        name: &str,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        rebalancer: &Rc<Rebalancer>,
+        creator: &Rc<Creator>,
+        deleter: &Rc<Deleter>,
+        versions: &Rc<Versions>,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            rebalancer: Rc::clone(rebalancer),
+            creator: Rc::clone(creator),
+            deleter: Rc::clone(deleter),
+            versions: Rc::clone(versions),
+        }
+    }
+
     /// The current color that an id refers to, following moves.
     pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
-        match operations::locate(&*self.metadata, color).await.map_err(failure)? {
+        match operations::locate(self.catalog.metadata(), color).await.map_err(failure)? {
             Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
             Some(record) => {
                 // Never return a partial list: a mover would take it for all of the color's shards.
@@ -65,22 +100,24 @@ impl Server {
         }
     }
 
-    pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
+    pub(super) async fn operate(&self, json: &[u8]) -> Result<Bytes, Failure> {
         match serde_json::from_slice(json) {
-            Ok(ShardOperation::GiveUp(shard)) => return reply(self.give_up(shard).await?),
-            Ok(ShardOperation::GivenUp) => {
-                return reply(operations::given_up_shards(&*self.metadata).await.map_err(failure)?);
+            Ok(ShardOperation::GiveUp(shard)) => {
+                return reply(give_up(&self.catalog, &self.mode, &self.versions, shard).await?);
             }
-            Ok(ShardOperation::Drained) => return reply(self.drained()),
+            Ok(ShardOperation::GivenUp) => {
+                return reply(operations::given_up_shards(self.catalog.metadata()).await.map_err(failure)?);
+            }
+            Ok(ShardOperation::Drained) => return reply(self.roster().map(Roster::drained).unwrap_or_default()),
             _ => {}
         }
         if let Ok(operation) = serde_json::from_slice(json) {
             return self.operate_node(operation).await;
         }
-        let metadata = &*self.metadata;
+        let metadata = self.catalog.metadata();
         match serde_json::from_slice(json) {
             Ok(NameOperation::Reserve(names, above)) => {
-                self.prepare().await?;
+                self.versions.prepare().await?;
                 return reply(operations::reserve_names(metadata, &names, above).await.map_err(failure)?);
             }
             Ok(NameOperation::Reservations) => {
@@ -100,14 +137,14 @@ impl Server {
         if let Operation::Move { .. } | Operation::Restore { .. } | Operation::Balance(_) | Operation::Renew { .. } =
             operation
         {
-            self.prepare().await?;
+            self.versions.prepare().await?;
         }
         match operation {
-            Operation::Prepare => reply(self.prepare().await?),
+            Operation::Prepare => reply(self.versions.prepare().await?),
             Operation::Move { name, target } => reply(self.begin_move(&name, &target).await?),
             Operation::Restore { name, target } => reply(self.begin_restore(&name, &target).await?),
             // The placement would move the leaders back.
-            Operation::Balance(balance) if balance.leaders && self.node.is_some() => Err(Failure::Metadata(
+            Operation::Balance(balance) if balance.leaders && self.mode.is_node() => Err(Failure::Metadata(
                 "nodes spread their leaders by themselves: run `flexlog cluster balance colors`".to_owned(),
             )),
             Operation::Balance(balance) => {
@@ -119,7 +156,9 @@ impl Server {
                 let holder = operations::position(metadata, position).await.map_err(failure)?.holder;
                 reply(holder.map_or(Epoch(0), |holder| holder.epoch))
             }
-            Operation::Renew { position, above } => reply(self.renew(position, above).await?),
+            Operation::Renew { position, above } => {
+                reply(renew(&self.catalog, &self.mode, self.holder.as_ref(), position, above).await?)
+            }
             Operation::Survey => reply(self.survey().await.map_err(failure)?),
             Operation::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
             Operation::Finish { to, attempt } => {
@@ -137,146 +176,99 @@ impl Server {
             }
             Operation::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
             Operation::TakeOver => {
-                self.drive_standby(Input::TakeOver);
+                if let Some(holder) = &self.holder {
+                    holder.drive_standby(Input::TakeOver);
+                }
                 reply(())
             }
         }
     }
 
-    /// Fails unless all processes support shard commands. One that does not would lose its link to its shard.
-    pub(super) async fn check_prepared(&self) -> Result<(), Failure> {
-        if !self.catalog.is_prepared.get() {
-            let cluster = operations::cluster(&*self.metadata).await.map_err(failure)?;
-            self.catalog.is_prepared.set(cluster.is_some_and(|cluster| cluster.format >= CHANGES_FORMAT));
+    /// Executes a node's operation, if this server is a gateway.
+    async fn operate_node(&self, operation: NodeOperation) -> Result<Bytes, Failure> {
+        match &*self.mode {
+            Mode::Gateway { operator, .. } => operator(operation).await,
+            Mode::Hosted { .. } => {
+                Err(Failure::Metadata(format!("use the address of the node, without '/{}'", self.name)))
+            }
+            Mode::Up | Mode::UpShard { .. } | Mode::Topology { .. } => Err(Failure::Unsupported(
+                "operations on nodes here: this cluster was not started with `flexlog serve`".to_owned(),
+            )),
         }
-        let unprepared = || Failure::Unsupported("commands to shards before the cluster is prepared".to_owned());
-        self.catalog.is_prepared.get().then_some(()).ok_or_else(unprepared)
     }
 
-    /// Checks that all processes support shard commands, and records that in the metadata. An unreachable process is
-    /// skipped: if it is of an older release, it will not start again.
-    pub(super) async fn prepare(&self) -> Result<(), Failure> {
-        if self.check_prepared().await.is_ok() {
+    fn roster(&self) -> Option<&Roster> {
+        self.holder.as_deref().map(PositionHolder::roster)
+    }
+
+    fn drain(&self, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
+        if self.roster().is_some_and(|roster| roster.drain(replica, is_drained)) {
             return Ok(());
         }
-        if let Some(outdated) = self.older_than(WIRE_VERSION).await? {
-            return Err(Failure::Metadata(format!(
-                "this needs all processes to be updated, and those at {outdated} are of an earlier release"
-            )));
-        }
-        operations::prepare(&*self.metadata).await.map_err(failure)
+        Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)))
     }
 
-    /// Refuses the feature `what` while a reachable process does not support extended records and labels.
-    pub(super) async fn require_extensions(&self, what: &str) -> Result<(), Failure> {
-        if !self.catalog.has_extensions.get()
-            && let Some(outdated) = self.older_than(EXTENDED_WIRE_VERSION).await?
-        {
-            return Err(Failure::Unsupported(format!("{what}: upgrade the processes at {outdated}")));
-        }
-        self.catalog.has_extensions.set(true);
-        Ok(())
-    }
-
-    /// Lists the addresses of the reachable processes that lack this version of the protocol, if there are any.
-    async fn older_than(&self, version: u32) -> Result<Option<String>, Failure> {
-        let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) else { return Ok(None) };
-        let all = self.process_addresses().await.map_err(failure)?;
-        let own: Hello = hello(self.cluster, Role::Client);
-        let outdated = async |address| {
-            let dialed = timeout(HELLO_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
-            let connection: ClientConnection = dialed.ok()?.ok()?;
-            (connection.hello.version < version).then_some(address)
-        };
-        let outdated: Vec<&str> =
-            join_all(all.iter().map(String::as_str).map(outdated)).await.into_iter().flatten().collect();
-        Ok((!outdated.is_empty()).then(|| outdated.join(", ")))
-    }
-
-    /// The addresses of all processes of a multi-process cluster.
-    pub(super) async fn process_addresses(&self) -> Result<BTreeSet<String>, OperationError> {
-        let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) else { return Ok(BTreeSet::new()) };
-        let tree = operations::tree(&*self.metadata).await?;
-        let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
-        let others = tree.replicas.iter().flat_map(|it| &it.addresses).chain(peers.standbys.values().flatten());
-        Ok(positions.map(str::to_owned).chain(others.cloned()).collect())
-    }
-
-    async fn begin_move(self: &Rc<Self>, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
+    async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
         let record = self.catalog.lookup(name).await?;
-        let metadata = &*self.metadata;
+        let metadata = self.catalog.metadata();
         let tree = operations::tree(metadata).await.map_err(failure)?;
         let placement = resolve(&tree, &record.name, target, Some(&record))?;
         if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
             return Ok(None);
         }
         let placement =
-            self.avoid_lost_shards(placement, |tree| resolve(tree, &record.name, target, Some(&record))).await;
+            self.creator.avoid_lost_shards(placement, |tree| resolve(tree, &record.name, target, Some(&record))).await;
         let from = Some(record.color);
-        operations::try_begin_transfer(metadata, &record.name, from, &placement, self.deletions())
+        operations::try_begin_transfer(metadata, &record.name, from, &placement, self.creator.deletions())
             .await
             .map_err(failure)
     }
 
     /// Starts a restore, abandoning any interrupted restore of the same name.
-    async fn begin_restore(self: &Rc<Self>, name: &str, target: &Target) -> Result<Transfer, Failure> {
+    async fn begin_restore(&self, name: &str, target: &Target) -> Result<Transfer, Failure> {
         let name = color_name(name)?;
-        let metadata = &*self.metadata;
+        let metadata = self.catalog.metadata();
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
         // The backup's owner may have no other shard than the lost one.
         let anywhere = Target { owner: None, ..target.clone() };
         let choose =
             |tree: &Tree| resolve(tree, &name, target, None).or_else(|_| resolve(tree, &name, &anywhere, None));
-        let placement = self.avoid_lost_shards(placement, choose).await;
+        let placement = self.creator.avoid_lost_shards(placement, choose).await;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
         let begin =
             async |deletions| operations::try_begin_transfer(metadata, &name, None, &placement, deletions).await;
-        let transfer = self.take_name(&name, placement.owner, failure, begin).await?;
+        let transfer = self.creator.take_name(&name, placement.owner, failure, begin).await?;
         for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
             self.free_if_abandoned(earlier.to).await?;
         }
-        self.pass_deletions(&name, transfer.to).await?;
+        self.creator.pass_deletions(&name, transfer.to).await?;
         Ok(transfer)
     }
 
     /// Deletes an abandoned color locally. A cluster's only server does not watch its metadata, and would keep the
     /// records.
-    async fn free_if_abandoned(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
-        let record = operations::color(&*self.metadata, color).await.map_err(failure)?;
+    async fn free_if_abandoned(&self, color: Color) -> Result<(), Failure> {
+        let record = operations::color(self.catalog.metadata(), color).await.map_err(failure)?;
         if let Some(tombstone) = record.filter(ColorRecord::is_tombstone) {
-            self.color_deleted(&tombstone);
+            self.deleter.color_deleted(&tombstone);
         }
         Ok(())
     }
 
-    pub(super) async fn renew(self: &Rc<Self>, position: Position, above: Epoch) -> Result<Epoch, Failure> {
-        let metadata = &*self.metadata;
-        let record = operations::want_epoch(metadata, position, above).await.map_err(failure)?;
-        let name = record.name.clone();
-        if self.peers.is_none() {
-            self.catalog.update_tree(|tree| tree.take(&record.into()));
-            self.check_position();
-        }
-        let served =
-            async || Ok(Some(operations::served_for_transfers(metadata, position).await?).filter(|it| *it > above));
-        let not_serving = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
-        wait_for(served).await?.ok_or_else(not_serving)
-    }
-
     async fn survey(&self) -> Result<Survey, OperationError> {
-        let Some(cluster) = operations::cluster(&*self.metadata).await? else { return Ok(Survey::default()) };
-        let tree = operations::tree(&*self.metadata).await?;
+        let Some(cluster) = operations::cluster(self.catalog.metadata()).await? else { return Ok(Survey::default()) };
+        let tree = operations::tree(self.catalog.metadata()).await?;
         let shards = tree.shards_below(Position(0)).map(|record| (record.shard, record.leaf)).collect();
         Ok(Survey { transfers: cluster.transfers(), balance: cluster.balance(), shards, voters: cluster.voters() })
     }
 
     /// The outcome of a transfer; `None` while it is in progress.
     async fn outcome(&self, transfer: &Transfer) -> Result<Option<Outcome>, OperationError> {
-        let cluster = operations::cluster(&*self.metadata).await?;
+        let cluster = operations::cluster(self.catalog.metadata()).await?;
         if cluster.is_some_and(|cluster| cluster.transfers().iter().any(|known| known.to == transfer.to)) {
             return Ok(None);
         }
-        Ok(Some(match operations::color(&*self.metadata, transfer.from.unwrap_or_default()).await? {
+        Ok(Some(match operations::color(self.catalog.metadata(), transfer.from.unwrap_or_default()).await? {
             Some(source) if source.moved_to() == Some(transfer.to) => Outcome::Moved,
             source => Outcome::Failed(source.and_then(|it| it.move_failure()).unwrap_or("it was deleted".to_owned())),
         }))
@@ -323,4 +315,27 @@ fn resolve(
     let kept = present.map(|record| record.owner).filter(|owner| is_below(*owner, &shards));
     let owner = if target.owner.is_some() { None } else { leaf.or(kept) };
     Ok(Placement { owner: owner.unwrap_or(default_placement.owner), shards })
+}
+
+/// Has a position serve in an epoch above `above`, and returns that epoch. `holder` is that of this server.
+pub(super) async fn renew(
+    catalog: &Catalog,
+    mode: &Mode,
+    holder: Option<&Rc<PositionHolder>>,
+    position: Position,
+    above: Epoch,
+) -> Result<Epoch, Failure> {
+    let metadata = catalog.metadata();
+    let record = operations::want_epoch(metadata, position, above).await.map_err(failure)?;
+    let name = record.name.clone();
+    if mode.is_only_server() {
+        catalog.update_tree(|tree| tree.take(&record.into()));
+        if let Some(holder) = holder {
+            holder.check_position();
+        }
+    }
+    let served =
+        async || Ok(Some(operations::served_for_transfers(metadata, position).await?).filter(|it| *it > above));
+    let not_serving = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
+    wait_for(served).await?.ok_or_else(not_serving)
 }

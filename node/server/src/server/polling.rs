@@ -3,13 +3,11 @@
 //! it.
 
 use std::cell::Cell;
-use std::rc::Rc;
 
 use flexlog_protocol::Time;
 use flexlog_protocol::net::shm;
 use tokio::sync::Notify;
 
-use super::Server;
 use crate::logging;
 
 const VARIABLE: &str = "FLEXLOG_BUSY_POLL_US";
@@ -37,15 +35,13 @@ impl BusyPoll {
         self.until.set(now.after(self.micros));
         self.began.notify_one();
     }
-}
 
-impl Server {
-    pub(super) async fn poll_busily(self: Rc<Self>) {
-        let Some(poll) = &self.driver.busy_poll else { return };
+    /// Polls during each period. `now` is the engine's clock.
+    pub(super) async fn run(&self, now: impl Fn() -> Time) {
         loop {
-            poll.began.notified().await;
+            self.began.notified().await;
             let rings = shm::Polling::begin();
-            while self.driver.now() < poll.until.get() {
+            while now() < self.until.get() {
                 // Yield to other processes on this core, then let the runtime poll the sockets without blocking.
                 std::thread::yield_now();
                 rings.wake_readers();

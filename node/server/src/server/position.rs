@@ -9,22 +9,29 @@
 //! shard therefore gets a leader as soon as the cause is repaired.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
-use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
-use flexlog_protocol::api::{Answer, Request, Role};
+use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
+use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::net::{ConnectError, Connection};
-use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId};
+use flexlog_protocol::{Epoch, Incarnation, Position};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::address_of;
+use super::catalog::Catalog;
+use super::driver::{Driver, PositionEvents};
+use super::lifecycle::{Lifecycle, State};
+use super::lost_shards::MissingShards;
+use super::mode::Mode;
+use super::rebalancer::Rebalancer;
+use super::reconcile::{Roster, note_served, note_served_without};
 use super::throttle::Throttle;
-use super::{Server, State, address_of, hello};
+use super::views::ViewChanges;
 use crate::engine::Engine;
 use crate::error::is_transient;
 use crate::links::Peer;
@@ -62,32 +69,29 @@ impl Candidacy {
     }
 }
 
-/// This process's state as the holder or a standby of its position.
-pub(super) struct PositionHolder {
-    candidacy: Candidacy,
+/// Whether this process holds its position. Other modules can only read it.
+pub(super) struct Claim {
+    position: Position,
     standby: RefCell<Standby>,
-    /// Notified when the state machine's deadline may have changed.
-    rearm: Notify,
-    heartbeats: RefCell<Option<Heartbeats>>,
-    /// The address of the holder, while it refuses connections or answers no heartbeat at all.
-    silent_holder: RefCell<Option<String>>,
-    /// The current metadata failure has been logged.
-    warned: Cell<bool>,
-    /// The number of view changes that block a shard and could not be written to the metadata.
-    pub(super) stuck_changes: Cell<u32>,
-    /// Replicas cannot join until the metadata answers again.
-    pub(super) awaits_metadata: Cell<bool>,
-    leadership: Cell<Leadership>,
-    stalls: Throttle,
-    /// The number of successful claims, and of those that took over from another process.
-    pub(super) claims: Cell<u64>,
-    pub(super) failovers: Cell<u64>,
-    /// The next claim takes over from another process.
-    is_successor: Cell<bool>,
-    /// Replicas that are kept out of their views until they restart or are needed.
-    pub(super) drained: RefCell<BTreeSet<ReplicaId>>,
-    /// The shards without which the position served after the last run of the engine.
-    pub(super) missing_shards: RefCell<Option<Vec<ShardId>>>,
+}
+
+impl Claim {
+    pub(super) fn position(&self) -> Position {
+        self.position
+    }
+
+    /// Whether this process holds the position, as far as it knows.
+    pub(super) fn is_held(&self) -> bool {
+        self.standby.borrow().holds().is_some()
+    }
+
+    pub(super) fn stands_by(&self) -> bool {
+        self.standby.borrow().stands_by()
+    }
+
+    pub(super) fn holds_root(&self) -> bool {
+        self.position == Position(0) && self.is_held()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,64 +117,144 @@ impl Drop for Heartbeats {
     }
 }
 
-impl PositionHolder {
-    /// How long a member may delay its shard before it is dropped from the view.
-    pub(super) fn replica_timeout(&self) -> Duration {
-        Duration::from_micros(self.candidacy.replica_timeout)
-    }
+/// This process's state as the holder or a standby of its position.
+pub(super) struct PositionHolder {
+    candidacy: Candidacy,
+    claim: Rc<Claim>,
+    /// Notified when the state machine's deadline may have changed.
+    rearm: Notify,
+    heartbeats: RefCell<Option<Heartbeats>>,
+    /// The address of the holder, while it refuses connections or answers no heartbeat at all.
+    silent_holder: RefCell<Option<String>>,
+    /// The current metadata failure has been logged.
+    warned: Cell<bool>,
+    leadership: Cell<Leadership>,
+    stalls: Throttle,
+    /// The number of successful claims, and of those that took over from another process.
+    claims: Cell<u64>,
+    failovers: Cell<u64>,
+    /// The next claim takes over from another process.
+    is_successor: Cell<bool>,
+    roster: Roster,
+    views: Rc<ViewChanges>,
+    missing_shards: MissingShards,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    lifecycle: Rc<Lifecycle>,
+    rebalancer: Rc<Rebalancer>,
+}
 
-    pub(super) fn new(candidacy: Candidacy) -> Self {
+impl PositionHolder {
+    pub(super) fn new(
+        candidacy: Candidacy,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        lifecycle: &Rc<Lifecycle>,
+        rebalancer: &Rc<Rebalancer>,
+    ) -> Self {
         // The last bytes of the uuid are all random.
         let seed = candidacy.candidate.uuid.as_u64_pair().1;
+        let standby = RefCell::new(Standby::new(candidacy.candidate.clone(), seed));
+        let claim = Rc::new(Claim { position: candidacy.position, standby });
+        let replica_timeout = Duration::from_micros(candidacy.replica_timeout);
         Self {
-            standby: RefCell::new(Standby::new(candidacy.candidate.clone(), seed)),
             is_successor: Cell::new(!candidacy.candidate.is_first),
             candidacy,
+            roster: Roster::new(&claim, driver, catalog, mode),
+            claim,
             rearm: Notify::new(),
             heartbeats: RefCell::default(),
             silent_holder: RefCell::default(),
             warned: Cell::new(false),
-            stuck_changes: Cell::new(0),
-            awaits_metadata: Cell::new(false),
             leadership: Cell::new(Leadership::Healthy),
             stalls: Throttle::default(),
             claims: Cell::new(0),
             failovers: Cell::new(0),
-            drained: RefCell::default(),
-            missing_shards: RefCell::default(),
+            views: Rc::new(ViewChanges::new(replica_timeout, driver, catalog, mode)),
+            missing_shards: MissingShards::default(),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            lifecycle: Rc::clone(lifecycle),
+            rebalancer: Rc::clone(rebalancer),
         }
     }
 
-    pub(super) fn position(&self) -> Position {
-        self.candidacy.position
+    pub(super) fn claim(&self) -> &Rc<Claim> {
+        &self.claim
     }
 
-    /// Whether this process holds the position, as far as it knows.
-    pub(super) fn is_held(&self) -> bool {
-        self.standby.borrow().holds().is_some()
+    pub(super) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub(super) fn views(&self) -> &Rc<ViewChanges> {
+        &self.views
+    }
+
+    pub(super) fn claims(&self) -> u64 {
+        self.claims.get()
+    }
+
+    pub(super) fn failovers(&self) -> u64 {
+        self.failovers.get()
     }
 
     /// Whether to answer heartbeats as the holder. Not while a view change is stuck, because a standby may be able to
     /// reach the metadata.
     pub(super) fn asserts_hold(&self) -> bool {
-        self.is_held() && self.stuck_changes.get() == 0 && self.leadership.get() != Leadership::SteppedDown
+        self.claim.is_held() && !self.views.is_stuck() && self.leadership.get() != Leadership::SteppedDown
     }
 
-    pub(super) fn stands_by(&self) -> bool {
-        self.standby.borrow().stands_by()
+    pub(super) fn status(&self, engine: &Engine) -> Option<PositionStatus> {
+        let status = engine.position()?;
+        let name = self.catalog.tree().position(status.position).map(|record| record.name.clone()).unwrap_or_default();
+        Some(PositionStatus { name, standby: self.claim.stands_by(), ..status })
     }
-}
 
-impl Server {
-    /// Runs the standby state machine, if this process has a position.
+    /// Reacts to a run of the engine, and may run it again.
+    pub(super) fn after_run(self: &Rc<Self>, events: PositionEvents) {
+        let stalled = self.driver.engine().stopped().filter(|_| !self.lifecycle.is_starting()).map(str::to_owned);
+        self.check_stalled(stalled);
+        if self.missing_shards.check(&self.driver, &self.catalog, &self.mode) {
+            self.check_position();
+            self.rebalancer.wake();
+        }
+        if self.roster.recall_drained() {
+            self.driver.run_again();
+        }
+        if events.claim_again {
+            self.drive_standby(Input::Again);
+        } else if events.serves {
+            self.check_position();
+            self.rebalancer.wake();
+        }
+    }
+
+    /// Claims the position again if a child or shard was added or removed, or a later epoch is requested. A new
+    /// incarnation starts from the metadata, so the cores need no other way to reconfigure.
+    pub(super) fn check_position(self: &Rc<Self>) {
+        let duty = self.driver.engine().duty(&self.catalog.tree(), self.mode.is_only_server());
+        match duty {
+            Some(Duty::Renew(epoch)) => self.drive_standby(Input::Renew(epoch)),
+            Some(Duty::NoteServed(me)) => drop(spawn_local(note_served(Rc::clone(&self.catalog), me))),
+            Some(Duty::NoteServedWithout(me, missing)) => {
+                spawn_local(note_served_without(Rc::clone(&self.catalog), me, missing));
+            }
+            None => {}
+        }
+    }
+
+    /// Runs the standby state machine.
     pub(super) async fn run_standby(self: Rc<Self>) {
-        let Some(holder) = &self.holder else { return };
-        let record = self.retry(holder, || operations::position(&*self.metadata, holder.position())).await;
+        let record = self.retry(|| operations::position(self.catalog.metadata(), self.claim.position)).await;
         self.drive_standby(Input::Told(record.holder));
         loop {
-            let deadline = holder.standby.borrow().next_deadline();
+            let deadline = self.claim.standby.borrow().next_deadline();
             tokio::select! {
-                () = holder.rearm.notified() => {}
+                () = self.rearm.notified() => {}
                 () = self.driver.sleep_until(deadline) => self.drive_standby(Input::Tick),
             }
         }
@@ -182,138 +266,137 @@ impl Server {
     }
 
     fn step_standby(self: &Rc<Self>, step: impl FnOnce(&mut Standby) -> Vec<Output>) {
-        let Some(holder) = &self.holder else { return };
-        let position = holder.position();
-        let outputs = step(&mut holder.standby.borrow_mut());
+        let position = self.claim.position;
+        let outputs = step(&mut self.claim.standby.borrow_mut());
         for output in outputs {
             match output {
-                Output::Beat { epoch, address } => self.beat(holder, epoch, address),
+                Output::Beat { epoch, address } => self.beat(epoch, address),
                 Output::Read | Output::Claim(_) => _ = spawn_local(Rc::clone(self).read_or_claim(output)),
                 Output::Lead(epoch) => {
                     logging::info!(%position, %epoch, "claimed");
-                    holder.claims.set(holder.claims.get() + 1);
-                    holder.failovers.set(holder.failovers.get() + u64::from(holder.is_successor.take()));
-                    holder.heartbeats.take();
+                    self.claims.set(self.claims.get() + 1);
+                    self.failovers.set(self.failovers.get() + u64::from(self.is_successor.take()));
+                    self.heartbeats.take();
                     spawn_local(Rc::clone(self).lead(epoch));
                 }
                 Output::Depose => {
                     // Placement moves the leaders of nodes routinely.
-                    if self.node.is_some() {
+                    if self.mode.is_node() {
                         logging::info!(%position, "another node has taken over the position");
                     } else {
                         logging::warn!(%position, "another process has claimed the position: this one stands by for it");
                     }
-                    holder.is_successor.set(true);
-                    holder.drained.take();
-                    self.step(Engine::depose);
+                    self.is_successor.set(true);
+                    self.roster.clear_drains();
+                    self.driver.step(Engine::depose);
                     self.rebalancer.wake();
                 }
                 Output::StandBy => {
                     logging::info!(%position, "the position's holder answers: this process stands by for it");
-                    holder.is_successor.set(true);
-                    self.state.send_replace(State::Ready);
+                    self.is_successor.set(true);
+                    self.lifecycle.set(State::Ready);
                 }
             }
         }
-        holder.rearm.notify_one();
+        self.rearm.notify_one();
     }
 
     async fn read_or_claim(self: Rc<Self>, output: Output) {
-        let Some(holder) = &self.holder else { return };
-        let Candidacy { position, candidate, .. } = &holder.candidacy;
+        let Candidacy { position, candidate, .. } = &self.candidacy;
         let answer = if let Output::Claim(from) = output {
-            let claimed = operations::take_over(&*self.metadata, *position, from, candidate.uuid, &candidate.address);
+            let claimed =
+                operations::take_over(self.catalog.metadata(), *position, from, candidate.uuid, &candidate.address);
             claimed.await.map(|epoch| epoch.map_or(Input::Lost, Input::Claimed))
         } else {
-            operations::position(&*self.metadata, *position).await.map(|record| Input::Read(record.holder))
+            operations::position(self.catalog.metadata(), *position).await.map(|record| Input::Read(record.holder))
         };
         match &answer {
-            Ok(_) => holder.warned.set(false),
-            Err(error) => self.metadata_failed(holder, error),
+            Ok(_) => self.warned.set(false),
+            Err(error) => self.metadata_failed(error),
         }
         self.drive_standby(answer.unwrap_or(Input::Away));
     }
 
     /// Starts the cores after a claim. The shards are read afterwards, when no other process can change them.
     async fn lead(self: Rc<Self>, epoch: Epoch) {
-        let Some(holder) = &self.holder else { return };
-        let position = holder.position();
-        let uuid = holder.candidacy.candidate.uuid;
-        let tree = self.retry(holder, || operations::tree(&*self.metadata)).await;
+        let position = self.claim.position;
+        let uuid = self.candidacy.candidate.uuid;
+        let tree = self.retry(|| operations::tree(self.catalog.metadata())).await;
         let claimed = Claimed::by(&tree, position);
         // The position may have been claimed again meanwhile, by this process or another.
-        if holder.standby.borrow().holds() != Some(epoch) {
+        if self.claim.standby.borrow().holds() != Some(epoch) {
             return;
         }
         let shards = claimed.shards.clone();
         // The links may not know recently added peers yet.
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
+        if let Some(links) = self.mode.links()
+            && !self.mode.is_single_process()
+        {
             let known = self.catalog.tree();
             let new = tree.positions.iter().filter(|record| known.position(record.position).is_none());
-            new.for_each(|record| peers.links.locate(Peer::Position(record.position), address_of(record)));
+            new.for_each(|record| links.locate(Peer::Position(record.position), address_of(record)));
             let new = tree.replicas.iter().filter(|record| known.replica(record.replica).is_none());
-            new.for_each(|record| peers.links.locate(Peer::Replica(record.replica), record.addresses.concat()));
+            new.for_each(|record| links.locate(Peer::Replica(record.replica), record.addresses.concat()));
         }
-        self.engine.borrow_mut().set_children(tree.children(position).map(|child| child.position).collect());
-        self.engine.borrow_mut().lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
-        self.find_failed_members(holder, &tree);
+        self.driver.engine_mut().set_children(tree.children(position).map(|child| child.position).collect());
+        self.driver.engine_mut().lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
+        self.find_failed_members(&tree);
         // Once the watch has passed the claim, it may also have passed `tree`, and will not report those changes again.
         let watched = self.catalog.tree().position(position).and_then(|record| Some(record.holder.as_ref()?.epoch));
         for led in shards {
             let known = self.catalog.tree().replicas_of(led.shard).map(|record| record.replica).collect();
-            self.set_replicas(led.shard, if watched == Some(epoch) { known } else { led.replicas });
+            self.roster.set_replicas(led.shard, if watched == Some(epoch) { known } else { led.replicas });
         }
-        self.run();
+        self.driver.run();
         self.check_position();
     }
 
     /// Keeps new leaders from waiting for members that are down: the one that failed with the previous holder, and
     /// those that refuse the next attempt to connect.
-    fn find_failed_members(&self, holder: &PositionHolder, tree: &Tree) {
-        let Some(peers) = &self.peers else { return };
-        let silent = holder.silent_holder.take();
+    fn find_failed_members(&self, tree: &Tree) {
+        let Some(links) = self.mode.links() else { return };
+        let silent = self.silent_holder.take();
         for record in &tree.replicas {
-            peers.links.retry_now(Peer::Replica(record.replica));
+            links.retry_now(Peer::Replica(record.replica));
             if silent.as_ref().is_some_and(|address| record.addresses.contains(address)) {
-                self.engine.borrow_mut().suspect(self.driver.now(), record.replica);
+                self.driver.engine_mut().suspect(self.driver.now(), record.replica);
             }
         }
     }
 
     /// Retries a read of the metadata until it succeeds.
-    async fn retry<T, F>(&self, holder: &PositionHolder, read: impl Fn() -> F) -> T
+    async fn retry<T, F>(&self, read: impl Fn() -> F) -> T
     where
         F: Future<Output = Result<T, OperationError>>,
     {
         loop {
             match read().await {
                 Ok(answer) => return answer,
-                Err(error) => self.metadata_failed(holder, &error),
+                Err(error) => self.metadata_failed(&error),
             }
             sleep(RETRY_AFTER).await;
         }
     }
 
     /// Logs a metadata failure. During startup, fails the start if a retry cannot help.
-    fn metadata_failed(&self, holder: &PositionHolder, error: &OperationError) {
-        if !holder.warned.replace(true) {
-            let position = holder.position();
+    fn metadata_failed(&self, error: &OperationError) {
+        if !self.warned.replace(true) {
+            let position = self.claim.position;
             logging::warn!(%position, %error, "cannot claim the position or confirm the claim; retrying");
         }
         // A failed store in this process stays failed until the process restarts.
-        let is_remote = !self.is_single_process() && !self.host().is_some_and(|host| host.is_single());
-        if self.is_starting() && !(is_transient(error) && is_remote) {
-            self.state.send_replace(State::Failed(error.to_string()));
+        let is_remote = !self.mode.is_single_process() && !self.mode.host().is_some_and(|host| host.is_single());
+        if self.lifecycle.is_starting() && !(is_transient(error) && is_remote) {
+            self.lifecycle.set(State::Failed(error.to_string()));
         }
     }
 
     /// Starts stepping down if the engine cannot lead its shards. `why` is the reason, or `None` if it can.
-    pub(super) fn check_stalled(self: &Rc<Self>, why: Option<String>) {
-        let Some(holder) = &self.holder else { return };
-        let Some(why) = why else { return holder.leadership.set(Leadership::Healthy) };
-        if holder.leadership.get() == Leadership::Healthy {
-            holder.leadership.set(Leadership::Stalled);
-            if holder.stalls.admits(&why) {
+    fn check_stalled(self: &Rc<Self>, why: Option<String>) {
+        let Some(why) = why else { return self.leadership.set(Leadership::Healthy) };
+        if self.leadership.get() == Leadership::Healthy {
+            self.leadership.set(Leadership::Stalled);
+            if self.stalls.admits(&why) {
                 logging::error!(why, "this process holds the position and cannot lead: it steps down, and tries again");
             }
             spawn_local(Rc::clone(self).step_down());
@@ -321,23 +404,22 @@ impl Server {
     }
 
     async fn step_down(self: Rc<Self>) {
-        let Some(holder) = &self.holder else { return };
         sleep(STEP_DOWN_AFTER).await;
-        if holder.leadership.get() != Leadership::Stalled {
+        if self.leadership.get() != Leadership::Stalled {
             return;
         }
-        holder.leadership.set(Leadership::SteppedDown);
+        self.leadership.set(Leadership::SteppedDown);
         sleep(STEP_DOWN_AFTER).await;
-        if holder.leadership.get() == Leadership::SteppedDown && holder.is_held() {
+        if self.leadership.get() == Leadership::SteppedDown && self.claim.is_held() {
             self.drive_standby(Input::Again);
         }
     }
 
-    fn beat(self: &Rc<Self>, holder: &PositionHolder, epoch: Epoch, address: String) {
-        let mut current = holder.heartbeats.borrow_mut();
+    fn beat(self: &Rc<Self>, epoch: Epoch, address: String) {
+        let mut current = self.heartbeats.borrow_mut();
         current.take_if(|heartbeats| heartbeats.epoch != epoch);
         let heartbeats = current.get_or_insert_with(|| {
-            holder.silent_holder.take();
+            self.silent_holder.take();
             let due = Rc::new(Notify::new());
             let task = spawn_local(Rc::clone(self).send_heartbeats(epoch, address, Rc::clone(&due)));
             Heartbeats { epoch, due, task }
@@ -347,16 +429,15 @@ impl Server {
 
     /// Sends each due heartbeat, reusing one connection for as long as it works.
     async fn send_heartbeats(self: Rc<Self>, epoch: Epoch, address: String, due: Rc<Notify>) {
-        let (Some(holder), Some(peers)) = (&self.holder, &self.peers) else { return };
-        let dial_timeout = Duration::from_micros(holder.candidacy.candidate.detect_micros);
-        let hello = hello(self.cluster, Role::Client);
+        let Some(dialer) = self.mode.dialer() else { return };
+        let dial_timeout = Duration::from_micros(self.candidacy.candidate.detect_micros);
         loop {
             due.notified().await;
             let began = Instant::now();
-            let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello, &self.access.key)).await;
+            let dialed = timeout(dial_timeout, dialer.dial(&address)).await;
             // The next heartbeat retries. Nothing is logged, because a holder that stays unreachable is replaced.
             let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else {
-                holder.silent_holder.replace(Some(address.clone()));
+                self.silent_holder.replace(Some(address.clone()));
                 if matches!(dialed, Ok(Err(ConnectError::Unreachable { .. } | ConnectError::Broken(_)))) {
                     self.step_standby(|standby| standby.holder_is_down(epoch));
                 }
@@ -371,7 +452,7 @@ impl Server {
                 tokio::select! {
                     () = due.notified() => {
                         if missed == MAX_MISSED {
-                            holder.silent_holder.replace(Some(address.clone()));
+                            self.silent_holder.replace(Some(address.clone()));
                             break;
                         }
                         id += 1;
@@ -385,7 +466,7 @@ impl Server {
                         for answer in answers.drain(..) {
                             let Answer::Pong { holder: holds, .. } = answer else { continue };
                             missed = 0;
-                            holder.silent_holder.take();
+                            self.silent_holder.take();
                             if holds {
                                 self.drive_standby(Input::Answered(epoch));
                             }

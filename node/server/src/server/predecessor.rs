@@ -3,8 +3,6 @@
 //! A shard that is cut off from the metadata keeps serving. Its numbers would overtake those of the new color, whose
 //! records a reader would then skip (I17).
 
-use std::rc::Rc;
-
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Answer, Failure, Request, ShardInfo};
 use flexlog_tree_config::operations;
@@ -14,50 +12,47 @@ use futures::stream::FuturesUnordered;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::Server;
-use super::catalog::metadata_failure;
-use super::lost_shards::DIAL_TIMEOUT;
+use super::catalog::{Catalog, metadata_failure};
+use super::dialer::{DIAL_TIMEOUT, Dialer};
 use crate::logging;
 
-impl Server {
-    /// Fails with a retryable error while one of a deleted color's shards still serves it.
-    pub(super) async fn check_deletion_is_known(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
-        let Some(tombstone) = operations::color(&*self.metadata, color).await.map_err(metadata_failure)? else {
-            return Ok(());
-        };
-        let info = self.catalog.info(tombstone);
-        try_join_all(info.shards.into_iter().map(|shard| self.check_refuses(shard, color, &info.name))).await.map(drop)
-    }
+/// Fails with a retryable error while one of a deleted color's shards still serves it.
+pub(super) async fn check_deletion_is_known(catalog: &Catalog, dialer: &Dialer, color: Color) -> Result<(), Failure> {
+    let Some(tombstone) = operations::color(catalog.metadata(), color).await.map_err(metadata_failure)? else {
+        return Ok(());
+    };
+    let info = catalog.info(tombstone);
+    try_join_all(info.shards.into_iter().map(|shard| check_refuses(dialer, shard, color, &info.name))).await.map(drop)
+}
 
-    /// One member that knows is enough: it refuses the color's appends, and trims its records.
-    async fn check_refuses(self: &Rc<Self>, info: ShardInfo, color: Color, name: &str) -> Result<(), Failure> {
-        let ask = |address| spawn_local(timeout(DIAL_TIMEOUT, Rc::clone(self).ask_tail_at(address, color)));
-        let mut answers: FuturesUnordered<_> = info.addresses.into_iter().map(ask).collect();
-        let mut is_served = false;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(Ok(Some(Answer::Failed { why: Failure::NoSuchColor(_), .. }))) => return Ok(()),
-                Ok(Ok(Some(Answer::Tail { .. }))) => is_served = true,
-                _ => {}
-            }
+/// One member that knows is enough: it refuses the color's appends, and trims its records.
+async fn check_refuses(dialer: &Dialer, info: ShardInfo, color: Color, name: &str) -> Result<(), Failure> {
+    let ask = |address| spawn_local(timeout(DIAL_TIMEOUT, ask_tail_at(dialer.clone(), address, color)));
+    let mut answers: FuturesUnordered<_> = info.addresses.into_iter().map(ask).collect();
+    let mut is_served = false;
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Ok(Some(Answer::Failed { why: Failure::NoSuchColor(_), .. }))) => return Ok(()),
+            Ok(Ok(Some(Answer::Tail { .. }))) => is_served = true,
+            _ => {}
         }
-        let shard = info.shard;
-        if is_served {
-            return Err(Failure::NotReady(format!(
-                "shard {shard} still serves the deleted color '{name}': reconnect its replicas to the metadata, or \
+    }
+    let shard = info.shard;
+    if is_served {
+        return Err(Failure::NotReady(format!(
+            "shard {shard} still serves the deleted color '{name}': reconnect its replicas to the metadata, or \
                  stop them"
-            )));
-        }
-        // A lost shard must not block the name.
-        logging::warn!(name, %shard, "reusing the name of a deleted color whose shard does not answer");
-        Ok(())
+        )));
     }
+    // A lost shard must not block the name.
+    logging::warn!(name, %shard, "reusing the name of a deleted color whose shard does not answer");
+    Ok(())
+}
 
-    async fn ask_tail_at(self: Rc<Self>, address: String, color: Color) -> Option<Answer> {
-        let mut connection = self.dial_as_client(&address).await?;
-        connection.sender.send(&mut vec![Request::Tail { id: 1, color }]).await.ok()?;
-        let mut answers = Vec::new();
-        connection.receiver.recv(&mut answers).await.ok()?;
-        answers.pop()
-    }
+async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
+    let mut connection = dialer.probe(&address).await?;
+    connection.sender.send(&mut vec![Request::Tail { id: 1, color }]).await.ok()?;
+    let mut answers = Vec::new();
+    connection.receiver.recv(&mut answers).await.ok()?;
+    answers.pop()
 }

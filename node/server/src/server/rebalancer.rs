@@ -6,18 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
-use flexlog_client::{Client, ClientBuilder};
-use flexlog_protocol::Position;
-use flexlog_protocol::net::in_process;
-use flexlog_tree_config::{ClusterRecord, operations};
+use flexlog_tree_config::{ClusterRecord, Metadata, operations};
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 
-use super::Server;
-use crate::access::caller::Credential;
+use super::NodeConnector;
+use super::lifecycle::Lifecycle;
+use super::position::Claim;
 use crate::error::StartError;
 use crate::threads::Threads;
-use crate::transport::NodeDialer;
 
 /// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -43,48 +39,38 @@ impl Rebalancer {
             self.wake();
         }
     }
-}
 
-fn has_work(cluster: &ClusterRecord) -> bool {
-    let balance = cluster.balance();
-    balance.colors || balance.leaders || cluster.transfers().iter().any(|transfer| transfer.from.is_some())
-}
-
-impl Server {
-    pub(super) fn holds_root(&self) -> bool {
-        self.holder.as_ref().is_some_and(|holder| holder.position() == Position(0) && holder.is_held())
-    }
-
-    /// The builder and connector for a client with a node's rights.
-    pub(crate) fn node_connector(self: &Rc<Self>) -> (ClientBuilder, in_process::Connector) {
-        let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
-        spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
-        let mut builder = Client::builder();
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
-            builder = builder.dialer(NodeDialer::new(peers.transport.clone(), self.access.key.clone()));
-        }
-        (builder, connector)
-    }
-
-    pub(super) async fn run_rebalancer(self: Rc<Self>) {
-        while self.until_stopped(self.rebalancer.wanted.notified()).await.is_some() {
-            if let Err(error) = self.rebalance().await {
+    pub(super) async fn run(
+        self: Rc<Self>,
+        claim: Rc<Claim>,
+        metadata: Arc<dyn Metadata>,
+        lifecycle: Rc<Lifecycle>,
+        connect: NodeConnector,
+    ) {
+        while lifecycle.until_stopped(self.wanted.notified()).await.is_some() {
+            if let Err(error) = self.rebalance(&claim, &*metadata, &lifecycle, &connect).await {
                 // Operators' log filters name this target.
                 const TARGET: &str = "flexlog_node::server::steward";
                 tracing::debug!(target: TARGET, %error, "cannot check for pending moves; retrying");
                 tokio::time::sleep(RETRY_AFTER).await;
-                self.rebalancer.wake();
+                self.wake();
             }
         }
     }
 
-    async fn rebalance(self: &Rc<Self>) -> Result<(), StartError> {
-        if !self.holds_root() || !operations::cluster(&*self.metadata).await?.as_ref().is_some_and(has_work) {
+    async fn rebalance(
+        &self,
+        claim: &Claim,
+        metadata: &dyn Metadata,
+        lifecycle: &Lifecycle,
+        connect: &NodeConnector,
+    ) -> Result<(), StartError> {
+        if !claim.holds_root() || !operations::cluster(metadata).await?.as_ref().is_some_and(has_work) {
             return Ok(());
         }
-        let (builder, connector) = self.node_connector();
+        let (builder, connector) = connect();
         let mut thread = Threads::new(1);
-        let changed = Arc::clone(&self.rebalancer.changed);
+        let changed = Arc::clone(&self.changed);
         thread.spawn("steward".to_owned(), async move |context| {
             let work = async {
                 let client = builder.clone().connect_with(connector).await;
@@ -100,19 +86,24 @@ impl Server {
         })?;
         let mut was_woken = false;
         let deposed = async {
-            while self.holds_root() {
-                self.rebalancer.wanted.notified().await;
+            while claim.holds_root() {
+                self.wanted.notified().await;
                 was_woken = true;
             }
         };
         let ended = tokio::select! {
             done = thread.next_ready() => done,
-            _ = self.until_stopped(deposed) => Ok(()),
+            _ = lifecycle.until_stopped(deposed) => Ok(()),
         };
         // Work may have arrived just as the thread found none.
         if was_woken {
-            self.rebalancer.wake();
+            self.wake();
         }
         ended.and(thread.join().await)
     }
+}
+
+fn has_work(cluster: &ClusterRecord) -> bool {
+    let balance = cluster.balance();
+    balance.colors || balance.leaders || cluster.transfers().iter().any(|transfer| transfer.from.is_some())
 }

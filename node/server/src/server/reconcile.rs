@@ -1,95 +1,94 @@
-//! Reconciles a position's cores with the metadata: its children, shards, replicas and epoch.
+//! Reconciles a position's cores with the metadata: its shards' replicas, and the epoch that it has served in.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_engine::Duty;
-use flexlog_engine::standby::Input;
-use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
 use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::operations;
-use tokio::task::spawn_local;
 
-use super::Server;
+use super::catalog::Catalog;
+use super::driver::Driver;
+use super::mode::Mode;
+use super::position::Claim;
 use crate::links::Peer;
 use crate::logging;
 
 /// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-impl Server {
-    /// Claims the position again if a child or shard was added or removed, or a later epoch is requested. A new
-    /// incarnation starts from the metadata, so the cores need no other way to reconfigure.
-    pub(super) fn check_position(self: &Rc<Self>) {
-        let duty = self.engine.borrow().duty(&self.catalog.tree(), self.peers.is_none());
-        match duty {
-            Some(Duty::Renew(epoch)) => self.drive_standby(Input::Renew(epoch)),
-            Some(Duty::NoteServed(me)) => drop(spawn_local(Rc::clone(self).note_served(me))),
-            Some(Duty::NoteServedWithout(me, missing)) => {
-                spawn_local(Rc::clone(self).note_served_without(me, missing));
-            }
-            None => {}
-        }
-    }
+/// The replicas that a position's shards may have in their views.
+pub(super) struct Roster {
+    /// Replicas that are kept out of their views until they restart or are needed.
+    drained: RefCell<BTreeSet<ReplicaId>>,
+    claim: Rc<Claim>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+}
 
-    async fn note_served_without(self: Rc<Self>, me: Incarnation, missing: Vec<ShardId>) {
-        while operations::note_served_without(&*self.metadata, me, &missing).await.is_err() {
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
-    }
-
-    async fn note_served(self: Rc<Self>, me: Incarnation) {
-        while operations::note_served(&*self.metadata, me).await.is_err() {
-            tokio::time::sleep(RETRY_AFTER).await;
+impl Roster {
+    pub(super) fn new(claim: &Rc<Claim>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+        Self {
+            drained: RefCell::default(),
+            claim: Rc::clone(claim),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
         }
     }
 
     /// Tells a shard's leader, if it is in this server, which replicas it may add and must keep.
-    pub(super) fn replicas_changed(self: &Rc<Self>, shard: ShardId) {
+    pub(super) fn replicas_changed(&self, shard: ShardId) {
         let tree = self.catalog.tree();
         let leaf = tree.shard(shard).map(|record| record.leaf);
         let replicas = tree.replicas_of(shard).map(|record| record.replica).collect();
         drop(tree);
-        if self.holder.as_ref().is_some_and(|holder| Some(holder.position()) == leaf) {
+        if leaf == Some(self.claim.position()) {
             self.set_replicas(shard, replicas);
-            self.run();
+            self.driver.run();
         }
     }
 
-    /// Connects to a shard's replicas, and assigns those that are not drained to its leader. Call [`Server::run`] next.
+    /// Connects to a shard's replicas, and assigns those that are not drained to its leader. Call [`Driver::run`] next.
     pub(super) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
-        let Some(holder) = &self.holder else { return };
-        if let Some(peers) = self.peers.as_ref().filter(|_| holder.is_held()) {
-            let remote = replicas.iter().filter(|replica| peers.replica.is_none_or(|(own, _)| own != **replica));
-            remote.for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
+        if let Some(links) = self.mode.links()
+            && self.claim.is_held()
+        {
+            let remote = replicas.iter().filter(|replica| self.mode.replica().is_none_or(|(own, _)| own != **replica));
+            remote.for_each(|replica| links.reach(Peer::Replica(*replica)));
         }
-        replicas.retain(|replica| !holder.drained.borrow().contains(replica));
-        self.engine.borrow_mut().set_replicas(shard, replicas);
+        replicas.retain(|replica| !self.drained.borrow().contains(replica));
+        self.driver.engine_mut().set_replicas(shard, replicas);
     }
 
-    /// Keeps a replica out of its shard's view until it restarts, or lets it rejoin.
-    pub(super) fn drain(self: &Rc<Self>, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
+    /// Keeps a replica out of its shard's view until it restarts, or lets it rejoin. Returns `false` if this server
+    /// does not lead its shard.
+    pub(super) fn drain(&self, replica: ReplicaId, is_drained: bool) -> bool {
         let tree = self.catalog.tree();
         let shard = tree.replica(replica).and_then(|record| tree.shard(record.shard)).map(|it| (it.shard, it.leaf));
         drop(tree);
-        let led = shard.zip(self.holder.as_ref()).filter(|((_, leaf), it)| it.position() == *leaf && it.is_held());
-        let Some(((shard, _), holder)) = led else {
-            return Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)));
-        };
-        let mut drained = holder.drained.borrow_mut();
+        let led = shard.filter(|(_, leaf)| self.claim.position() == *leaf && self.claim.is_held());
+        let Some((shard, _)) = led else { return false };
+        let mut drained = self.drained.borrow_mut();
         let has_changed = if is_drained { drained.insert(replica) } else { drained.remove(&replica) };
         drop(drained);
         if has_changed {
             self.replicas_changed(shard);
         }
-        Ok(())
+        true
+    }
+
+    /// Forgets all drains, because the position was lost.
+    pub(super) fn clear_drains(&self) {
+        self.drained.take();
     }
 
     /// The replicas that this process keeps out of their views.
     pub(super) fn drained(&self) -> Vec<ReplicaId> {
-        let Some(holder) = &self.holder else { return Vec::new() };
-        let mut drained = holder.drained.borrow_mut();
+        let mut drained = self.drained.borrow_mut();
         drained.retain(|replica| self.catalog.tree().replica(*replica).is_some());
         drained.iter().copied().collect()
     }
@@ -105,7 +104,7 @@ impl Server {
         let mut needed = self.drained();
         needed.retain(|replica| {
             let shard = self.catalog.tree().replica(*replica).map(|record| record.shard);
-            shard.is_some_and(|shard| self.engine.borrow().leader(shard).is_some_and(ShardLeader::lacks_members))
+            shard.is_some_and(|shard| self.driver.engine().leader(shard).is_some_and(ShardLeader::lacks_members))
         });
         for replica in &needed {
             logging::warn!(%replica, "recalling the drained replica, because its shard has too few members");
@@ -114,12 +113,24 @@ impl Server {
         !needed.is_empty()
     }
 
-    /// Ends the drain of a replica that is needed, or has restarted or reconnected. Call [`Server::run`] next.
+    /// Ends the drain of a replica that is needed, or has restarted or reconnected. Call [`Driver::run`] next.
     pub(super) fn end_drain(&self, replica: ReplicaId) {
-        let was_drained = self.holder.as_ref().is_some_and(|holder| holder.drained.borrow_mut().remove(&replica));
+        let was_drained = self.drained.borrow_mut().remove(&replica);
         let tree = self.catalog.tree();
         if let Some(shard) = tree.replica(replica).filter(|_| was_drained).map(|record| record.shard) {
             self.set_replicas(shard, tree.replicas_of(shard).map(|record| record.replica).collect());
         }
+    }
+}
+
+pub(super) async fn note_served_without(catalog: Rc<Catalog>, me: Incarnation, missing: Vec<ShardId>) {
+    while operations::note_served_without(catalog.metadata(), me, &missing).await.is_err() {
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+pub(super) async fn note_served(catalog: Rc<Catalog>, me: Incarnation) {
+    while operations::note_served(catalog.metadata(), me).await.is_err() {
+        tokio::time::sleep(RETRY_AFTER).await;
     }
 }

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Hello, Request};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::net::{ClientConnection, Connection, NetError};
 use flexlog_protocol::{Color, ReplicaId, ShardId, ViewNumber};
@@ -23,9 +23,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::Server;
-use super::catalog::NotServed;
+use super::Identity;
+use super::access::Rights;
+use super::catalog::{Catalog, NotServed};
+use super::mode::Mode;
 use super::requests::Client;
+use super::siblings::thread_name;
 
 /// How long a gateway waits for one replica to take requests. After that it refuses further ones for that replica, so
 /// that those for the others are not delayed.
@@ -45,7 +48,7 @@ enum Target {
 impl Target {
     fn name(self) -> String {
         match self {
-            Self::Shard(shard) => format!("the thread of shard {shard}"),
+            Self::Shard(shard) => thread_name(shard),
             Self::Replica(replica) => Topology::replica_name(replica),
         }
     }
@@ -53,7 +56,10 @@ impl Target {
 
 /// The relays of one connection. They close when this is dropped.
 pub(super) struct Relays<'a> {
-    server: &'a Rc<Server>,
+    identity: &'a Identity,
+    catalog: &'a Catalog,
+    mode: &'a Rc<Mode>,
+    rights: &'a Rights,
     client: &'a Rc<Client>,
     /// The shard that the client has bound the connection to.
     bound: Option<ShardId>,
@@ -118,9 +124,18 @@ impl Queue {
 
 impl<'a> Relays<'a> {
     /// `None` if the server has no others to forward to.
-    pub(super) fn of(server: &'a Rc<Server>, client: &'a Rc<Client>) -> Option<Self> {
-        (server.siblings.is_some() || server.is_gateway()).then(|| Self {
-            server,
+    pub(super) fn of(
+        identity: &'a Identity,
+        catalog: &'a Catalog,
+        mode: &'a Rc<Mode>,
+        rights: &'a Rights,
+        client: &'a Rc<Client>,
+    ) -> Option<Self> {
+        matches!(**mode, Mode::UpShard { .. } | Mode::Gateway { .. }).then(|| Self {
+            identity,
+            catalog,
+            mode,
+            rights,
             client,
             bound: None,
             open: BTreeMap::new(),
@@ -135,7 +150,8 @@ impl<'a> Relays<'a> {
     /// # Errors
     /// A relay has closed. The connection must close too, so that the client retries its unanswered requests.
     pub(super) async fn forward(&mut self, requests: &mut Vec<DecodedRequest>) -> Result<(), NetError> {
-        if let Some(own) = self.server.siblings.as_ref().map(|siblings| siblings.own())
+        if let Mode::UpShard { siblings, .. } = &**self.mode
+            && let own = siblings.own()
             && requests.iter().all(|request| matches!(request, DecodedRequest::Append(append) if append.shard == own))
         {
             return Ok(());
@@ -150,8 +166,8 @@ impl<'a> Relays<'a> {
                 self.open.values_mut().for_each(|relay| relay.batch.push(request.clone().into()));
             }
             match self.shard_of(&request).await {
-                Ok(Some(shard)) if self.server.is_gateway() => requests.extend(self.send_to_replicas(shard, request)),
-                Ok(Some(shard)) if self.server.siblings.as_ref().is_some_and(|siblings| siblings.has(shard)) => {
+                Ok(Some(shard)) if self.mode.is_gateway() => requests.extend(self.send_to_replicas(shard, request)),
+                Ok(Some(shard)) if matches!(&**self.mode, Mode::UpShard { siblings, .. } if siblings.has(shard)) => {
                     self.send(Target::Shard(shard), request.into());
                 }
                 Ok(_) => requests.push(request),
@@ -184,7 +200,7 @@ impl<'a> Relays<'a> {
             DecodedRequest::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),
                 AuxRequest::Shard(request) => return Ok(Some(request.shard)),
-                AuxRequest::DeleteColor if self.server.is_gateway() => return Ok(None),
+                AuxRequest::DeleteColor if self.mode.is_gateway() => return Ok(None),
                 AuxRequest::Locate
                 | AuxRequest::Operation(_)
                 | AuxRequest::Access(_)
@@ -214,7 +230,7 @@ impl<'a> Relays<'a> {
 
     /// One of the color's shards; at a gateway, preferably one that the node has a replica of.
     async fn shard_of_color(&self, color: Color) -> Result<Option<ShardId>, Failure> {
-        let catalog = &self.server.catalog;
+        let catalog = self.catalog;
         // Reads must continue while the metadata is unreachable.
         if let Some(shard) = catalog.only_shard_below(color.owner()) {
             return Ok(Some(shard));
@@ -226,7 +242,7 @@ impl<'a> Relays<'a> {
 
     /// The node's running replicas of a shard, those in the view first.
     fn local_replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
-        let tree = self.server.catalog.tree();
+        let tree = self.catalog.tree();
         let all = tree.replicas_of(shard).map(|record| record.replica);
         let mut local: Vec<ReplicaId> = all.filter(|replica| self.is_local(*replica)).collect();
         local.sort_by_key(|replica| !tree.shard(shard).is_some_and(|record| record.view.members.contains(replica)));
@@ -234,10 +250,7 @@ impl<'a> Relays<'a> {
     }
 
     fn is_local(&self, replica: ReplicaId) -> bool {
-        let is_running = || {
-            self.server.node.as_ref().is_some_and(|node| node.directory.is_running(&Topology::replica_name(replica)))
-        };
-        self.open.contains_key(&Target::Replica(replica)) || is_running()
+        self.open.contains_key(&Target::Replica(replica)) || self.mode.hosts(&Topology::replica_name(replica))
     }
 
     /// Sends a request to the node's replicas of a shard. Returns the part that none of them can take.
@@ -269,9 +282,9 @@ impl<'a> Relays<'a> {
     /// Tells the client where a shard is now. It would otherwise look that up only after losing a connection, and a
     /// node stays reachable when a replica moves away.
     fn redirect(&mut self, shard: ShardId) {
-        let Some(info) = self.server.catalog.shard_info(shard) else { return };
+        let Some(info) = self.catalog.shard_info(shard) else { return };
         let view = info.view.number;
-        if self.server.may_locate_shards(self.client) && self.redirected.insert(shard, view) != Some(view) {
+        if self.rights.may_locate_shards(self.client) && self.redirected.insert(shard, view) != Some(view) {
             self.client.send_location(info);
         }
     }
@@ -280,7 +293,8 @@ impl<'a> Relays<'a> {
         let relay = self.open.entry(target).or_insert_with(|| {
             let relay = Relay::default();
             self.tasks.spawn_local(run(
-                Rc::clone(self.server),
+                Rc::clone(self.mode),
+                self.identity.hello(),
                 Rc::clone(self.client),
                 target,
                 Rc::clone(&relay.queue),
@@ -292,7 +306,7 @@ impl<'a> Relays<'a> {
 
     /// Passes each relay's batch to its task.
     async fn flush(&mut self) -> Result<(), NetError> {
-        let patience = self.server.is_gateway().then_some(STALL_TIMEOUT);
+        let patience = self.mode.is_gateway().then_some(STALL_TIMEOUT);
         for (target, Relay { batch, queue }) in self.open.iter_mut().filter(|(_, relay)| !relay.batch.is_empty()) {
             let is_stalled = !queue.wait_for_space(patience).await;
             if queue.has_ended.get() || is_stalled && queue.requests.borrow().len() > MAX_QUEUED {
@@ -325,8 +339,8 @@ fn refuse(request: &Request, target: Target, answers: &mut Vec<Answer>) -> bool 
 }
 
 /// Runs a relay until its server closes it.
-async fn run(server: Rc<Server>, client: Rc<Client>, target: Target, queue: Rc<Queue>) {
-    if let Some(Connection { mut sender, mut receiver, .. }) = connect(&server, &client, target).await {
+async fn run(mode: Rc<Mode>, hello: Hello, client: Rc<Client>, target: Target, queue: Rc<Queue>) {
+    if let Some(Connection { mut sender, mut receiver, .. }) = connect(&mode, &hello, &client, target).await {
         let write = async {
             while sender.send(&mut queue.take().await).await.is_ok() {}
             // The server's last answer may say why it closed the connection.
@@ -348,11 +362,14 @@ async fn run(server: Rc<Server>, client: Rc<Client>, target: Target, queue: Rc<Q
     client.outbox.send([Answer::Closing { reason: format!("{} has ended", target.name()) }]);
 }
 
-async fn connect(server: &Server, client: &Client, target: Target) -> Option<ClientConnection> {
+async fn connect(mode: &Mode, hello: &Hello, client: &Client, target: Target) -> Option<ClientConnection> {
     let origin = client.auth.origin();
-    match target {
-        Target::Shard(shard) => server.siblings.as_ref()?.connect(shard, origin).await.ok(),
-        Target::Replica(_) => server.node.as_ref()?.directory.connect(&target.name(), origin, &server.hello()).await,
+    match (mode, target) {
+        (Mode::UpShard { siblings, .. }, Target::Shard(shard)) => siblings.connect(shard, origin).await,
+        (Mode::Gateway { directory, .. }, Target::Replica(_)) => {
+            directory.connect(&target.name(), Vec::new(), origin, hello).await
+        }
+        _ => None,
     }
 }
 

@@ -1,26 +1,37 @@
 //! Routes a client's requests: to the engine, to the metadata, or to this process's memory.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange};
+use flexlog_protocol::api::{
+    Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status,
+};
 use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
-use flexlog_protocol::labels::LabelRequest;
+use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
-use super::Server;
-use super::access::{ClientAuth, Origin};
-use super::catalog::NotServed;
+use super::access::{ClientAuth, Origin, Rights};
+use super::catalog::{Catalog, NotServed};
+use super::creation::Creator;
+use super::deletion::Deleter;
+use super::driver::Driver;
+use super::labels::answer_labels;
+use super::mode::Mode;
+use super::operations::Operations;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
+use super::retention::RetentionTask;
+use super::status::StatusReporter;
+use super::versions::Versions;
+use crate::auxiliary::Auxiliary;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
@@ -64,9 +75,47 @@ pub(super) enum MetadataRequest {
     CheckExtensions,
 }
 
-impl Server {
+/// Routes the requests that a client is allowed to make.
+pub(super) struct Dispatcher {
+    auxiliary: RefCell<Auxiliary>,
+    metadata_requests: Rc<MetadataRequests>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    rights: Rc<Rights>,
+    retention: Rc<RetentionTask>,
+    versions: Rc<Versions>,
+}
+
+impl Dispatcher {
+    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
+    pub(super) fn new(
+        auxiliary: Auxiliary,
+        metadata_requests: MetadataRequests,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        rights: &Rc<Rights>,
+        retention: &Rc<RetentionTask>,
+        versions: &Rc<Versions>,
+    ) -> Self {
+        Self {
+            auxiliary: RefCell::new(auxiliary),
+            metadata_requests: Rc::new(metadata_requests),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            rights: Rc::clone(rights),
+            retention: Rc::clone(retention),
+            versions: Rc::clone(versions),
+        }
+    }
+
     /// Handles a batch of requests in order.
-    pub(super) async fn handle(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<DecodedRequest>) {
+    pub(super) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<DecodedRequest>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.on_request(&request);
@@ -76,7 +125,7 @@ impl Server {
             };
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {
-                self.run();
+                self.driver.run();
                 outbox.wait_for_space().await;
             }
             match request {
@@ -84,7 +133,7 @@ impl Server {
                     self.dispatch(client, DecodedRequest::Append(request));
                 }
                 DecodedRequest::Append(request) => {
-                    self.run();
+                    self.driver.run();
                     self.append_to_checked_colors(client, &request).await;
                 }
                 DecodedRequest::Lookup { id, name, create, retention } => {
@@ -95,7 +144,7 @@ impl Server {
                 }
                 DecodedRequest::Status { id } => self.spawn_metadata_request(client, id, MetadataRequest::Status).await,
                 DecodedRequest::Ping { id } => {
-                    let holder = self.holder.as_ref().is_some_and(PositionHolder::asserts_hold);
+                    let holder = self.holder.as_deref().is_some_and(PositionHolder::asserts_hold);
                     outbox.send([Answer::Pong { id, holder }]);
                 }
                 DecodedRequest::Aux { id, color, request } => self.handle_aux(client, id, color, request).await,
@@ -120,10 +169,10 @@ impl Server {
                 }
             }
         }
-        self.run();
+        self.driver.run();
     }
 
-    async fn handle_aux(self: &Rc<Self>, client: &Rc<Client>, id: RequestId, color: Color, request: AuxRequest) {
+    async fn handle_aux(&self, client: &Rc<Client>, id: RequestId, color: Color, request: AuxRequest) {
         match request {
             AuxRequest::Locate => self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await,
             AuxRequest::DeleteColor => {
@@ -143,16 +192,16 @@ impl Server {
             }
             AuxRequest::Quota(request) => {
                 if self.require_color(client, id, color).await {
-                    self.answer_quota(client, id, color, request).await;
+                    self.rights.answer_quota(client, id, color, request).await;
                 }
             }
             AuxRequest::Access(request) => {
-                self.run();
-                self.handle_access_request(client, id, request).await;
+                self.driver.run();
+                self.rights.handle_access_request(client, id, request).await;
             }
             AuxRequest::Shard(_) | AuxRequest::Malformed(AuxKind::Shard) => {
-                self.run();
-                match self.check_prepared().await {
+                self.driver.run();
+                match self.versions.check_prepared().await {
                     Ok(()) => self.dispatch(client, DecodedRequest::Aux { id, color, request }),
                     Err(why) => client.outbox.send([Answer::Failed { id, why }]),
                 }
@@ -172,58 +221,27 @@ impl Server {
     }
 
     /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests.
-    async fn spawn_metadata_request(self: &Rc<Self>, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
-        self.run();
+    async fn spawn_metadata_request(&self, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
+        self.driver.run();
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&client.metadata_permits).acquire_owned().await else { return };
-        let server = Rc::clone(self);
+        let rights = Rc::clone(&self.rights);
+        let requests = Rc::clone(&self.metadata_requests);
         let client = Rc::clone(client);
         spawn_local(async move {
-            let answer = server.ask_metadata_for(&client, id, request).await;
+            let answer = rights.ask_metadata_for(&requests, &client, id, request).await;
             client.send_with_addresses(answer.unwrap_or_else(|why| Answer::Failed { id, why }));
             drop(permit);
         });
     }
 
-    /// Answers a request from the metadata, without regard to rights.
-    pub(super) async fn ask_metadata(
-        self: &Rc<Self>,
-        id: RequestId,
-        request: MetadataRequest,
-    ) -> Result<Answer, Failure> {
-        Ok(match request {
-            MetadataRequest::Lookup { name, create, retention } => {
-                let mut record = self.find_or_create(&name, create, &Labels::new()).await?;
-                if !retention.is_nothing() {
-                    record = self.set_retention(record.color, retention).await?;
-                }
-                Answer::Color { id, info: self.catalog.info(record) }
-            }
-            MetadataRequest::Colors { after } => {
-                Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
-            }
-            MetadataRequest::Status => Answer::Status { id, status: Box::new(self.status().await) },
-            MetadataRequest::Locate(color) => Answer::Color { id, info: self.locate(color).await? },
-            MetadataRequest::DeleteColor(color) => {
-                self.delete_color(color).await?;
-                Answer::Noted { id, commit: true }
-            }
-            MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operate(&json).await?) },
-            MetadataRequest::Labels(request) => self.answer_labels(request, |_| true).await?.to_answer(id),
-            MetadataRequest::CheckExtensions => {
-                self.require_extensions("headers and more than 8 tags").await?;
-                Answer::Noted { id, commit: true }
-            }
-        })
-    }
-
     /// Answers a request from this server's memory, or passes it to the engine.
     fn dispatch(&self, client: &Client, mut request: DecodedRequest) {
-        if self.access.is_on() {
-            let Some(checked) = self.check_session(client, request) else { return };
+        if self.rights.access().is_on() {
+            let Some(checked) = self.rights.check_session(client, request) else { return };
             request = checked;
         }
-        let mut engine = self.engine.borrow_mut();
+        let mut engine = self.driver.engine_mut();
         let answer = match request {
             DecodedRequest::Aux {
                 id,
@@ -245,7 +263,7 @@ impl Server {
             DecodedRequest::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
-            DecodedRequest::Tail { id, color } if self.peers.is_none() || engine.members().len() > 1 => {
+            DecodedRequest::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
                 match engine.tail_while_blocked(color) {
                     Some(tail) => Answer::Tail { id, tail },
                     None => return engine.decoded_request(client.conn, DecodedRequest::Tail { id, color }),
@@ -283,11 +301,11 @@ impl Server {
     }
 
     /// Whether `color` is served here. If not, fails the request `id`.
-    async fn require_color(self: &Rc<Self>, client: &Client, id: RequestId, color: Color) -> bool {
+    async fn require_color(&self, client: &Client, id: RequestId, color: Color) -> bool {
         if self.knows(color) {
             return true;
         }
-        self.run();
+        self.driver.run();
         let Err(why) = self.check_color(color).await else { return true };
         client.outbox.send([Answer::Failed { id, why: why.failure(color) }]);
         false
@@ -296,7 +314,7 @@ impl Server {
     /// Whether a color is known to be served here without asking the metadata, which may be unreachable. Only checked
     /// colors reach a replica.
     fn knows(&self, color: Color) -> bool {
-        self.catalog.knows(color) || self.engine.borrow().knows(color) && !self.catalog.is_deleted(color)
+        self.catalog.knows(color) || self.driver.engine().knows(color) && !self.catalog.is_deleted(color)
     }
 
     fn knows_all(&self, request: &AppendRequest) -> bool {
@@ -306,10 +324,83 @@ impl Server {
 
     /// Whether the replica would accept appends to a color that has moved: it is stale, or has forgotten the color.
     fn is_unaware_of_move(&self, color: Color) -> bool {
-        self.catalog.tombstones.borrow().is_moved(color) && self.engine.borrow().is_open(color)
+        self.catalog.tombstones().is_moved(color) && self.driver.engine().is_open(color)
     }
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {
         if self.knows(color) { Ok(()) } else { self.catalog.check(color).await }
+    }
+}
+
+/// Routes each [`MetadataRequest`] to the part that answers it.
+pub(super) struct MetadataRequests {
+    operations: Operations,
+    catalog: Rc<Catalog>,
+    creator: Rc<Creator>,
+    deleter: Rc<Deleter>,
+    retention: Rc<RetentionTask>,
+    versions: Rc<Versions>,
+    reporter: Rc<StatusReporter>,
+}
+
+impl MetadataRequests {
+    pub(super) fn new(
+        operations: Operations,
+        catalog: &Rc<Catalog>,
+        creator: &Rc<Creator>,
+        deleter: &Rc<Deleter>,
+        retention: &Rc<RetentionTask>,
+        versions: &Rc<Versions>,
+        reporter: &Rc<StatusReporter>,
+    ) -> Self {
+        Self {
+            operations,
+            catalog: Rc::clone(catalog),
+            creator: Rc::clone(creator),
+            deleter: Rc::clone(deleter),
+            retention: Rc::clone(retention),
+            versions: Rc::clone(versions),
+            reporter: Rc::clone(reporter),
+        }
+    }
+
+    /// Answers a request from the metadata, without regard to rights.
+    pub(super) async fn ask_metadata(&self, id: RequestId, request: MetadataRequest) -> Result<Answer, Failure> {
+        Ok(match request {
+            MetadataRequest::Lookup { name, create, retention } => {
+                let mut record = self.creator.find_or_create(&name, create, &Labels::new()).await?;
+                if !retention.is_nothing() {
+                    record = self.retention.set_retention(record.color, retention).await?;
+                }
+                Answer::Color { id, info: self.catalog.info(record) }
+            }
+            MetadataRequest::Colors { after } => {
+                Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
+            }
+            MetadataRequest::Status => Answer::Status { id, status: Box::new(self.status().await) },
+            MetadataRequest::Locate(color) => Answer::Color { id, info: self.operations.locate(color).await? },
+            MetadataRequest::DeleteColor(color) => {
+                self.deleter.delete_color(color).await?;
+                Answer::Noted { id, commit: true }
+            }
+            MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operations.operate(&json).await?) },
+            MetadataRequest::Labels(request) => self.answer_labels(request, |_| true).await?.to_answer(id),
+            MetadataRequest::CheckExtensions => {
+                self.versions.require_extensions("headers and more than 8 tags").await?;
+                Answer::Noted { id, commit: true }
+            }
+        })
+    }
+
+    pub(super) async fn status(&self) -> Status {
+        self.reporter.status().await
+    }
+
+    pub(super) async fn answer_labels(
+        &self,
+        request: LabelRequest,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<LabelReply, Failure> {
+        answer_labels(self.catalog.metadata(), &self.creator, &self.versions, request, is_visible).await
     }
 }

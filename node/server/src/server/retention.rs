@@ -12,9 +12,10 @@ use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 
-use super::Server;
-use super::catalog::metadata_failure;
-use super::driver::ticks;
+use super::catalog::{Catalog, metadata_failure};
+use super::driver::{Driver, ticks};
+use super::lifecycle::Lifecycle;
+use super::mode::Mode;
 use crate::engine::Engine;
 use crate::logging;
 use crate::retention::enforcer::{Enforcer, PendingWrite};
@@ -24,35 +25,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_secs(10);
 /// Interval between batches of trims for deleted colors or spent idempotency keys, while any remain.
 const REAP_EVERY: Duration = Duration::from_millis(50);
-
-/// The enforcer, and the task that drives it.
-pub(super) struct RetentionTask {
-    enforcer: RefCell<Enforcer>,
-    bounds_changed: Notify,
-    /// Serializes retention changes, so that the last one committed is the one enforced.
-    changing: Mutex<()>,
-    task: RefCell<Option<JoinHandle<()>>>,
-}
-
-impl RetentionTask {
-    pub(super) fn new(enforcer: Enforcer) -> Self {
-        let enforcer = RefCell::new(enforcer);
-        Self { enforcer, bounds_changed: Notify::new(), changing: Mutex::new(()), task: RefCell::default() }
-    }
-
-    /// The borrow must not be held while the engine runs, or across an await.
-    pub(super) fn enforcer(&self) -> RefMut<'_, Enforcer> {
-        self.enforcer.borrow_mut()
-    }
-
-    async fn write(&self, pending: Option<PendingWrite>) {
-        let Some(pending) = pending else { return };
-        let written = spawn_blocking(move || pending.write()).await;
-        if let Err(error) = written.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
-            self.enforcer().write_failed(&error);
-        }
-    }
-}
 
 /// The replica's shard, if the replica is the first member of its view and therefore enforces retention for all.
 pub(crate) fn trimmed_by(tree: &Tree, (replica, shard): (ReplicaId, ShardId)) -> Option<ShardId> {
@@ -69,72 +41,111 @@ pub(crate) async fn bounds_of(
     Ok(bounded.filter(|record| record.shards.contains(&shard)).map(|record| (record.color, record.retention)).collect())
 }
 
-impl Server {
-    pub(super) fn start_retention(self: &Rc<Self>, sample_every: Duration) {
-        self.retention.task.replace(Some(spawn_local(Rc::clone(self).enforce_retentions(sample_every))));
+/// The enforcer, and the task that drives it.
+pub(super) struct RetentionTask {
+    enforcer: RefCell<Enforcer>,
+    bounds_changed: Notify,
+    /// Serializes retention changes, so that the last one committed is the one enforced.
+    changing: Mutex<()>,
+    task: RefCell<Option<JoinHandle<()>>>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    lifecycle: Rc<Lifecycle>,
+}
+
+impl RetentionTask {
+    pub(super) fn new(
+        enforcer: Enforcer,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        lifecycle: &Rc<Lifecycle>,
+    ) -> Self {
+        Self {
+            enforcer: RefCell::new(enforcer),
+            bounds_changed: Notify::new(),
+            changing: Mutex::new(()),
+            task: RefCell::default(),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            lifecycle: Rc::clone(lifecycle),
+        }
+    }
+
+    /// The borrow must not be held while the engine runs, or across an await.
+    pub(super) fn enforcer(&self) -> RefMut<'_, Enforcer> {
+        self.enforcer.borrow_mut()
+    }
+
+    async fn write(&self, pending: Option<PendingWrite>) {
+        let Some(pending) = pending else { return };
+        let written = spawn_blocking(move || pending.write()).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+            self.enforcer().write_failed(&error);
+        }
+    }
+
+    /// Starts the task, which waits for `serves` first.
+    pub(super) fn start(self: &Rc<Self>, sample_every: Duration, serves: impl Future<Output = bool> + 'static) {
+        self.task.replace(Some(spawn_local(Rc::clone(self).enforce_retentions(sample_every, serves))));
     }
 
     /// At shutdown, waits for the task and writes the file one last time.
-    pub(super) async fn stop_retention(&self) {
-        let task = self.retention.task.take();
+    pub(super) async fn stop(&self) {
+        let task = self.task.take();
         if let Some(task) = task
             && let Err(error) = task.await
         {
             logging::error!(%error, "the retention task failed");
         }
-        let last = self.retention.enforcer().take_last(&mut self.engine.borrow_mut());
-        self.retention.write(last).await;
+        let last = self.enforcer().take_last(&mut self.driver.engine_mut());
+        self.write(last).await;
     }
 
     /// Trims colors and samples their tails until the server stops.
-    async fn enforce_retentions(self: Rc<Self>, sample_every: Duration) {
-        let Some(Ok(())) = self.until_stopped(self.serves()).await else { return };
+    async fn enforce_retentions(self: Rc<Self>, sample_every: Duration, serves: impl Future<Output = bool>) {
+        let Some(true) = self.lifecycle.until_stopped(serves).await else { return };
         let mut checks = ticks(CHECK_EVERY);
         let mut samples = ticks(sample_every);
         let mut written = Instant::now();
         let mut reaps = ticks(REAP_EVERY);
         let mut sweeps = ticks(REAP_EVERY);
         loop {
-            let is_swept = self.retention.enforcer().sweeper.is_idle();
-            let is_reaped = self.retention.enforcer().reaper.is_idle();
+            let is_swept = self.enforcer().sweeper.is_idle();
+            let is_reaped = self.enforcer().reaper.is_idle();
             tokio::select! {
-                () = self.retention.bounds_changed.notified() => {}
+                () = self.bounds_changed.notified() => {}
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_all(engine);
-                    enforcer.sweeper.plan(self.first_member(engine));
+                    enforcer.sweeper.plan(first_member(engine, &self.mode, &self.catalog.tree()));
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(|enforcer, engine| enforcer.sweeper.sweep(engine)),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
                 },
-                () = self.stopping() => return,
+                () = self.lifecycle.stopping() => return,
             }
             if written.elapsed() >= WRITE_EVERY {
                 written = Instant::now();
-                let changed = self.retention.enforcer().take_changed();
-                self.retention.write(changed).await;
+                let changed = self.enforcer().take_changed();
+                self.write(changed).await;
             }
         }
     }
 
-    /// An up-to-date member, if this server has the first member of its view and therefore acts for the whole shard.
-    pub(super) fn first_member<'a>(&self, engine: &'a Engine) -> Option<&'a Replica> {
-        let replica = self.peers.as_ref().and_then(|peers| peers.replica);
-        let is_first = self.is_single_process() || trimmed_by(&self.catalog.tree(), replica?).is_some();
-        engine.current_member().filter(|_| is_first)
-    }
-
-    fn enforce<T>(self: &Rc<Self>, action: impl FnOnce(&mut Enforcer, &mut Engine) -> T) -> T {
-        let result = action(&mut self.retention.enforcer(), &mut self.engine.borrow_mut());
-        self.run();
+    fn enforce<T>(&self, action: impl FnOnce(&mut Enforcer, &mut Engine) -> T) -> T {
+        let result = action(&mut self.enforcer(), &mut self.driver.engine_mut());
+        self.driver.run();
         result
     }
 
     /// Changes the enforced limits, and wakes the task.
-    pub(super) fn change_bounds(self: &Rc<Self>, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
+    pub(super) fn change_bounds(&self, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
         self.enforce(change);
-        self.retention.bounds_changed.notify_one();
+        self.bounds_changed.notify_one();
     }
 
     /// Changes a color's retention in the metadata. If the outcome is in doubt, the old one is enforced until the
@@ -144,18 +155,23 @@ impl Server {
         color: Color,
         change: RetentionChange,
     ) -> Result<ColorRecord, Failure> {
-        let server = Rc::clone(self);
+        let task = Rc::clone(self);
         // In its own task, because the change must be enforced even if the client disconnects meanwhile.
         let decided = spawn_local(async move {
-            let _guard = server.retention.changing.lock().await;
-            let record = operations::set_retention(&*server.metadata, color, change).await?;
+            let _guard = task.changing.lock().await;
+            let record = operations::set_retention(task.catalog.metadata(), color, change).await?;
             // With several servers, the enforcing one learns of the change from its metadata watch.
-            if server.peers.is_none() {
-                server.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));
+            if task.mode.is_only_server() {
+                task.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));
             }
             Ok(record)
         });
         let record = decided.await.map_err(|error| Failure::NotReady(error.to_string()))?.map_err(metadata_failure)?;
         if record.is_tombstone() { Err(Failure::deleted(color)) } else { Ok(record) }
     }
+}
+
+/// An up-to-date member, if this server has the first member of its view and therefore acts for the whole shard.
+pub(super) fn first_member<'a>(engine: &'a Engine, mode: &Mode, tree: &Tree) -> Option<&'a Replica> {
+    mode.trimmed_shard(tree).and(engine.current_member())
 }

@@ -1,16 +1,22 @@
 //! The status of the process, including its view of the tree.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{PositionInfo, PositionStatus, ReplicaInfo, ShardPlace, Status, TreeInfo};
+use flexlog_protocol::api::{PositionInfo, ReplicaInfo, ShardPlace, Status, TreeInfo};
 use flexlog_tree_config::fields::Transfer;
 use flexlog_tree_config::operations::{self, OperationError, Reservation, Tree};
 use flexlog_tree_config::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
 
-use super::Server;
+use super::Identity;
+use super::access::Rights;
+use super::catalog::Catalog;
+use super::connections::Connections;
+use super::driver::Driver;
+use super::mode::Mode;
+use super::monitor::Monitor;
 use super::position::PositionHolder;
-use crate::engine::Engine;
 
 /// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,27 +47,66 @@ fn reservation_warning(names: &Reservation) -> String {
     )
 }
 
-impl Server {
+/// Collects the status from the other parts.
+pub(super) struct StatusReporter {
+    identity: Rc<Identity>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+    holder: Option<Rc<PositionHolder>>,
+    connections: Rc<Connections>,
+    monitor: Rc<Monitor>,
+    rights: Rc<Rights>,
+}
+
+impl StatusReporter {
+    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
+    pub(super) fn new(
+        identity: &Rc<Identity>,
+        driver: &Rc<Driver>,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+        holder: Option<&Rc<PositionHolder>>,
+        connections: &Rc<Connections>,
+        monitor: &Rc<Monitor>,
+        rights: &Rc<Rights>,
+    ) -> Self {
+        Self {
+            identity: Rc::clone(identity),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+            holder: holder.cloned(),
+            connections: Rc::clone(connections),
+            monitor: Rc::clone(monitor),
+            rights: Rc::clone(rights),
+        }
+    }
+
     /// The status of the whole process.
     pub(super) async fn status(&self) -> Status {
         let own = self.own_status().await;
-        let mut status = match &self.siblings {
-            Some(siblings) => siblings.status(own).await,
-            None => own,
+        let mut status = match &*self.mode {
+            Mode::UpShard { siblings, .. } => siblings.status(own).await,
+            _ => own,
         };
-        status.warnings.extend(self.access.exposure_warning());
+        status.warnings.extend(self.rights.access().exposure_warning());
         status
     }
 
     async fn read_metadata(&self) -> Result<(Option<ClusterRecord>, Tree), String> {
-        let metadata = &*self.metadata;
+        let metadata = self.catalog.metadata();
         let read_tree = async {
             // A status of the cluster asks every server, and uses the tree of only one.
-            if self.is_hosted() { Ok(self.tree()) } else { within_timeout(operations::tree(metadata)).await }
+            if self.mode.is_hosted() {
+                Ok(self.catalog.tree().clone())
+            } else {
+                within_timeout(operations::tree(metadata)).await
+            }
         };
         let (cluster, tree) = tokio::join!(within_timeout(operations::cluster(metadata)), read_tree);
         // The tree takes several reads. On a busy node, one answer shows that the metadata is there.
-        let tree = if self.is_gateway() { tree.or_else(|_| Ok(self.tree())) } else { tree };
+        let tree = if self.mode.is_gateway() { tree.or_else(|_| Ok(self.catalog.tree().clone())) } else { tree };
         Ok((cluster?, tree?))
     }
 
@@ -71,50 +116,43 @@ impl Server {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
-        let tag_warning = self.tag_warning().await;
-        let engine = self.engine.borrow();
+        let tag_warning = self.rights.tag_warning().await;
+        let engine = self.driver.engine();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();
+        let holder = self.holder.as_ref();
+        let holds_root = holder.is_some_and(|holder| holder.claim().holds_root());
         let unnamed = self.catalog.deleted() + transfers.len() as u64;
         Status {
-            process: self.name.clone(),
-            position: self.position_status(&engine),
-            links: self.peers.as_ref().map(|peers| peers.links.status()).unwrap_or_default(),
+            process: self.identity.name.clone(),
+            position: holder.and_then(|holder| holder.status(&engine)),
+            links: self.mode.link_statuses(),
             tree,
-            cluster: self.cluster,
+            cluster: self.identity.cluster,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            directory: self.directory.clone(),
+            directory: self.identity.directory.clone(),
             uptime_micros: self.driver.now().0,
             connections: self.connections.count() as u64,
             colors: cluster.map_or(0, |cluster| cluster.live_colors(unnamed)),
             appends: engine.appends(),
-            shards: self.shard_statuses(&engine),
-            warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
-                .chain(self.host().into_iter().flat_map(|host| host.warnings()))
-                .chain(self.advisories())
+            shards: self.monitor.shard_statuses(&engine),
+            warnings: (self.mode.certificate_warnings().into_iter())
+                .chain(self.mode.host().into_iter().flat_map(|host| host.warnings()))
+                .chain(self.monitor.advisories())
                 .chain(tag_warning)
-                .chain(self.drain_warnings())
-                .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
-                .chain(reservations.iter().filter(|_| self.holds_root()).map(reservation_warning))
+                .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings()))
+                .chain(transfers.iter().filter(|_| holds_root).map(transfer_warning))
+                .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.archive_warnings())
                 .collect(),
         }
     }
 
-    pub(super) fn position_status(&self, engine: &Engine) -> Option<PositionStatus> {
-        let status = engine.position()?;
-        let name = self.catalog.tree().position(status.position).map(|record| record.name.clone()).unwrap_or_default();
-        Some(PositionStatus { name, standby: self.holder.as_ref().is_some_and(PositionHolder::stands_by), ..status })
-    }
-
-    /// Describes each replica's device and its durability guarantee. Omits replicas whose stores did not open.
-    pub(crate) fn devices(&self) -> Vec<String> {
-        let replicas = self.engine.borrow().shards().into_iter().flat_map(|shard| shard.replicas);
-        replicas.map(|replica| replica.device).filter(|device| !device.is_empty()).collect()
-    }
-
     fn tree_info(&self, tree: &Tree, stale: Option<String>) -> TreeInfo {
-        let standbys = |name: &str| self.peers.as_ref()?.standbys.get(name).cloned();
+        let standbys = |name: &str| match &*self.mode {
+            Mode::Topology { standbys, .. } => standbys.get(name).cloned(),
+            _ => None,
+        };
         let position = |record: &PositionRecord| PositionInfo {
             position: record.position,
             name: record.name.clone(),

@@ -1,5 +1,7 @@
 //! Writes the view changes that a shard's leader requests to the metadata.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,7 +12,10 @@ use flexlog_tree_config::record::ShardRecord;
 use flexlog_tree_config::{CommitError, Value};
 use tokio::time::timeout;
 
-use super::{Server, revision};
+use super::catalog::Catalog;
+use super::driver::Driver;
+use super::mode::Mode;
+use super::revision;
 use crate::engine::Engine;
 use crate::logging;
 
@@ -19,38 +24,72 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The shortest timeout for the probe of the metadata before a replica joins.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Server {
+/// The view changes of a position's shards.
+pub(super) struct ViewChanges {
+    /// How long a member may delay its shard before it is dropped from the view.
+    replica_timeout: Duration,
+    /// The number of changes that block a shard and could not be written to the metadata.
+    stuck: Cell<u32>,
+    /// Replicas cannot join until the metadata answers again.
+    awaits_metadata: Cell<bool>,
+    applied: RefCell<BTreeMap<ShardId, u64>>,
+    driver: Rc<Driver>,
+    catalog: Rc<Catalog>,
+    mode: Rc<Mode>,
+}
+
+impl ViewChanges {
+    pub(super) fn new(replica_timeout: Duration, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+        Self {
+            replica_timeout,
+            stuck: Cell::new(0),
+            awaits_metadata: Cell::new(false),
+            applied: RefCell::default(),
+            driver: Rc::clone(driver),
+            catalog: Rc::clone(catalog),
+            mode: Rc::clone(mode),
+        }
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        self.stuck.get() > 0
+    }
+
+    /// The number of changes that this server has made to a shard's view.
+    pub(super) fn applied(&self, shard: ShardId) -> u64 {
+        self.applied.borrow().get(&shard).copied().unwrap_or(0)
+    }
+
     async fn metadata_answers(&self) -> bool {
         // With a fixed limit, no replica could ever join where the metadata is always slower than that.
-        let configured = self.holder.as_ref().map(|holder| holder.replica_timeout() / 2).unwrap_or_default();
-        matches!(timeout(JOIN_TIMEOUT.max(configured), revision(&*self.metadata)).await, Ok(Ok(_)))
+        let configured = self.replica_timeout / 2;
+        matches!(timeout(JOIN_TIMEOUT.max(configured), revision(self.catalog.metadata())).await, Ok(Ok(_)))
     }
 
     /// Changes a shard's view in the metadata, retrying until the outcome is known.
     pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
-        let Some(holder) = &self.holder else { return };
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // Probe first, because the shard is blocked from when a learner has caught up until this is decided.
         if adds_only && !self.metadata_answers().await {
             logging::info!(%shard, "the metadata does not answer; a replica will join later");
-            self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
+            self.driver.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
             // The learner's backoff grows with each attempt, though none was its fault, so end the backoff when the
             // outage ends.
-            if !holder.awaits_metadata.replace(true) {
+            if !self.awaits_metadata.replace(true) {
                 while !self.metadata_answers().await {
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
-                holder.awaits_metadata.set(false);
-                self.step(Engine::present_all);
+                self.awaits_metadata.set(false);
+                self.driver.step(Engine::present_all);
             }
             return;
         }
         let is_in_doubt = |error: &OperationError| matches!(error, OperationError::Commit(CommitError::Unknown { .. }));
-        let stuck = &holder.stuck_changes;
+        let stuck = &self.stuck;
         let mut is_stuck = false;
         let mut is_first_attempt = !adds_only;
         let outcome = loop {
-            match operations::change_view(&*self.metadata, by, shard, &from, &to).await {
+            match operations::change_view(self.catalog.metadata(), by, shard, &from, &to).await {
                 Ok(ViewChange::Applied) => break ViewOutcome::Applied,
                 Ok(ViewChange::Refused) => break ViewOutcome::Refused,
                 Ok(ViewChange::Deposed) => break ViewOutcome::Deposed,
@@ -73,8 +112,8 @@ impl Server {
         };
         stuck.set(stuck.get() - u32::from(is_stuck));
         if outcome == ViewOutcome::Applied {
-            self.monitor.view_changed(shard);
-            let engine = self.engine.borrow();
+            *self.applied.borrow_mut().entry(shard).or_default() += 1;
+            let engine = self.driver.engine();
             let has_failed = |replica: &&ReplicaId| engine.leader(shard).is_some_and(|it| it.has_failed(**replica));
             for replica in from.members.iter().filter(|it| !to.members.contains(it)).filter(has_failed) {
                 logging::warn!(%shard, %replica, "the shard continues without a replica that does not respond");
@@ -82,10 +121,10 @@ impl Server {
         }
         let known = self.catalog.tree().shard(shard).cloned();
         // A cluster's only server does not watch its metadata, because it makes all changes itself.
-        if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {
+        if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.mode.is_only_server()) {
             self.catalog.update_tree(|tree| tree.take(&Value::from(ShardRecord { view: to.clone(), ..known })));
         }
         logging::info!(%shard, view = %to.number, members = ?to.members, ?outcome, "change of view");
-        self.step(|engine| engine.view_decided(by, shard, outcome));
+        self.driver.step(|engine| engine.view_decided(by, shard, outcome));
     }
 }

@@ -13,13 +13,12 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::close_connection;
+use super::{Rights, close_connection};
 use crate::access::audit::{Outcome, Requester};
 use crate::access::caller::Action;
 use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
-use crate::server::Server;
 use crate::server::requests::Client;
 
 /// How long [`Command::Await`] waits for the policy version.
@@ -38,7 +37,7 @@ fn reply(value: &impl Serialize) -> Result<Bytes, Failure> {
     serde_json::to_vec(value).map(Bytes::from).map_err(failed)
 }
 
-impl Server {
+impl Rights {
     /// Answers an authentication or administration request.
     pub(in crate::server) async fn handle_access_request(
         &self,
@@ -86,11 +85,11 @@ impl Server {
             Command::Prepare => {
                 let key = &self.access.key;
                 key.create().map_err(failed)?;
-                let fingerprint = self.is_keyed().then(|| secret::fingerprint(&key.read()));
+                let fingerprint = self.mode.is_keyed().then(|| secret::fingerprint(&key.read()));
                 reply(&Prepared { key_file: key.to_string(), fingerprint })
             }
             Command::Policy => {
-                let policy = access::policy(&*self.metadata).await.map_err(metadata_failure)?;
+                let policy = access::policy(self.catalog.metadata()).await.map_err(metadata_failure)?;
                 if policy.is_on && !is_on {
                     // This process has not seen that policy yet, so the caller was not checked.
                     return Err(Failure::NotReady("rights are being turned on".to_owned()));
@@ -128,7 +127,7 @@ impl Server {
             // Whatever the metadata says by now, an unchecked caller may only turn rights on.
             return Err(failed(ChangeError::Off));
         }
-        let changed = access::change(&*self.metadata, &change, unix_now()).await;
+        let changed = access::change(self.catalog.metadata(), &change, unix_now()).await;
         let is_applied = matches!(changed, Ok(Ok(_)));
         // A change that is in doubt may have been applied, so it is audited too.
         if is_applied || matches!(changed, Err(OperationError::Commit(CommitError::Unknown { .. }))) {

@@ -14,11 +14,11 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
+use super::RequestFilter;
 use super::backlog::Backlog;
 use crate::access::audit::{AuditKey, Outcome};
 use crate::access::buckets::Cost;
 use crate::access::lanes::Lanes;
-use crate::server::Server;
 use crate::server::requests::Client;
 
 /// Minimum interval between notices that tell a client why its appends are delayed.
@@ -73,7 +73,7 @@ impl DelayedRequests {
     }
 }
 
-impl Server {
+impl RequestFilter {
     /// Has the client's waiting requests released in time, and waits until there is space for more.
     pub(super) async fn schedule_delayed(self: &Rc<Self>, client: &Rc<Client>) {
         let delayed = &client.auth.delayed;
@@ -86,7 +86,7 @@ impl Server {
 
     /// Returns whether the client's connection may be read.
     fn update_backlog(&self, client: &Client, queue: &mut Queue) -> bool {
-        queue.backlog.update(&mut queue.lanes, &self.access_state.backlogs, &self.caller(client).principal)
+        queue.backlog.update(&mut queue.lanes, &self.backlogs, &self.rights.caller(client).principal)
     }
 
     async fn run_delayed(self: Rc<Self>, client: Rc<Client>) {
@@ -94,7 +94,7 @@ impl Server {
         loop {
             let mut queue = delayed.queue.lock().await;
             // This closes the connection if its principal has lost a role meanwhile.
-            self.caller(&client);
+            self.rights.caller(&client);
             if client.auth.close_reason().is_some() {
                 return;
             }
@@ -107,12 +107,12 @@ impl Server {
             };
             self.send_notices(&client, &mut queue);
             drop(queue);
-            let _ = timeout(next.saturating_sub(self.access.now()), delayed.pushed.notified()).await;
+            let _ = timeout(next.saturating_sub(self.rights.access.now()), delayed.pushed.notified()).await;
         }
     }
 
     fn send_notices(&self, client: &Client, queue: &mut Queue) {
-        let now = self.access.now();
+        let now = self.rights.access.now();
         if now < queue.next_notice {
             return;
         }
@@ -122,7 +122,7 @@ impl Server {
             let notice = |color| AppendNotice { color, why: delay.refusal().to_string() }.to_answer();
             client.outbox.send(request.appends.iter().map(|append| notice(append.color())));
             let audit_key = AuditKey { outcome: Outcome::OverLimit, ..audit_key.clone() };
-            self.access.audit.count(audit_key, 1, Cost::NOTHING, Some(format!("delayed for {}", delay.subject)));
+            self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, Some(format!("delayed for {}", delay.subject)));
         }
     }
 }

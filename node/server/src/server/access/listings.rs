@@ -1,15 +1,13 @@
 //! Filters lookups, the list of colors and the status by what a principal may see.
 
-use std::rc::Rc;
-
 use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
 use flexlog_tree_config::access::composed;
 
+use super::Rights;
 use crate::access::audit::Outcome;
 use crate::access::caller::Action;
 use crate::access::refusal::Refusal;
-use crate::server::Server;
-use crate::server::requests::{Client, MetadataRequest};
+use crate::server::requests::{Client, MetadataRequest, MetadataRequests};
 
 /// Keeps the shards' locations and what the metrics also show. Paths and warnings are only for admins.
 fn redact(status: &mut Status) {
@@ -23,23 +21,24 @@ fn redact(status: &mut Status) {
     }
 }
 
-impl Server {
-    /// As [`Server::ask_metadata`], limited by the client's rights. The request has passed authorization.
+impl Rights {
+    /// As [`MetadataRequests::ask_metadata`], limited by the client's rights. The request has passed authorization.
     pub(in crate::server) async fn ask_metadata_for(
-        self: &Rc<Self>,
+        &self,
+        requests: &MetadataRequests,
         client: &Client,
         id: RequestId,
         request: MetadataRequest,
     ) -> Result<Answer, Failure> {
         if !self.access.is_on() {
-            return self.ask_metadata(id, request).await;
+            return requests.ask_metadata(id, request).await;
         }
         let caller = self.caller(client);
         match request {
             // Clients ask to create a color even if they only read, so that right is checked only for a missing color.
             MetadataRequest::Lookup { ref name, create: Some(_), retention } => {
                 let lookup = MetadataRequest::Lookup { name: name.clone(), create: None, retention };
-                let found = self.ask_metadata(id, lookup).await;
+                let found = requests.ask_metadata(id, lookup).await;
                 if !matches!(found, Err(Failure::NoSuchColor(_))) {
                     return found;
                 }
@@ -49,12 +48,12 @@ impl Server {
                 self.audit(client, &caller, Action::Create.name(), Some(name.into()), outcome, None);
                 match refusal {
                     Some(Refusal { kind, reason }) => Err(kind.failure(format!("{reason}. The color does not exist"))),
-                    None => self.ask_metadata(id, request).await,
+                    None => requests.ask_metadata(id, request).await,
                 }
             }
             // An empty page ends the list, so pages without a visible color are skipped.
             MetadataRequest::Colors { mut after } => loop {
-                let mut answer = self.ask_metadata(id, MetadataRequest::Colors { after }).await?;
+                let mut answer = requests.ask_metadata(id, MetadataRequest::Colors { after }).await?;
                 let Answer::Colors { colors, .. } = &mut answer else { return Ok(answer) };
                 after = colors.last().map(|last| last.name.clone());
                 colors.retain(|info| caller.may(Action::Describe, &composed(&info.name)));
@@ -66,10 +65,10 @@ impl Server {
             },
             MetadataRequest::Labels(request) => {
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
-                Ok(self.answer_labels(request, is_visible).await?.to_answer(id))
+                Ok(requests.answer_labels(request, is_visible).await?.to_answer(id))
             }
             MetadataRequest::Status if !caller.is_admin() => {
-                let mut status = self.status().await;
+                let mut status = requests.status().await;
                 redact(&mut status);
                 Ok(Answer::Status { id, status: Box::new(status) })
             }
@@ -78,7 +77,7 @@ impl Server {
             | MetadataRequest::Locate(_)
             | MetadataRequest::DeleteColor(_)
             | MetadataRequest::CheckExtensions
-            | MetadataRequest::Operation(_) => self.ask_metadata(id, request).await,
+            | MetadataRequest::Operation(_) => requests.ask_metadata(id, request).await,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Enforces shares of tag slots, and reports on tag slots and rate limits.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,14 @@ use flexlog_protocol::{Append, Color, Record};
 use flexlog_replica::Replica;
 use tokio::time::{Instant, timeout_at};
 
+use super::Rights;
 use crate::access::audit::Outcome;
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
+use crate::access::tag_shares::TagShares;
 use crate::engine::Engine;
-use crate::server::Server;
 use crate::server::requests::Client;
+use crate::server::retention::first_member;
 
 /// The most colors that the warning about tag slots names, and how long it waits for their names.
 const MAX_NAMED: usize = 3;
@@ -44,18 +47,26 @@ fn largest_colors(member: &Replica, count: usize) -> Vec<(usize, Color)> {
     colors
 }
 
-impl Server {
+/// The principals' shares of the shard's tag slots.
+#[derive(Default)]
+pub(super) struct TagQuota {
+    shares: RefCell<TagShares>,
+    /// When the shares next learn the writers of colors. Locked while they do.
+    writers_due: tokio::sync::Mutex<Duration>,
+}
+
+impl Rights {
     /// Tells the shares who may have added the tags that they have not counted, if that matters for these appends.
     pub(super) async fn attribute_tags(&self, appends: &[Arc<Append>]) {
         let mut records = appends.iter().flat_map(|append| append.records());
-        if !member_of(&self.engine.borrow()).is_some_and(is_crowded) || records.all(|it| it.tags().is_empty()) {
+        if !member_of(&self.driver.engine()).is_some_and(is_crowded) || records.all(|it| it.tags().is_empty()) {
             return;
         }
-        let mut due = self.access_state.tag_writers_due.lock().await;
+        let mut due = self.tags.writers_due.lock().await;
         if self.access.now() < *due {
             return;
         }
-        let colors = member_of(&self.engine.borrow()).map(|member| largest_colors(member, MAX_ATTRIBUTED));
+        let colors = member_of(&self.driver.engine()).map(|member| largest_colors(member, MAX_ATTRIBUTED));
         let deadline = Instant::now() + NAMES_TIMEOUT;
         let mut named = Vec::new();
         for (_, color) in colors.unwrap_or_default() {
@@ -63,8 +74,8 @@ impl Server {
             let Ok(Ok(name)) = timeout_at(deadline, self.name_of(color)).await else { break };
             named.extend(name.map(|name| (color, name)));
         }
-        if let Some(member) = member_of(&self.engine.borrow()) {
-            self.access_state.tag_shares.borrow_mut().set_writers(member, &self.access.policy(), &named);
+        if let Some(member) = member_of(&self.driver.engine()) {
+            self.tags.shares.borrow_mut().set_writers(member, &self.access.policy(), &named);
         }
         *due = self.access.now() + ATTRIBUTE_EVERY;
     }
@@ -76,7 +87,7 @@ impl Server {
         if tags.peek().is_none() || caller.is_admin() {
             return true;
         }
-        let engine = self.engine.borrow();
+        let engine = self.driver.engine();
         let Some(member) = member_of(&engine) else { return true };
         if member.has_append(append.token()) {
             return true;
@@ -85,15 +96,15 @@ impl Server {
         let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag)).collect();
         new.sort_unstable();
         new.dedup();
-        let mut shares = self.access_state.tag_shares.borrow_mut();
+        let mut shares = self.tags.shares.borrow_mut();
         new.is_empty() || shares.admit(self.access.now(), member, &caller.principal, color, new.len())
     }
 
     /// Names the colors with the most tags, once half of the shard's slots are occupied.
     pub(in crate::server) async fn tag_warning(&self) -> Option<String> {
         let (shard, occupied, colors) = {
-            let engine = self.engine.borrow();
-            let member = self.first_member(&engine).filter(|member| is_crowded(member))?;
+            let engine = self.driver.engine();
+            let member = first_member(&engine, &self.mode, &self.catalog.tree()).filter(|member| is_crowded(member))?;
             (member.shard(), member.tag_slots(), largest_colors(member, MAX_NAMED))
         };
         let deadline = Instant::now() + NAMES_TIMEOUT;
@@ -127,7 +138,7 @@ impl Server {
     }
 
     fn count_tags(&self, color: Color) -> Result<u64, Failure> {
-        let engine = self.engine.borrow();
+        let engine = self.driver.engine();
         let member = engine.current_member().ok_or_else(Failure::no_replica)?;
         Ok(member.tag_slots_of(color) as u64)
     }
@@ -137,7 +148,7 @@ impl Server {
             return Ok(());
         }
         // Only members are sent appends, so only their buckets know the rate.
-        if self.engine.borrow().current_member().is_none() {
+        if self.driver.engine().current_member().is_none() {
             return Err(Failure::no_replica());
         }
         let (cost, is_forced) = match request {

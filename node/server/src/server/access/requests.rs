@@ -14,25 +14,26 @@ use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
-use flexlog_tree_config::operations;
 
 use super::delayed::{Authorized, Queue};
 use super::sessions::refusals;
+use super::{Decisions, RequestFilter, Rights};
 use crate::access::audit::{AuditKey, Outcome};
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
 use crate::access::lanes::Verdict;
 use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
-use crate::server::Server;
-use crate::server::requests::Client;
+use crate::server::requests::{Client, Dispatcher};
 
 /// The most characters of a requested name that go into the audit log and into messages.
 const MAX_NAME_CHARS: usize = 257;
 
 /// The state of checking the requests from one read of a connection.
 struct Admission<'a> {
-    server: &'a Rc<Server>,
+    rights: &'a Rights,
+    dispatcher: &'a Dispatcher,
+    decisions: &'a Decisions,
     client: &'a Rc<Client>,
     /// Requests that are allowed but not handled yet.
     admitted: Vec<DecodedRequest>,
@@ -82,15 +83,15 @@ fn detail_of(request: &DecodedRequest) -> Option<String> {
     }
 }
 
-impl Server {
-    /// Like [`Server::handle`], but handles only the allowed requests and refuses the others.
+impl RequestFilter {
+    /// Like [`Dispatcher::handle`], but handles only the allowed requests and refuses the others.
     pub(in crate::server) async fn handle_checked(
         self: &Rc<Self>,
         client: &Rc<Client>,
         requests: &mut Vec<DecodedRequest>,
     ) {
         let mut queue = client.auth.delayed.queue.lock().await;
-        let mut admission = Admission { server: self, client, admitted: Vec::new(), queue: &mut queue };
+        let mut admission = self.admission(client, &mut queue);
         for request in mem::take(requests) {
             if client.outbox.is_full() {
                 admission.flush().await;
@@ -113,11 +114,16 @@ impl Server {
         }
     }
 
+    fn admission<'a>(&'a self, client: &'a Rc<Client>, queue: &'a mut Queue) -> Admission<'a> {
+        let Self { rights, dispatcher, decisions, .. } = self;
+        Admission { rights, dispatcher, decisions, client, admitted: Vec::new(), queue }
+    }
+
     /// Handles the requests whose wait is over. Returns when to call again, if any still waits.
-    pub(super) async fn release(self: &Rc<Self>, client: &Rc<Client>, queue: &mut Queue) -> Option<Duration> {
+    pub(super) async fn release(&self, client: &Rc<Client>, queue: &mut Queue) -> Option<Duration> {
         let mut verdicts = Vec::new();
-        let next = queue.lanes.poll(&mut self.access.buckets(), self.access.now(), &mut verdicts);
-        let mut admission = Admission { server: self, client, admitted: Vec::new(), queue };
+        let next = queue.lanes.poll(&mut self.rights.access.buckets(), self.rights.access.now(), &mut verdicts);
+        let mut admission = self.admission(client, queue);
         for verdict in verdicts {
             let (Verdict::Admitted(authorized) | Verdict::Refused(authorized, _)) = &verdict;
             if let DecodedRequest::Subscribe { id, .. } = authorized.request {
@@ -135,46 +141,33 @@ impl Server {
         admission.flush().await;
         next
     }
+}
 
-    /// The composed name of a color; `None` if there is no such color.
-    pub(super) async fn name_of(&self, color: Color) -> Result<Option<Arc<str>>, Failure> {
-        if let Some(name) = self.access_state.names.borrow().get(&color) {
-            return Ok(Some(Arc::clone(name)));
-        }
-        let record = operations::color(&*self.metadata, color).await.map_err(|error| {
-            Failure::NotReady(format!("rights go by the color's name, which only the metadata knows: {error}"))
-        })?;
-        let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());
-        name.iter().for_each(|name| self.access_state.names.borrow_mut().insert(color, Arc::clone(name)));
-        Ok(name)
-    }
-
-    /// Authorizes an action by a color's id. A client that has guessed the id learns neither the color's name nor
-    /// whether it exists.
-    ///
-    /// # Errors
-    /// The decision depends on the name, and the metadata is unreachable.
-    async fn authorize(&self, caller: &Caller, action: Action, color: Color) -> Result<Authorization, Failure> {
-        // A caller without roles must not cause reads of the metadata.
-        let name = if caller.roles.is_empty() { Ok(None) } else { self.name_of(color).await };
-        let name = match name {
-            Err(why) if caller.may_anywhere(action) => return Err(why),
-            name => name.unwrap_or_default(),
-        };
-        let visible_name = name.as_deref().filter(|name| caller.may(Action::Describe, name));
-        let is_allowed = caller.may(action, name.as_deref().unwrap_or_default());
-        Ok(Authorization { refusal: (!is_allowed).then(|| caller.refusal(action, visible_name)), name })
-    }
+/// Authorizes an action by a color's id. A client that has guessed the id learns neither the color's name nor
+/// whether it exists.
+///
+/// # Errors
+/// The decision depends on the name, and the metadata is unreachable.
+async fn authorize(rights: &Rights, caller: &Caller, action: Action, color: Color) -> Result<Authorization, Failure> {
+    // A caller without roles must not cause reads of the metadata.
+    let name = if caller.roles.is_empty() { Ok(None) } else { rights.name_of(color).await };
+    let name = match name {
+        Err(why) if caller.may_anywhere(action) => return Err(why),
+        name => name.unwrap_or_default(),
+    };
+    let visible_name = name.as_deref().filter(|name| caller.may(Action::Describe, name));
+    let is_allowed = caller.may(action, name.as_deref().unwrap_or_default());
+    Ok(Authorization { refusal: (!is_allowed).then(|| caller.refusal(action, visible_name)), name })
 }
 
 impl Admission<'_> {
     async fn flush(&mut self) {
-        self.server.handle(self.client, &mut self.admitted).await;
+        self.dispatcher.handle(self.client, &mut self.admitted).await;
     }
 
     /// Charges a request and returns true if it need not wait.
     fn try_pass(&self, caller: &Caller, demand: &Demand) -> bool {
-        let access = &self.server.access;
+        let access = &self.rights.access;
         // The node is exempt, so that no limit can keep the operator from correcting it.
         caller.is_node() || self.queue.lanes.try_pass(&mut access.buckets(), access.now(), demand)
     }
@@ -183,7 +176,7 @@ impl Admission<'_> {
         if let DecodedRequest::Subscribe { id, .. } = authorized.request {
             self.queue.subscriptions.insert(id, demand.color.clone());
         }
-        let access = &self.server.access;
+        let access = &self.rights.access;
         self.queue.lanes.push(&mut access.buckets(), access.now(), demand, authorized);
     }
 
@@ -199,8 +192,8 @@ impl Admission<'_> {
 
     /// Admits or queues a request other than an append, or returns the refusal.
     async fn request(&mut self, request: DecodedRequest) -> Result<(), Failure> {
-        let server = self.server;
-        let caller = self.server.caller(self.client);
+        let rights = self.rights;
+        let caller = self.rights.caller(self.client);
         let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
             Requirement::Nothing => {
                 if let DecodedRequest::Credit { id, .. } | DecodedRequest::Unsubscribe { id } = request
@@ -213,7 +206,7 @@ impl Admission<'_> {
                 return Ok(());
             }
             Requirement::Uncounted(action, color) => {
-                let Authorization { name, refusal } = server.authorize(&caller, action, color).await?;
+                let Authorization { name, refusal } = authorize(rights, &caller, action, color).await?;
                 refusal.map_or(Ok(()), Err)?;
                 match request {
                     DecodedRequest::Aux { request: AuxRequest::Quota(_), .. } => self.admitted.push(request),
@@ -230,7 +223,7 @@ impl Admission<'_> {
                 let refusal = (!caller.may(action, &name)).then(|| caller.refusal(action, Some(&name)));
                 (action.name(), Authorization { name: Some(name.into()), refusal })
             }
-            Requirement::ById(action, color) => (action.name(), server.authorize(&caller, action, color).await?),
+            Requirement::ById(action, color) => (action.name(), authorize(rights, &caller, action, color).await?),
         };
         let demand = Demand::of_request(Arc::clone(&caller.principal), name.clone(), &request);
         let requester = self.client.auth.requester(&caller);
@@ -250,7 +243,7 @@ impl Admission<'_> {
     fn refuse(&self, Authorized { request, audit_key }: Authorized, refusal: Refusal) -> Failure {
         if let Some(audit_key) = audit_key {
             let audit_key = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
-            self.server.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+            self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
         }
         refusal.into()
     }
@@ -261,19 +254,19 @@ impl Admission<'_> {
             self.admitted.push(request);
             return Ok(());
         };
-        let caller = self.server.caller(self.client);
+        let caller = self.rights.caller(self.client);
         if let DecodedRequest::Append(request) = &request {
             self.admit_appends(request, &request.appends, &caller, &audit_key);
             return Ok(());
         }
         let name = audit_key.color.clone();
-        self.server.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
+        self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
         if let DecodedRequest::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
             // A reader may forward a decision, but is not trusted on its outcome.
             self.flush().await;
-            *commit = self.server.fetch_decision(*decision).await?;
+            *commit = self.decisions.fetch(*decision).await?;
         }
         self.admitted.push(request);
         Ok(())
@@ -283,11 +276,11 @@ impl Admission<'_> {
     async fn appends(&mut self, request: Arc<AppendRequest>) {
         for run in request.appends.chunk_by(|a, b| a.color() == b.color()) {
             let color = run[0].color();
-            let caller = self.server.caller(self.client);
+            let caller = self.rights.caller(self.client);
             // An import chooses its own numbers, so it could replace the records of a color that is being moved.
             let is_import = run.iter().any(|append| append.guard().and_then(Placement::of).is_some());
             let action = if is_import { Action::Manage } else { Action::Append };
-            let Ok(Authorization { name, refusal }) = self.server.authorize(&caller, action, color).await else {
+            let Ok(Authorization { name, refusal }) = authorize(self.rights, &caller, action, color).await else {
                 self.client.outbox.send(refusals(&request, run, AppendRefusal::NotReady));
                 continue;
             };
@@ -295,12 +288,12 @@ impl Admission<'_> {
             let audit_key =
                 AuditKey { requester, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(refusal) = refusal else {
-                self.server.attribute_tags(run).await;
+                self.rights.attribute_tags(run).await;
                 self.admit_at_rate(&request, run, &caller, &audit_key);
                 continue;
             };
             let refused = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
-            self.server.access.audit.count(refused, run.len() as u64, cost_of(run), None);
+            self.rights.access.audit.count(refused, run.len() as u64, cost_of(run), None);
             self.client.outbox.send([AppendNotice { color, why: refusal.to_string() }.to_answer()]);
             self.client.outbox.send(refusals(&request, run, AppendRefusal::NoSuchColor));
         }
@@ -334,10 +327,10 @@ impl Admission<'_> {
         caller: &Caller,
         audit_key: &AuditKey,
     ) {
-        let audit = &self.server.access.audit;
+        let audit = &self.rights.access.audit;
         let mut refused = Vec::new();
         let appends = filtered(appends, |append| {
-            let fits = self.server.admit_tags(caller, append);
+            let fits = self.rights.admit_tags(caller, append);
             if !fits {
                 refused.push(Arc::clone(append));
             }

@@ -1,41 +1,36 @@
 //! Session ownership: sessions and decisions belong to the principal that opened them. Their ids can be guessed, so the
 //! owner is encoded in their nonces ([`Caller::nonce`]).
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request, Role};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure};
 use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
-use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::{Append, Note, SessionId, ShardId, Token};
-use flexlog_tree_config::fields::Stage;
-use flexlog_tree_config::operations;
-use tokio::task::spawn_local;
-use tokio::time::timeout;
+use flexlog_protocol::{Append, Note, SessionId};
 use uuid::Uuid;
 
-use super::Origin;
+use super::Rights;
 use crate::access::audit::Outcome;
-use crate::access::caller::{Action, Caller, Credential};
+use crate::access::caller::{Action, Caller};
 use crate::access::secret::fingerprint;
-use crate::pipe;
+use crate::engine::Engine;
 use crate::server::requests::Client;
-use crate::server::{Server, hello};
 
 /// How long a requested session counts towards its principal's limit before it exists.
 const OPENING_TIME: Duration = Duration::from_secs(10);
-/// Timeout for one member to report a decision.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The nonces of requested but still unused sessions, with the time of the request. Bounded by each principal's session
-/// limit.
-pub(super) type Opening = BTreeMap<Uuid, Instant>;
-
-/// The principals that adopted sessions opened while rights were off, by nonce. Bounded by the number of sessions.
-pub(super) type Adopted = BTreeMap<Uuid, Arc<str>>;
+/// What a server knows of the owners of sessions, beyond their nonces.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// The nonces of requested but still unused sessions, with the time of the request. Bounded by each principal's
+    /// session limit.
+    opening: RefCell<BTreeMap<Uuid, Instant>>,
+    /// The principals that adopted sessions opened while rights were off, by nonce. Bounded by the number of sessions.
+    adopted: RefCell<BTreeMap<Uuid, Arc<str>>>,
+}
 
 /// Refusals of some of a request's appends, one from each member that the request names.
 pub(super) fn refusals(
@@ -48,7 +43,7 @@ pub(super) fn refusals(
         .flat_map(move |token| request.members.iter().map(move |&member| Answer::AppendRefused { token, member, why }))
 }
 
-impl Server {
+impl Rights {
     /// Refuses a request that names another principal's session, and marks a new session as its caller's. The request
     /// must go to the engine next: a session that does not exist yet may belong to another principal a moment later.
     pub(in crate::server) fn check_session(
@@ -56,11 +51,12 @@ impl Server {
         client: &Client,
         mut request: DecodedRequest,
     ) -> Option<DecodedRequest> {
+        let engine = self.driver.engine();
         let (session, must_exist) = match &mut request {
             DecodedRequest::OpenSession { id, nonce, .. } => {
                 let caller = self.caller(client);
                 *nonce = caller.nonce(*nonce, fingerprint);
-                if let Err(why) = self.count_session(&caller, *nonce) {
+                if let Err(why) = self.sessions.count_session(&engine, &caller, *nonce) {
                     self.audit(client, &caller, "open-session", None, Outcome::OverLimit, None);
                     client.outbox.send([Answer::Failed { id: *id, why }]);
                     return None;
@@ -77,9 +73,9 @@ impl Server {
             _ => return Some(request),
         };
         let caller = self.caller(client);
-        match self.nonce_of(session) {
-            Some(nonce) if caller.owns(nonce) || self.adopts(&caller, nonce) => {
-                self.access_state.opening.borrow_mut().remove(&nonce);
+        match nonce_of(&engine, session) {
+            Some(nonce) if caller.owns(nonce) || self.sessions.adopts(&engine, &caller, nonce) => {
+                self.sessions.opening.borrow_mut().remove(&nonce);
                 return Some(request);
             }
             None if !must_exist => return Some(request),
@@ -95,30 +91,26 @@ impl Server {
         }
         None
     }
+}
 
+impl Sessions {
     /// Assigns a session opened while rights were off to the first principal that uses it, so that its appends continue
     /// when rights are turned on. Returns whether the caller owns it.
-    fn adopts(&self, caller: &Caller, nonce: Uuid) -> bool {
+    fn adopts(&self, engine: &Engine, caller: &Caller, nonce: Uuid) -> bool {
         if Caller::is_owned(nonce) || !caller.may_anywhere(Action::Append) {
             return false;
         }
-        let mut adopted = self.access_state.adopted.borrow_mut();
+        let mut adopted = self.adopted.borrow_mut();
         if !adopted.contains_key(&nonce) {
-            let open: BTreeSet<Uuid> = self.engine.borrow().replicas().flat_map(|replica| replica.nonces()).collect();
+            let open: BTreeSet<Uuid> = engine.replicas().flat_map(|replica| replica.nonces()).collect();
             adopted.retain(|nonce, _| open.contains(nonce));
         }
         *adopted.entry(nonce).or_insert_with(|| Arc::clone(&caller.principal)) == caller.principal
     }
 
-    /// A session's nonce. No shard is needed, because all members of an engine belong to one.
-    fn nonce_of(&self, session: SessionId) -> Option<Uuid> {
-        self.engine.borrow().replicas().find_map(|replica| replica.nonce_of(session))
-    }
-
     /// Counts a session towards its principal's limit, or fails if the limit is reached.
-    fn count_session(&self, caller: &Caller, nonce: Uuid) -> Result<(), Failure> {
-        let engine = self.engine.borrow();
-        let mut opening = self.access_state.opening.borrow_mut();
+    fn count_session(&self, engine: &Engine, caller: &Caller, nonce: Uuid) -> Result<(), Failure> {
+        let mut opening = self.opening.borrow_mut();
         opening.retain(|_, since| since.elapsed() < OPENING_TIME);
         let open = engine.replicas().filter(|replica| !replica.is_outside()).flat_map(|replica| replica.nonces());
         let mut others: Vec<Uuid> = open.chain(opening.keys().copied()).filter(|it| caller.owns(*it)).collect();
@@ -135,54 +127,9 @@ impl Server {
         opening.insert(nonce, Instant::now());
         Ok(())
     }
+}
 
-    /// Asks the decision's shard whether an atomic append committed. Aborts it if it is undecided, as the reader has
-    /// proposed.
-    pub(super) async fn fetch_decision(self: &Rc<Self>, decision: Token) -> Result<bool, Failure> {
-        let shard = decision.shard;
-        // A shard that was given up decides nothing any more.
-        let has_replicas = self.catalog.tree().replicas_of(shard).next().is_some();
-        if !has_replicas && operations::shard(&*self.metadata, shard).await.is_ok_and(|it| it.stage() == Stage::Removed)
-        {
-            return Ok(false);
-        }
-        let addresses =
-            self.catalog.tree().replicas_of(shard).map(|it| it.addresses.first().cloned()).collect::<Vec<_>>();
-        for address in addresses {
-            let ask = async {
-                let mut member = self.connect_to_shard(shard, address).await?;
-                let note = Note::Decide { decision, commit: false };
-                let mut answers = Vec::new();
-                member.sender.send(&mut vec![Request::Note { id: 1, shard, note }]).await.ok()?;
-                while member.receiver.recv(&mut answers).await.ok()? {
-                    match answers.drain(..).find(|answer| !matches!(answer, Answer::Pong { .. })) {
-                        Some(Answer::Noted { commit, .. }) => return Some(commit),
-                        Some(_) => break,
-                        None => {}
-                    }
-                }
-                None
-            };
-            if let Ok(Some(commit)) = timeout(DECISION_TIMEOUT, ask).await {
-                return Ok(commit);
-            }
-        }
-        Err(Failure::NotReady(format!("shard {shard} did not report the decision of an atomic append")))
-    }
-
-    /// Connects as a client with a node's rights to the replica at `address`, or to the shard's thread.
-    async fn connect_to_shard(self: &Rc<Self>, shard: ShardId, address: Option<String>) -> Option<ClientConnection> {
-        let origin = Origin::new(&self.access.policy(), Credential::Node, &self.name);
-        match (&self.siblings, self.peers.as_ref().zip(address)) {
-            (Some(siblings), _) => siblings.connect(shard, origin).await.ok(),
-            (None, Some((peers, address))) => {
-                peers.transport.dial(&address, &hello(self.cluster, Role::Client), &self.access.key).await.ok()
-            }
-            (None, None) => {
-                let (near, far) = pipe::pair(&self.name, &self.hello());
-                spawn_local(Rc::clone(self).serve(far, Vec::new(), origin));
-                Some(near)
-            }
-        }
-    }
+/// A session's nonce. No shard is needed, because all members of an engine belong to one.
+fn nonce_of(engine: &Engine, session: SessionId) -> Option<Uuid> {
+    engine.replicas().find_map(|replica| replica.nonce_of(session))
 }

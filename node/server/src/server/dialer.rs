@@ -1,0 +1,54 @@
+//! Opens client connections to the other processes of a cluster, with a node's rights.
+
+use std::time::Duration;
+
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::Role;
+use flexlog_protocol::net::{ClientConnection, ConnectError};
+use flexlog_tree_config::record::ReplicaRecord;
+use tokio::time::timeout;
+
+use super::hello;
+use crate::access::secret::NodeKey;
+use crate::transport::{NodeDialer, Transport};
+
+/// Timeout for probing another process.
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The transport and the credentials for connections to other processes.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    transport: Transport,
+    key: NodeKey,
+    cluster: ClusterId,
+}
+
+impl Dialer {
+    pub(crate) fn new(transport: Transport, key: NodeKey, cluster: ClusterId) -> Self {
+        Self { transport, key, cluster }
+    }
+
+    pub(super) fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
+    /// The equivalent for the client library.
+    pub(super) fn for_client(&self) -> NodeDialer {
+        NodeDialer::new(self.transport.clone(), self.key.clone())
+    }
+
+    pub(super) async fn dial(&self, address: &str) -> Result<ClientConnection, ConnectError> {
+        self.transport.dial(address, &hello(self.cluster, Role::Client), &self.key).await
+    }
+
+    /// Returns `None` unless the process accepts within [`DIAL_TIMEOUT`].
+    pub(super) async fn probe(&self, address: &str) -> Option<ClientConnection> {
+        timeout(DIAL_TIMEOUT, self.dial(address)).await.ok()?.ok()
+    }
+
+    pub(super) async fn reaches(&self, replica: &ReplicaRecord) -> bool {
+        // A replica without an address is in this process.
+        let Some(address) = replica.addresses.first() else { return true };
+        self.probe(address).await.is_some()
+    }
+}

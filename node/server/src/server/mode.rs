@@ -1,0 +1,162 @@
+//! The ways in which a server runs, each with the state that only it has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flexlog_admin::node::NodeOperation;
+use flexlog_protocol::api::{Failure, LinkStatus};
+use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_tree_config::operations::Tree;
+use futures::future::LocalBoxFuture;
+
+use super::dialer::Dialer;
+use super::handover::Directory;
+use super::peers::Peers;
+use super::retention::trimmed_by;
+use super::siblings::Siblings;
+use crate::links::Links;
+use crate::metadata_host::MetadataHost;
+use crate::options::FIRST_SHARD;
+
+/// Executes the operations that concern a node rather than one of its servers.
+pub(crate) type Operator = Box<dyn Fn(NodeOperation) -> LocalBoxFuture<'static, Result<Bytes, Failure>>>;
+
+/// How a server runs. It never changes.
+pub(crate) enum Mode {
+    /// `flexlog up` with one shard: the cluster's only server.
+    Up,
+    /// `flexlog up` with several shards: the server of one of them.
+    UpShard { peers: Peers, siblings: Siblings },
+    /// A sequencer, standby or replica of a topology file.
+    Topology {
+        peers: Peers,
+        dialer: Dialer,
+        /// This process's part of the metadata store, if that is embedded.
+        host: Option<Arc<dyn MetadataHost>>,
+        replica: Option<(ReplicaId, ShardId)>,
+        /// The addresses of each position's standbys, by the position's name.
+        standbys: BTreeMap<String, Vec<String>>,
+    },
+    /// `flexlog serve`: the server that accepts all of a node's connections. It has no replica and no position.
+    Gateway {
+        peers: Peers,
+        dialer: Dialer,
+        host: Arc<dyn MetadataHost>,
+        directory: Arc<Directory>,
+        operator: Operator,
+        /// Other nodes must present the secret or a certificate even while rights are off.
+        needs_proof: bool,
+    },
+    /// `flexlog serve`: a server behind the node's gateway.
+    Hosted { peers: Peers, dialer: Dialer, directory: Arc<Directory>, replica: Option<(ReplicaId, ShardId)> },
+}
+
+impl Mode {
+    /// Whether this server makes all changes of the metadata itself, and therefore does not watch it.
+    pub(super) fn is_only_server(&self) -> bool {
+        matches!(self, Self::Up)
+    }
+
+    /// Whether this process is the whole cluster.
+    pub(super) fn is_single_process(&self) -> bool {
+        matches!(self, Self::Up | Self::UpShard { .. })
+    }
+
+    /// Whether this server is part of a node of `flexlog serve`.
+    pub(super) fn is_node(&self) -> bool {
+        self.is_gateway() || self.is_hosted()
+    }
+
+    pub(super) fn is_gateway(&self) -> bool {
+        matches!(self, Self::Gateway { .. })
+    }
+
+    pub(super) fn is_hosted(&self) -> bool {
+        matches!(self, Self::Hosted { .. })
+    }
+
+    /// Whether the processes authenticate each other with the node key rather than with certificates.
+    pub(super) fn is_keyed(&self) -> bool {
+        self.dialer().is_some_and(|dialer| !dialer.transport().has_certificates())
+    }
+
+    /// Whether this server maintains the access state that all servers of its process share.
+    pub(super) fn maintains_access(&self) -> bool {
+        match self {
+            Self::Up | Self::Topology { .. } | Self::Gateway { .. } => true,
+            Self::UpShard { siblings, .. } => siblings.own() == FIRST_SHARD,
+            Self::Hosted { .. } => false,
+        }
+    }
+
+    /// `None` for a cluster's only server.
+    pub(super) fn peers(&self) -> Option<&Peers> {
+        match self {
+            Self::Up => None,
+            Self::UpShard { peers, .. }
+            | Self::Topology { peers, .. }
+            | Self::Gateway { peers, .. }
+            | Self::Hosted { peers, .. } => Some(peers),
+        }
+    }
+
+    pub(super) fn links(&self) -> Option<&Links> {
+        self.peers().map(Peers::links)
+    }
+
+    pub(super) fn link_statuses(&self) -> Vec<LinkStatus> {
+        self.links().map(Links::status).unwrap_or_default()
+    }
+
+    /// `None` in a single-process cluster.
+    pub(super) fn dialer(&self) -> Option<&Dialer> {
+        match self {
+            Self::Up | Self::UpShard { .. } => None,
+            Self::Topology { dialer, .. } | Self::Gateway { dialer, .. } | Self::Hosted { dialer, .. } => Some(dialer),
+        }
+    }
+
+    pub(super) fn certificate_warnings(&self) -> Vec<String> {
+        self.dialer().map(|dialer| dialer.transport().warnings()).unwrap_or_default()
+    }
+
+    /// This process's part of the embedded metadata store, in a multi-process cluster.
+    pub(super) fn host(&self) -> Option<&dyn MetadataHost> {
+        match self {
+            Self::Topology { host, .. } => host.as_deref(),
+            Self::Gateway { host, .. } => Some(&**host),
+            Self::Up | Self::UpShard { .. } | Self::Hosted { .. } => None,
+        }
+    }
+
+    /// This server's replica and its shard, in a multi-process cluster.
+    pub(super) fn replica(&self) -> Option<(ReplicaId, ShardId)> {
+        match self {
+            Self::Topology { replica, .. } | Self::Hosted { replica, .. } => *replica,
+            Self::Up | Self::UpShard { .. } | Self::Gateway { .. } => None,
+        }
+    }
+
+    /// The shard whose records this server has; `None` if it has no records, or those of all colors.
+    pub(super) fn shard(&self) -> Option<ShardId> {
+        match self {
+            Self::UpShard { siblings, .. } => Some(siblings.own()),
+            _ => self.replica().map(|(_, shard)| shard),
+        }
+    }
+
+    /// The shard that this server acts for, as in enforcing retention, because it has the first member of the view.
+    pub(super) fn trimmed_shard(&self, tree: &Tree) -> Option<ShardId> {
+        match self {
+            Self::Up => Some(FIRST_SHARD),
+            Self::UpShard { siblings, .. } => Some(siblings.own()),
+            _ => trimmed_by(tree, self.replica()?),
+        }
+    }
+
+    /// Whether this is a gateway whose node runs the server `name`.
+    pub(super) fn hosts(&self, name: &str) -> bool {
+        matches!(self, Self::Gateway { directory, .. } if directory.is_running(name))
+    }
+}
