@@ -11,7 +11,7 @@
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
 //!   version           8..12    5; 6 after an append with an extended guard; 7 after a record with attributes;
-//!                              8 after a command
+//!                              8 after a command; 9 after a record with headers or more than 8 tags
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
