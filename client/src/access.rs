@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flexlog_protocol::Color;
-use flexlog_protocol::access::{AccessRefusal, AccessRequest, AppendNotice, MAX_TOKEN_SECRET_BYTES};
-use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
+use flexlog_protocol::access::{AccessRefusal, AccessRequest, MAX_TOKEN_SECRET_BYTES};
+use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::net::{ClientConnection, ConnectError, NetError};
 use rustc_hash::FxHashMap;
 
@@ -34,7 +36,7 @@ impl Secret {
 
     /// Uses the id of pings, because nothing waits for their answers.
     fn request(&self) -> Request {
-        AccessRequest::Authenticate(self.0.clone()).into_request(0)
+        AuxRequest::Access(AccessRequest::Authenticate(self.0.clone())).with_id(0)
     }
 
     /// Inserts the token into a connection's first requests. A bind request must stay first.
@@ -46,12 +48,12 @@ impl Secret {
     pub(crate) async fn show(&self, connection: &mut ClientConnection, timeout: Duration) -> Result<(), ConnectError> {
         let address = connection.peer.clone();
         let asked = async {
-            connection.sender.send(&mut vec![self.request()]).await?;
+            send(&mut *connection.sender, &mut vec![self.request()]).await?;
             let mut answers = Vec::new();
-            while connection.receiver.recv(&mut answers).await? {
+            while recv(&mut *connection.receiver, &mut answers).await? {
                 match answers.drain(..).find(|answer| !matches!(answer, Answer::Pong { .. })) {
                     None => {}
-                    Some(Answer::Failed { why, .. }) if why.access_refusal().is_some() => {
+                    Some(Answer::Failed { code, why, .. }) if code.access_refusal().is_some() => {
                         return Err(ConnectError::Refused { address: address.clone(), reason: why.to_string() });
                     }
                     Some(Answer::Closing { reason }) => {
@@ -72,7 +74,7 @@ impl Secret {
 #[derive(Debug, Default)]
 pub(crate) struct Notices(FxHashMap<Color, Notice>);
 
-/// An [`AppendNotice`], decoded on receipt.
+/// An [`Answer::AppendNotice`], decoded on receipt.
 #[derive(Debug)]
 struct Notice {
     refusal: Option<AccessRefusal>,
@@ -83,12 +85,12 @@ struct Notice {
 impl Notices {
     /// Stores an answer if it is a notice.
     pub(crate) fn take_in(&mut self, answer: &Answer) {
-        let Some(notice) = AppendNotice::of(answer) else { return };
+        let Answer::AppendNotice(notice) = answer else { return };
         if self.0.len() >= MAX_NOTICES {
             self.0.clear();
         }
         let refusal = notice.refusal();
-        self.0.insert(notice.color, Notice { refusal, text: notice.why, received: Instant::now() });
+        self.0.insert(notice.color, Notice { refusal, text: notice.why.clone(), received: Instant::now() });
     }
 
     /// Whether a node has reported a delay by a rate limit since `since`.
@@ -124,7 +126,7 @@ impl Client {
     /// [`StatusError`]. A node without access control reports that the color does not exist.
     #[doc(hidden)]
     pub async fn administer(&self, command: Bytes) -> Result<Bytes, StatusError> {
-        let request = |id| AccessRequest::Administer(command).into_request(id);
+        let request = |id| AuxRequest::Access(AccessRequest::Administer(command)).with_id(id);
         match self.handle.call(self.handle.deadline(), To::Home, request).await {
             Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
             other => Err(StatusError::new(CallError::of(other), self.address())),

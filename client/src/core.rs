@@ -18,6 +18,7 @@ mod merge;
 pub(crate) mod moves;
 mod nodes;
 pub mod record_search;
+mod released;
 mod session;
 mod session_pool;
 mod settling;
@@ -34,16 +35,15 @@ mod tests;
 use uuid::Uuid;
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::{
-    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo, StagedReport,
-};
-use flexlog_protocol::quota::limited_prefix;
+use flexlog_protocol::api::{AppendRefusal, ColorInfo, Failure, RequestId, RetentionChange, ShardInfo};
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
 pub use coordinator as together;
 pub use nodes::{NodeId, To};
 pub use record_search as nearest;
+pub use released::Outcomes;
 pub use silence::SILENCE_MICROS;
 pub use streams::{Delivery, Wanted};
 pub use subscriptions::MIN_PART_WINDOW;
@@ -120,22 +120,22 @@ pub type AppendOutcomes<A> = Vec<(A, Result<SeqNum, AppendFailure>)>;
 
 /// Completed operations and subscription deliveries.
 #[derive(Debug)]
-pub struct Outcomes<A, C, S> {
+pub struct Completed<A, C, S, R = Answer> {
     /// Appends.
     pub appends: AppendOutcomes<A>,
     /// Calls, with the node's answer.
-    pub calls: Vec<(C, Result<Answer, CallFailure>)>,
+    pub calls: Vec<(C, Result<R, CallFailure>)>,
     /// Deliveries to subscriptions, in order.
     pub deliveries: Vec<(S, Delivery)>,
 }
 
-impl<A, C, S> Default for Outcomes<A, C, S> {
+impl<A, C, S, R> Default for Completed<A, C, S, R> {
     fn default() -> Self {
         Self { appends: Vec::new(), calls: Vec::new(), deliveries: Vec::new() }
     }
 }
 
-impl<A, C, S> Outcomes<A, C, S> {
+impl<A, C, S, R> Completed<A, C, S, R> {
     /// Whether there are no outcomes or deliveries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -204,7 +204,7 @@ pub struct Core<A, C, S> {
     /// How many appends were submitted, to all shards.
     submitted: u64,
     /// The outcomes of calls and subscriptions. Sessions hold those of appends.
-    outcomes: Outcomes<A, C, S>,
+    outcomes: Completed<A, C, S>,
     detector: FailureDetector,
     /// Nodes that were silent until the deadline of a request, or for too long.
     silent: Vec<NodeId>,
@@ -226,7 +226,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             in_doubt: Vec::new(),
             moves: Moves::default(),
             submitted: 0,
-            outcomes: Outcomes::default(),
+            outcomes: Completed::default(),
             detector: FailureDetector::default(),
             silent: Vec::new(),
         }
@@ -385,16 +385,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.sessions.values().map(ShardSession::awaited).sum()
     }
 
-    /// Closes the sessions that have no pending appends and a member at `node`, and appends the requests for that to
-    /// `into`. Does nothing if `node` is disconnected; the shard then expires the idle sessions.
-    pub fn close_sessions(&mut self, node: NodeId, into: &mut Vec<Request>) {
+    /// [`Self::close_sessions`] with internal messages.
+    pub fn close_sessions_internal(&mut self, node: NodeId, into: &mut Vec<Request>) {
         if self.routing.nodes.is_up(node) {
             into.extend(self.sessions.values_mut().filter_map(|session| session.close(node)));
         }
     }
 
-    /// Starts a call. `request` builds the request from its allocated id.
-    pub fn call(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
+    /// [`Self::call`] with internal messages.
+    pub fn call_internal(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
         self.ask(deadline, to, Caller::User(waiter), request);
     }
 
@@ -496,8 +495,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.detector.heard(now, node);
     }
 
-    /// Handles a response on the current connection to `node`.
-    pub fn answer(&mut self, now: Time, node: NodeId, answer: Answer) {
+    /// [`Self::answer`] with internal messages.
+    pub fn answer_internal(&mut self, now: Time, node: NodeId, answer: Answer) {
         self.detector.heard(now, node);
         match answer {
             Answer::Appended(appended) => {
@@ -521,15 +520,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
                     session.advance(&mut self.ids, &mut self.routing);
                 }
             }
+            Answer::AppendNotice(notice) => self.on_notice(now, &notice),
+            Answer::Staged(report) => {
+                for session in self.sessions.at_mut(report.shard) {
+                    session.staged(now, &report);
+                }
+            }
             answer => {
-                if let Some(notice) = AppendNotice::of(&answer) {
-                    self.on_notice(now, &notice);
-                } else if let Some(report) = StagedReport::of(&answer) {
-                    for session in self.sessions.at_mut(report.shard) {
-                        session.staged(now, &report);
-                    }
                 // A closing notice has no request id, and is handled by the caller.
-                } else if let Some(id) = id_of(&answer) {
+                if let Some(id) = id_of(&answer) {
                     self.answer_to(now, node, id, answer);
                 }
             }
@@ -539,7 +538,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     fn on_notice(&mut self, now: Time, notice: &AppendNotice) {
         if notice.refusal() != Some(AccessRefusal::OverLimit) {
             self.moves.on_denial(now, notice.color);
-        } else if let Some(prefix) = limited_prefix(&notice.why) {
+        } else if let Some(prefix) = notice.limited_prefix() {
             for session in self.sessions.values_mut().filter(|session| session.binds(notice.color)) {
                 self.has_new_delay |= session.on_delay(prefix);
             }
@@ -658,12 +657,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
         std::mem::take(&mut self.silent)
     }
 
-    /// Appends to `into` the requests to send to `node`, in order. Appends nothing while `node` is disconnected.
-    pub fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
+    /// [`Self::take_requests`] with internal messages.
+    pub fn take_requests_internal(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
         if !self.routing.nodes.is_up(node) {
             return;
         }
-        into.extend(self.routing.nodes.take_binding(node).map(Request::bind));
+        into.extend(self.routing.nodes.take_binding(node).map(|shard| Request::Bind { shard }));
         let before = into.len();
         for session in self.sessions.values_mut() {
             session.take_requests(now, node, &mut self.routing, into);
@@ -678,8 +677,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Moves the outcomes and deliveries since the last call to `into`.
-    pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
+    /// [`Self::take_outcomes`] with internal messages.
+    pub fn take_outcomes_internal(&mut self, into: &mut Completed<A, C, S>) {
         // Done here so that it runs once per batch of responses.
         self.hand_over();
         self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
@@ -718,7 +717,11 @@ fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> boo
 /// The request id of a response, if it has one.
 fn id_of(answer: &Answer) -> Option<RequestId> {
     match answer {
-        Answer::Appended(_) | Answer::AppendRefused { .. } | Answer::Closing { .. } => None,
+        Answer::Appended(_)
+        | Answer::AppendRefused { .. }
+        | Answer::Closing { .. }
+        | Answer::Staged(_)
+        | Answer::AppendNotice(_) => None,
         Answer::Color { id, .. }
         | Answer::Colors { id, .. }
         | Answer::Status { id, .. }
@@ -734,6 +737,10 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::TrimDone { id, .. }
         | Answer::Noted { id, .. }
         | Answer::Aux { id, .. }
+        | Answer::Stats { id, .. }
+        | Answer::SpentTags { id, .. }
+        | Answer::Labels { id, .. }
+        | Answer::Quota { id, .. }
         | Answer::Since { id, .. }
         | Answer::Pending { id, .. }
         | Answer::Delivered { id, .. }

@@ -1,7 +1,8 @@
 //! [`Client::delete_color`].
 
 use flexlog_protocol::Time;
-use flexlog_protocol::api::{Answer, DeleteColor, Failure};
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::{Answer, AuxRequest};
 
 use crate::core::To;
 use crate::error::{CallError, ColorError};
@@ -29,15 +30,15 @@ impl Client {
         };
         let answers = loop {
             let location = log.location();
-            let deletion = DeleteColor { color: location.color };
+            let deletion = |id| AuxRequest::DeleteColor.about(id, location.color);
             // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
             let deadline = self.handle.deadline();
             let left = self.handle.micros_until(deadline);
             let early = Time(deadline.0 - left).after(SHARD_TIMEOUT_MICROS.min(left / 2));
-            let mut answers = log.ask_all(&location, early, |id| deletion.to_request(id)).await;
+            let mut answers = log.ask_all(&location, early, deletion).await;
             if answers.iter().all(|answer| matches!(answer, Err(CallError::NoAnswer(_)))) {
                 // The shards may be lost, and every node can write the tombstone.
-                answers = vec![self.handle.call(deadline, To::Home, |id| deletion.to_request(id)).await];
+                answers = vec![self.handle.call(deadline, To::Home, deletion).await];
             }
             // An id that a move has left behind meanwhile looks deleted.
             let is_gone = |answer| matches!(answer, &Ok(Answer::Noted { .. })) || is_missing(answer);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::Color;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{ColorInfo, Failure, Placement};
+use flexlog_protocol::internal::{Answer, AuxRequest};
 use flexlog_protocol::labels::{self, LabelReply, LabelRequest, Labels};
 use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 
@@ -25,9 +26,9 @@ pub enum LabelOutcome {
 
 /// Sends a request about the color `name`. Returns `None` if the node is of a release without labels.
 async fn ask(handle: &Handle, name: &str, request: LabelRequest) -> Result<Option<LabelReply>, ColorError> {
-    match handle.call(handle.deadline(), To::Home, |id| request.to_request(id)).await {
-        Ok(answer) => Ok(LabelReply::of(&answer)),
-        Err(CallError::Failed(Failure::NoSuchColor(_))) => Ok(None),
+    match handle.call(handle.deadline(), To::Home, |id| AuxRequest::Labels(Box::new(request)).with_id(id)).await {
+        Ok(Answer::Labels { reply, .. }) => Ok(Some(reply)),
+        Ok(_) | Err(CallError::Failed(Failure::NoSuchColor(_))) => Ok(None),
         Err(error) => Err(ColorError::new(error, handle.address(), name.to_owned())),
     }
 }

@@ -4,8 +4,9 @@
 //! checks catch the rest, such as a position from another cluster, which would make a reader skip records in silence.
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::FailureCode;
 use flexlog_protocol::net::ConnectError;
-use flexlog_protocol::wire::is_cluster_mismatch;
+use flexlog_protocol::wire::legacy::text::UNKNOWN_POSITION;
 use flexlog_protocol::{Color, SeqNum};
 
 use crate::error::{CallError, ReadError};
@@ -38,11 +39,11 @@ impl Start {
 
 /// The failure for readers, if a node refused the connection because it belongs to another cluster.
 pub(crate) fn other_cluster(error: &ConnectError) -> Option<Failure> {
-    let ConnectError::Refused { address, reason } = error else { return None };
-    is_cluster_mismatch(reason).then(|| {
+    let ConnectError::Refused { address, .. } = error else { return None };
+    (error.code() == Some(FailureCode::OtherCluster)).then(|| {
         Failure::Unreadable(format!(
-            "unknown position: another cluster now runs at {address}. Connect again, and read from 0.0 unless it was \
-             restored from a backup"
+            "{UNKNOWN_POSITION}: another cluster now runs at {address}. Connect again, and read from 0.0 unless it \
+             was restored from a backup"
         ))
     })
 }

@@ -1,5 +1,6 @@
 //! Requests about a color's tag slots and rate limits.
 
+use flexlog_protocol::internal::{Answer, AuxRequest};
 use flexlog_protocol::quota::QuotaRequest;
 
 use crate::error::ReadError;
@@ -14,10 +15,13 @@ impl Log {
     pub async fn quota(&self, request: QuotaRequest) -> Result<Option<u64>, ReadError> {
         let answers = self.following(|location| async move {
             let color = location.color;
-            let answers = self.ask_all(&location, self.handle().deadline(), |id| request.to_request(id, color)).await;
+            let answers = self
+                .ask_all(&location, self.handle().deadline(), |id| AuxRequest::Quota(request).about(id, color))
+                .await;
             answers.into_iter().collect::<Result<Vec<_>, _>>()
         });
         let answers = answers.await.map_err(|error| self.read_error(error, "the quota"))?;
-        Ok(answers.iter().map(QuotaRequest::count_in).sum())
+        let count = |answer: &Answer| if let Answer::Quota { count, .. } = answer { Some(*count) } else { None };
+        Ok(answers.iter().map(count).sum())
     }
 }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
+use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
@@ -269,8 +270,8 @@ impl Log {
             let why = format!("auxiliary values of {bytes} bytes: the limit is {MAX_AUX_BYTES}");
             return Err(error(CallError::Failed(Failure::Unsupported(why))));
         }
-        match self.ask(number.counter().into(), |id, color| Request::Aux { id, color, number, set: set.clone() }).await
-        {
+        let request = |id, color| AuxRequest::Value { number, set: set.clone() }.about(id, color);
+        match self.ask(number.counter().into(), request).await {
             Ok(Answer::Aux { value, .. }) => Ok(value),
             other => Err(error(CallError::of(other))),
         }

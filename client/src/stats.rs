@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::api::{Failure, StatsQuery, StatsReport, Tally};
+use flexlog_protocol::api::{Failure, StatsReport, Tally};
+use flexlog_protocol::internal::{Answer, AuxRequest};
 
 use crate::core::To;
 use crate::core::moves::ColorLocation;
@@ -68,15 +69,15 @@ impl Log {
         let mut left: Vec<_> = location.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();
         while !left.is_empty() {
             let ask = |&(shard, upto)| {
-                handle.call(handle.deadline(), To::Shard(shard), move |id| StatsQuery { color, upto }.to_request(id))
+                handle.call(handle.deadline(), To::Shard(shard), move |id| AuxRequest::Stats { upto }.about(id, color))
             };
             let calls = left.iter().map(ask).collect();
             let answers = join(calls).await;
             for ((shard, _), answer) in std::mem::take(&mut left).into_iter().zip(answers) {
-                match StatsReport::of(&answer?) {
-                    Some(StatsReport::Counted(tally)) => sum = sum.plus(tally),
-                    Some(StatsReport::Counting(upto)) => left.push((shard, upto)),
-                    None => {
+                match answer? {
+                    Answer::Stats { report: StatsReport::Counted(tally), .. } => sum = sum.plus(tally),
+                    Answer::Stats { report: StatsReport::Counting(upto), .. } => left.push((shard, upto)),
+                    _ => {
                         let what = format!("statistics of colors: update the replicas of shard {shard}");
                         return Err(CallError::Failed(Failure::Unsupported(what)));
                     }

@@ -9,7 +9,8 @@ use std::time::SystemTime;
 use futures_core::Stream;
 use parking_lot::Mutex;
 
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::core::{Delivery, MIN_PART_WINDOW, To, Wanted};

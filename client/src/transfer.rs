@@ -2,8 +2,9 @@
 //! change.
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Answer, ColorInfo, ShardInfo};
-use flexlog_protocol::transfer::{Ask, Locate, Operation, Placement, ShardRequest};
+use flexlog_protocol::api::{self, ColorInfo, ShardInfo};
+use flexlog_protocol::internal::{Answer, AuxRequest, Extends};
+use flexlog_protocol::transfer::{Ask, Placement, ShardRequest};
 use flexlog_protocol::{Color, Note, Record, ReplicaId, ShardId};
 
 use crate::core::To;
@@ -19,15 +20,19 @@ impl Client {
 
     /// Resolves a color id, following any moves.
     pub async fn locate(&self, color: Color) -> Result<ColorInfo, StatusError> {
-        match self.handle.call(self.handle.deadline(), To::Home, |id| Locate { color }.to_request(id)).await {
+        match self.handle.call(self.handle.deadline(), To::Home, |id| AuxRequest::Locate.about(id, color)).await {
             Ok(Answer::Color { info, .. }) => Ok(info),
             other => Err(self.failed(other)),
         }
     }
 
-    /// Sends an [`Operation`], and returns the node's reply.
+    /// Sends an [`AuxRequest::Operation`], and returns the node's reply.
     pub async fn operate(&self, operation: Bytes) -> Result<Bytes, StatusError> {
-        match self.handle.call(self.handle.deadline(), To::Home, |id| Operation(operation).to_request(id)).await {
+        match self
+            .handle
+            .call(self.handle.deadline(), To::Home, |id| AuxRequest::Operation(operation).with_id(id))
+            .await
+        {
             Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
             other => Err(self.failed(other)),
         }
@@ -47,10 +52,13 @@ impl Client {
     }
 
     /// Sends a request to a member of a shard whose addresses are known. It is in flight before the future is awaited.
-    pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
-        let request = move |id| ShardRequest { shard, ask }.to_request(id);
+    pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<api::Answer, StatusError>> {
+        let request = move |id| AuxRequest::Shard(Box::new(ShardRequest { shard, ask })).with_id(id);
         let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
-        async { answer.await.map_err(|error| self.failed(Err(error))) }
+        async {
+            let answer = answer.await.and_then(|answer| answer.into_released().ok_or(CallError::Unexpected));
+            answer.map_err(|error| self.failed(Err(error)))
+        }
     }
 
     /// Records a note at a shard whose addresses are known. For a decision, returns whether the outcome is a commit.

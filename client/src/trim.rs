@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, Failure, Request, SpentTags};
+use flexlog_protocol::api::{Failure, SpentTags};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::{Note, SeqNum, Tag};
 
 use crate::core::moves::ColorLocation;
@@ -38,10 +39,8 @@ impl Log {
     /// [`ReadError`].
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
         // Only narrow colors occupy slots, so the first shard is enough.
-        let spent = match self.ask(0, SpentTags::request).await {
-            Ok(Answer::Aux { value: Some(value), .. }) => {
-                SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
-            }
+        let spent = match self.ask(0, |id, color| AuxRequest::SpentTags.about(id, color)).await {
+            Ok(Answer::SpentTags { spent, .. }) => Ok(spent),
             Ok(Answer::Aux { value: None, .. }) => {
                 let why = "lists of tags whose records are trimmed: update the node".to_owned();
                 Err(CallError::Failed(Failure::Unsupported(why)))

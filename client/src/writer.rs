@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::api::{Answer, Failure, Request, RetentionChange};
+use flexlog_protocol::api::{Failure, RetentionChange};
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Condition, Extended, Guard, Record, SeqNum};
 

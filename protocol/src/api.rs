@@ -12,10 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::decoded::DecodedRequest;
+use crate::access::AccessRefusal;
 use crate::entry::{Assign, Note};
 use crate::ids::{ClusterId, Color, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
+use crate::internal::FailureCode;
 use crate::record::{Append, Record, Tag};
+use crate::wire::legacy::text::NO_REPLICA;
 
 pub use colors::{DeleteColor, StatsQuery, StatsReport, Tally, cursors_of};
 pub use status::{
@@ -186,30 +188,11 @@ pub enum Request {
     },
 }
 
-impl Request {
-    /// Binds a connection to one of a node's shards, which then serves its requests about wide colors, since those name
-    /// no shard. If it is the first request, the shard's own thread also serves the connection. Not answered.
-    ///
-    /// It is encoded as closing a session that no client has, which is harmless on an older node.
-    #[must_use]
-    pub fn bind(shard: ShardId) -> Self {
-        Self::CloseSession { shard, session: SessionId::default() }
-    }
-}
-
-/// Implements the accessors that [`Request`] and [`DecodedRequest`] share.
+/// Implements the accessors that [`Request`] and its internal form share. `$other` are the added variants that have
+/// neither an id nor a color.
 macro_rules! accessors {
-    ($request:ty) => {
+    ($request:ty $(, $other:pat)*) => {
         impl $request {
-            /// The shard of a [`Request::bind`].
-            #[must_use]
-            pub fn bound_shard(&self) -> Option<ShardId> {
-                match self {
-                    Self::CloseSession { shard, session } if *session == SessionId::default() => Some(*shard),
-                    _ => None,
-                }
-            }
-
             /// The request's id, if the request expects an answer with that id.
             #[must_use]
             pub fn awaited(&self) -> Option<RequestId> {
@@ -231,6 +214,7 @@ macro_rules! accessors {
                     Self::CloseSession { .. } | Self::Append(_) | Self::Credit { .. } | Self::Unsubscribe { .. } => {
                         None
                     }
+                    $($other => None,)*
                 }
             }
 
@@ -257,6 +241,7 @@ macro_rules! accessors {
                     | Self::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. }
                     | Self::Credit { .. }
                     | Self::Unsubscribe { .. } => None,
+                    $($other => None,)*
                 }
             }
         }
@@ -264,7 +249,7 @@ macro_rules! accessors {
 }
 
 accessors!(Request);
-accessors!(DecodedRequest);
+accessors!(crate::internal::Request, Self::Bind { .. });
 
 /// A batch of a color's tags whose records are all trimmed. It is empty if there are none left.
 ///
@@ -633,19 +618,22 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The start of the text of [`Failure::no_replica`]. It is part of the protocol.
-    const NO_REPLICA: &str = "this process has no replica";
-
     /// The failure of a request for a replica at a process that has none.
     #[must_use]
     pub fn no_replica() -> Self {
-        Self::NotReady(format!("{}: ask one of the color's", Self::NO_REPLICA))
+        Self::NotReady(format!("{NO_REPLICA}: ask one of the color's"))
     }
 
     /// Whether this is a [`Failure::no_replica`].
     #[must_use]
     pub fn is_no_replica(&self) -> bool {
-        matches!(self, Self::NotReady(text) if text.starts_with(Self::NO_REPLICA))
+        self.code() == FailureCode::NoReplica
+    }
+
+    /// The kind of refusal, if access control refused the request.
+    #[must_use]
+    pub fn access_refusal(&self) -> Option<AccessRefusal> {
+        self.code().access_refusal()
     }
 }
 

@@ -35,6 +35,8 @@ pub mod entry;
 pub mod fast_path;
 pub mod ids;
 #[doc(hidden)]
+pub mod internal;
+#[doc(hidden)]
 pub mod labels;
 pub mod limits;
 pub mod link;

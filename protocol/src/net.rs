@@ -12,6 +12,8 @@
 mod accepted;
 mod frame;
 pub mod in_process;
+#[doc(hidden)]
+pub mod internal;
 pub mod pem;
 mod presence;
 #[cfg(feature = "quic")]
@@ -29,7 +31,9 @@ use async_trait::async_trait;
 
 use crate::access::AccessRefusal;
 use crate::api::{Answer, Hello, Request};
-use crate::wire::WireError;
+use crate::internal::FailureCode;
+use crate::wire::legacy::text::code_of_reason;
+use crate::wire::{Capabilities, WireError};
 
 pub use crate::{address, link};
 pub use accepted::Accepted;
@@ -112,7 +116,14 @@ impl ConnectError {
     /// Returns the kind of refusal, if access control refused the connection.
     #[must_use]
     pub fn access_refusal(&self) -> Option<AccessRefusal> {
-        if let Self::Refused { reason, .. } = self { AccessRefusal::of_text(reason) } else { None }
+        self.code()?.access_refusal()
+    }
+
+    /// The code of a refusal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn code(&self) -> Option<FailureCode> {
+        if let Self::Refused { reason, .. } = self { Some(code_of_reason(reason)) } else { None }
     }
 
     /// Always `false`, since connecting has no side effects.
@@ -155,6 +166,18 @@ pub trait Sender<M>: Send {
     /// # Errors
     /// Every error is final for the connection, as for [`Sender::send`].
     async fn finish(&mut self) -> Result<(), NetError>;
+
+    /// The capabilities that both sides have.
+    #[doc(hidden)]
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::NONE
+    }
+
+    /// This half of a client's connection, if it can carry internal requests.
+    #[doc(hidden)]
+    fn as_internal(&mut self) -> Option<&mut dyn Sender<crate::internal::Request>> {
+        None
+    }
 }
 
 /// The receiving half of a connection.
@@ -174,6 +197,12 @@ pub trait Receiver<M>: Send {
     /// The number of bytes received so far, including partial messages. 0 for a transport without a byte stream.
     fn received_bytes(&self) -> u64 {
         0
+    }
+
+    /// This half of a client's connection, if it can carry internal answers.
+    #[doc(hidden)]
+    fn as_internal(&mut self) -> Option<&mut dyn Receiver<crate::internal::Answer>> {
+        None
     }
 }
 
@@ -216,13 +245,7 @@ pub trait Connect: Send + Sync + 'static {
 /// Closes a connection from the node's side: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for the
 /// client to disconnect. Without that wait, TCP may discard data that the client has not read yet.
 pub async fn close(sender: &mut dyn Sender<Answer>, receiver: &mut dyn Receiver<Request>, reason: String) {
-    let shutdown = async {
-        if sender.send(&mut vec![Answer::Closing { reason }]).await.is_ok() && sender.finish().await.is_ok() {
-            receiver.discard().await;
-        }
-    };
-    // The connection ends whether or not the client received the reason.
-    let _ = tokio::time::timeout(CLOSING_TIME, shutdown).await;
+    internal::close(sender, receiver, reason).await;
 }
 
 #[cfg(test)]

@@ -13,10 +13,9 @@
 
 use bytes::Bytes;
 
-use crate::conditions::{Extended, Guard};
 use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
-use crate::record::{Condition, Tag};
+use crate::record::Tag;
 
 /// The protocol version that introduced transfers.
 pub const WIRE_VERSION: u32 = 7;
@@ -170,21 +169,6 @@ pub struct Placement {
     pub after: SeqNum,
     /// The append's first number.
     pub first: SeqNum,
-}
-
-impl Placement {
-    /// Encodes the placement as a guard.
-    #[must_use]
-    pub fn to_guard(self) -> Guard {
-        Guard::Extended(Extended::All(vec![Condition::Tail(self.after), Condition::Tail(self.first)]))
-    }
-
-    /// Decodes the placement from a guard, if it carries one.
-    #[must_use]
-    pub fn of(guard: &Guard) -> Option<Self> {
-        let [Condition::Tail(after), Condition::Tail(first)] = *guard.conditions() else { return None };
-        Some(Self { after, first })
-    }
 }
 
 /// A request to one member of a shard.

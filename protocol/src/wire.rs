@@ -15,10 +15,11 @@ mod convert;
 
 mod answer;
 mod append;
-mod auxiliary;
-mod colors;
+mod capabilities;
 mod delivery;
 mod hello;
+#[doc(hidden)]
+pub mod legacy;
 mod link;
 mod node;
 mod note;
@@ -34,13 +35,16 @@ use crate::limits::MAX_FRAME_BYTES;
 use crate::record::RecordError;
 use crate::version::Versions;
 
+#[doc(hidden)]
+pub use capabilities::Capabilities;
 #[cfg(feature = "net")]
-pub(crate) use hello::{HelloExtras, decode_dialer_hello, encode_dialer_hello};
-pub use hello::{
-    decode_hello, decode_welcome, encode_hello, encode_welcome, is_cluster_mismatch, mismatch, not_a_client,
-};
+pub(crate) use hello::{HelloExtras, decode_agreement, decode_dialer_hello, encode_agreement, encode_dialer_hello};
+pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
+pub use legacy::text::is_cluster_mismatch;
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
+#[doc(hidden)]
+pub use node::{decode_runs, encode_run};
 
 /// The protocol versions that this crate supports. A connection uses the newest that both sides support, which is in
 /// the peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). A newer feature is used only if that
@@ -124,6 +128,12 @@ pub trait Message: Sized + Send + 'static {
     /// `MessageTooLarge`. `out` is then unchanged.
     fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError>;
 
+    /// Like [`Message::encode`], for a connection that has agreed on capabilities.
+    #[doc(hidden)]
+    fn encode_for(batch: &[Self], _agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
+        Self::encode(batch, out)
+    }
+
     /// Decodes one frame without its header, and appends its messages to `into`.
     ///
     /// # Errors
@@ -162,10 +172,19 @@ pub fn encode_frames<M, P: prost::Message>(
     out: &mut BytesMut,
     to_proto: impl Fn(&M) -> Result<P, WireError>,
 ) -> Result<(), WireError> {
+    put_all(batch, out, |frames, message| frames.put(&to_proto(message)?))
+}
+
+/// Appends the frames that `put` fills with each message of `batch`. After an error, `out` is unchanged.
+#[inline]
+fn put_all<M>(
+    batch: &[M],
+    out: &mut BytesMut,
+    put: impl Fn(&mut Frames<'_>, &M) -> Result<(), WireError>,
+) -> Result<(), WireError> {
     let mut frames = Frames::new(out);
     for message in batch {
-        let message = to_proto(message).inspect_err(|_| frames.discard())?;
-        frames.put(&message)?;
+        put(&mut frames, message).inspect_err(|_| frames.discard())?;
     }
     frames.close();
     Ok(())
@@ -214,7 +233,6 @@ impl<'a> Frames<'a> {
     fn message(&mut self, len: usize, write: impl FnOnce(&mut BytesMut)) -> Result<(), WireError> {
         let with_key = scan::field_bytes_len(len);
         if with_key > MAX_FRAME_BYTES {
-            self.discard();
             return Err(WireError::MessageTooLarge { bytes: len });
         }
         if let Some((start, count)) = self.open {

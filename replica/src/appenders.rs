@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Failure};
 use flexlog_protocol::entry::push_assign;
+use flexlog_protocol::internal::{Answer, ToLeader};
 use flexlog_protocol::media::Room;
-use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limits};
 use rustc_hash::FxHashMap;

@@ -11,8 +11,9 @@ use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{SessionId, Token, View};
 use rustc_hash::FxHashMap;
 
+use crate::internal::Output;
 use crate::io::Io;
-use crate::message::{ConnId, Output};
+use crate::message::ConnId;
 use crate::phases::Phases;
 use crate::session::{Lookup, Slot, SlotState};
 use crate::state::State;

@@ -8,14 +8,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::peer::{self, ToLeader};
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::{Answer, ToLeader};
+use flexlog_protocol::peer::{self};
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 
 use crate::color::ColorState;
+use crate::internal::Output;
 use crate::io::{Caller, Io, Limit};
-use crate::message::{ConnId, Damage, FetchId, Output, Records};
+use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
 
 /// The maximum number of snapshots, of waiting commands, and of snapshot reads in progress on a member.

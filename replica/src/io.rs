@@ -2,16 +2,18 @@
 
 use std::ops::Range;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
+use flexlog_protocol::api::{AppendRefusal, Failure, RequestId};
 use flexlog_protocol::fast_path::Reporting;
+use flexlog_protocol::internal::{Answer, PeerMessage, ToLeader};
 use flexlog_protocol::media::Query;
-use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader};
+use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::{Color, Incarnation, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 use rustc_hash::FxHashSet;
 
 use crate::budget::Budget;
 use crate::color::Colors;
-use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Output, Persist};
+use crate::internal::Output;
+use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Persist};
 use crate::writes::{Write, Writes};
 
 /// The id of a tail request that no query waits for: it only makes the leader watch the color.
@@ -80,7 +82,7 @@ impl Io {
     }
 
     pub(crate) fn fail(&mut self, (to, id): Caller, why: Failure) {
-        self.answer(to, Answer::Failed { id, why });
+        self.answer(to, Answer::failed(id, why));
     }
 
     pub(crate) fn refuse(&mut self, to: ConnId, token: Token, why: AppendRefusal) {

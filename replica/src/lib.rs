@@ -5,14 +5,15 @@
 //! or file: the time is an input, and it requests storage operations with [`Output::Persist`] and [`Output::Fetch`].
 //! The engine performs these in order and reports back, at once on persistent memory or later on a disk.
 //!
-//! All modules are private. Each uses only those in the rows below it, or to its right:
+//! Each module uses only those in the rows below it, or to its right:
 //!
 //! | layer | modules |
 //! |---|---|
+//! | the interface in the released message types | `released` |
 //! | dispatch, roles, and steps that span several parts | `machine` |
 //! | stateful parts | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` |
 //! | the replicated state | `checkpoint`, `state`, `session_table` |
-//! | outputs and outstanding writes | `io`, `writes`, `budget` |
+//! | outputs and outstanding writes | `io`, `writes`, `budget`, `internal` |
 //! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `forgotten`, `refusing`, `message` |
 
 mod appenders;
@@ -25,6 +26,8 @@ mod durability;
 mod exports;
 mod follower;
 mod forgotten;
+#[doc(hidden)]
+pub mod internal;
 mod io;
 mod log;
 mod machine;
@@ -32,6 +35,7 @@ mod message;
 mod phases;
 mod readers;
 mod refusing;
+mod released;
 mod repair;
 mod session;
 mod session_table;

@@ -15,9 +15,8 @@ mod tag_slots;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags, StagedQuery};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::internal::{AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
-use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
@@ -28,8 +27,9 @@ use crate::catch_up::pull::{Puller, Unavailable};
 use crate::durability::{self, StagedQueries};
 use crate::exports::Exports;
 use crate::follower::Follower;
+use crate::internal::{Input, Output};
 use crate::io::{Io, Seal};
-use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, Records, RestoreError, Summary};
+use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Persist, Records, RestoreError, Summary};
 use crate::readers::{QueryKind, ReadHandler, Readers};
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
@@ -56,11 +56,13 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Restores a member from its store's contents. Also returns the first outputs for the store.
-    ///
-    /// # Errors
-    /// When the store's contents are not a replica's.
-    pub fn restore(id: ReplicaId, shard: ShardId, recovered: Recovered) -> Result<(Self, Vec<Output>), RestoreError> {
+    /// [`Self::restore`] with internal messages.
+    #[doc(hidden)]
+    pub fn restore_internal(
+        id: ReplicaId,
+        shard: ShardId,
+        recovered: Recovered,
+    ) -> Result<(Self, Vec<Output>), RestoreError> {
         let Recovered { fence, checkpoint, entries, committed, staged, mut marks } = recovered;
         let state = checkpoint.map(|(upto, bytes)| checkpoint::decode(upto, &bytes)).transpose()?;
         let mut replica = Self {
@@ -114,8 +116,9 @@ impl Replica {
         self
     }
 
-    /// Handles `input`, and appends the resulting outputs to `out`, in order.
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    /// [`Self::handle`] with internal messages.
+    #[doc(hidden)]
+    pub fn handle_internal(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.step(now, out, |this| this.dispatch(input));
     }
 
@@ -158,7 +161,7 @@ impl Replica {
 
     fn dispatch(&mut self, input: Input) {
         match input {
-            Input::Request { from, request } => self.on_request(from, request.into()),
+            Input::Request { from, request } => self.on_request(from, request),
             Input::Append { from, request } => self.on_append(from, &request),
             Input::Disconnected(conn) => {
                 self.appenders.disconnect(conn);
@@ -219,12 +222,10 @@ impl Replica {
         RepairHandler { repairs, readers, donor, state, io, is_member, is_led }
     }
 
-    fn on_request(&mut self, from: ConnId, request: DecodedRequest) {
+    fn on_request(&mut self, from: ConnId, request: Request) {
         // These two get no answer, so they are not refused either.
-        let is_hint = matches!(
-            request,
-            DecodedRequest::Aux { request: AuxRequest::PayloadFilter(_) | AuxRequest::StagedQuery(_), .. }
-        );
+        let is_hint =
+            matches!(request, Request::Aux { request: AuxRequest::PayloadFilter(_) | AuxRequest::StagedQuery(_), .. });
         if let Some(id) = request.awaited().filter(|_| !is_hint && !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
         }
@@ -236,44 +237,43 @@ impl Replica {
             return self.io.fail((from, id), Failure::deleted(color));
         }
         match request {
-            DecodedRequest::Append(request) => self.on_append(from, &request),
-            DecodedRequest::OpenSession { id, shard, .. } if shard != self.io.shard => {
+            Request::Append(request) => self.on_append(from, &request),
+            Request::OpenSession { id, shard, .. } if shard != self.io.shard => {
                 self.io.fail((from, id), Failure::NoSuchShard(shard));
             }
-            DecodedRequest::OpenSession { id, nonce, .. } => {
+            Request::OpenSession { id, nonce, .. } => {
                 self.appenders.open_session((from, id), nonce, &self.state, &mut self.io);
             }
-            DecodedRequest::CloseSession { shard, session } => {
+            Request::CloseSession { shard, session } => {
                 if shard == self.io.shard && self.state.sessions.open.contains_key(&session) {
                     self.io.send_leader(ToLeader::CloseSession { session });
                 }
             }
-            DecodedRequest::Read { id, color, number, wait_micros } => {
+            Request::Read { id, color, number, wait_micros } => {
                 self.reads().query((from, id), color, QueryKind::Read(number), None, wait_micros);
             }
-            DecodedRequest::ReadNext { id, color, tag, from: first, wait_micros } => {
+            Request::ReadNext { id, color, tag, from: first, wait_micros } => {
                 self.reads().query((from, id), color, QueryKind::Next(first), tag, wait_micros);
             }
-            DecodedRequest::ReadPrev { id, color, tag, upto, wait_micros } => {
+            Request::ReadPrev { id, color, tag, upto, wait_micros } => {
                 self.reads().query((from, id), color, QueryKind::Prev(upto), tag, wait_micros);
             }
-            DecodedRequest::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
-            DecodedRequest::Trim { id, color, upto } => {
-                self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0)
-            }
-            DecodedRequest::Note { id, shard, note } => self.reads().note((from, id), shard, note),
-            DecodedRequest::Subscribe { id, color, tag, from: first, credit } => {
+            Request::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
+            Request::Trim { id, color, upto } => self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0),
+            Request::Note { id, shard, note } => self.reads().note((from, id), shard, note),
+            Request::Subscribe { id, color, tag, from: first, credit } => {
                 self.reads().subscribe((from, id), color, tag, first, credit);
             }
-            DecodedRequest::Credit { id, bytes } => self.reads().feed_after((from, id), |it| it.add_credit(bytes)),
-            DecodedRequest::Unsubscribe { id } => self.readers.unsubscribe((from, id)),
-            DecodedRequest::Aux { id, color, request } => self.on_aux_request((from, id), color, request),
+            Request::Credit { id, bytes } => self.reads().feed_after((from, id), |it| it.add_credit(bytes)),
+            Request::Unsubscribe { id } => self.readers.unsubscribe((from, id)),
+            Request::Aux { id, color, request } => self.on_aux_request((from, id), color, request),
+            Request::Bind { .. } => {}
             // The server answers these itself.
-            DecodedRequest::Lookup { id, .. }
-            | DecodedRequest::Colors { id, .. }
-            | DecodedRequest::Status { id }
-            | DecodedRequest::Ping { id }
-            | DecodedRequest::Since { id, .. } => self.refuse_unsupported((from, id)),
+            Request::Lookup { id, .. }
+            | Request::Colors { id, .. }
+            | Request::Status { id }
+            | Request::Ping { id }
+            | Request::Since { id, .. } => self.refuse_unsupported((from, id)),
         }
     }
 
@@ -461,7 +461,7 @@ impl Replica {
         self.readers.notes.expire(&mut self.io);
     }
 
-    /// The time of the next [`Input::Tick`], unless another input changes it first.
+    /// The time of the next [`Input::Tick`](crate::Input::Tick), unless another input changes it first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
@@ -590,7 +590,7 @@ impl Replica {
             || usage.bytes > self.appenders.max_staged_bytes.saturating_sub(limits::MAX_RECORD_BYTES as u64)
     }
 
-    /// Whether [`Input::CheckpointWanted`] would write a checkpoint.
+    /// Whether [`Input::CheckpointWanted`](crate::Input::CheckpointWanted) would write a checkpoint.
     #[must_use]
     pub fn may_write_checkpoint(&self) -> bool {
         // A learner may have only copied records, which no state covers yet.
@@ -604,7 +604,7 @@ impl Replica {
         self.repairs.is_busy()
     }
 
-    /// The number of damaged ranges for which [`Output::Damaged`] has not been emitted yet.
+    /// The number of damaged ranges for which [`Output::Damaged`](crate::Output::Damaged) has not been emitted yet.
     #[must_use]
     pub fn untold_damage(&self) -> u64 {
         self.repairs.unreported() as u64
@@ -684,6 +684,6 @@ mod tests {
     fn every_step_is_validated() {
         let mut replica = fresh();
         replica.state.log.mark_persisted(Lsn(1));
-        replica.handle(Time(0), Input::Tick, &mut Vec::new());
+        replica.handle_internal(Time(0), Input::Tick, &mut Vec::new());
     }
 }

@@ -15,13 +15,14 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::{Color, ReplicaId, SeqNum, Time};
 
 use crate::catch_up::donor::{CopyRequest, Donor};
 use crate::color::ColorState;
+use crate::internal::Output;
 use crate::io::Io;
-use crate::message::{CopyPurpose, Damage, FetchId, Output, Persist, Records};
+use crate::message::{CopyPurpose, Damage, FetchId, Persist, Records};
 use crate::readers::{ClientFetch, ReadHandler, Readers};
 use crate::state::State;
 use crate::{Validity, ensure};

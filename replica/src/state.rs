@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{Staged, ToLeader};
+use flexlog_protocol::internal::ToLeader;
+use flexlog_protocol::peer::Staged;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
 use crate::color::{ColorState, Colors, NumberStatus, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
+use crate::internal::Output;
 use crate::io::Io;
 use crate::log::ShardLog;
-use crate::message::{Output, Persist, Records};
+use crate::message::{Persist, Records};
 use crate::phases::Phases;
 use crate::session::{LatestAppend, Session, Slot, SlotState};
 use crate::session_table::SessionTable;

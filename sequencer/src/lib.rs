@@ -12,10 +12,14 @@
 //! without a timer, and an idle system adds no delay.
 
 mod checks;
+#[doc(hidden)]
+pub mod internal;
 pub mod position;
+mod released;
 mod requests;
 mod rounds;
 mod shard;
 
 pub use position::{self as tree, Sequencer};
-pub use shard::{Input, LeaderPhase, MAX_UNCOMMITTED_ENTRIES, Output, ShardLeader, Status, StopReason, ViewOutcome};
+pub use released::{Input, Output};
+pub use shard::{LeaderPhase, MAX_UNCOMMITTED_ENTRIES, ShardLeader, Status, StopReason, ViewOutcome};

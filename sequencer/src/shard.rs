@@ -42,11 +42,12 @@ mod view_tests;
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::fast_path::Offer;
-use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeader, ToMember, ToParent};
+use flexlog_protocol::internal::{ToLeader, ToMember};
+use flexlog_protocol::peer::FromParent;
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
 
 use crate::checks::ensure;
+use crate::internal::{Input, Output};
 use context::Context;
 use leading::Leading;
 pub use log::MAX_UNCOMMITTED_ENTRIES;
@@ -54,60 +55,6 @@ use members::{MAX_MEMBERS, MemberSet};
 pub use recovery::StopReason;
 use sealing::Sealing;
 pub use views::ViewOutcome;
-
-/// An input to a [`ShardLeader`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Input {
-    /// A message from a replica, for any incarnation of the leader.
-    Member {
-        /// The sender.
-        from: ReplicaId,
-        /// The message.
-        message: LeaderEnvelope<ToLeader>,
-    },
-    /// A message from this incarnation's position.
-    Parent(FromParent),
-    /// A replica of the shard that is not a member is reachable.
-    Present(ReplicaId),
-    /// The registered replicas of the shard. Any other member leaves the view once all of these are in it.
-    Replicas(Vec<ReplicaId>),
-    /// A replica was restarted, or a message to it was lost.
-    Lost(ReplicaId),
-    /// The outcome of the last [`Output::ChangeView`].
-    View(ViewOutcome),
-    /// The time of [`ShardLeader::next_deadline`] has been reached.
-    Tick,
-}
-
-/// An action that a [`ShardLeader`] requests. Actions must be carried out in order.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Output {
-    /// Send this to a member.
-    Member {
-        /// The member.
-        to: ReplicaId,
-        /// The message.
-        message: LeaderEnvelope<ToMember>,
-    },
-    /// Send this to the parent.
-    Parent(ToParent),
-    /// Change the shard's view in the metadata, if the view is `from` and this incarnation still holds the position.
-    /// Read the view back until the outcome is known, and report that as [`Input::View`].
-    ChangeView {
-        /// The current view.
-        from: View,
-        /// The proposed view.
-        to: View,
-    },
-    /// The shard's log is recovered and on all members; the leader serves from here on.
-    Serving,
-    /// Claim the position again, if this incarnation still holds it: a member seems to be lost and only a new leader
-    /// can drop it, this leader has no slot left for a new replica, or this epoch is not above all epochs in the log.
-    /// Sent once for each cause. In the first two cases the leader continues meanwhile.
-    ClaimAgain,
-    /// The leader cannot lead its shard and does nothing from here on.
-    Stopped(StopReason),
-}
 
 /// The phase of a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -231,8 +178,9 @@ impl ShardLeader {
         self.cx.detector.timeout = self.cx.detector.timeout.min(timeout_micros);
     }
 
-    /// Seals the members.
-    pub fn start(&mut self, now: Time, out: &mut Vec<Output>) {
+    /// [`Self::start`] with internal messages.
+    #[doc(hidden)]
+    pub fn start_internal(&mut self, now: Time, out: &mut Vec<Output>) {
         self.cx.now = now;
         match self.view().members.len() {
             1..=MAX_MEMBERS => self.cx.broadcast(&ToMember::Seal),
@@ -242,8 +190,9 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// Processes one input. Adds to `out` the outputs that cannot wait for [`ShardLeader::flush`].
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    /// [`Self::handle`] with internal messages.
+    #[doc(hidden)]
+    pub fn handle_internal(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.cx.now = now;
         if self.cx.views.writes_paused() && may_write(&input) {
             self.deferred.push_back(input);
@@ -257,17 +206,18 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// Sends the accumulated entries, commit, settlements, requests and tail round.
-    pub fn flush(&mut self, out: &mut Vec<Output>) {
+    /// [`Self::flush`] with internal messages.
+    #[doc(hidden)]
+    pub fn flush_internal(&mut self, out: &mut Vec<Output>) {
         if let Role::Leading(leading) = &mut self.role {
             leading.flush(&mut self.cx);
         }
         self.finish_step(out);
     }
 
-    /// Reports that a member's store has failed or does not open. The shard does not wait for it if the view can drop
-    /// it.
-    pub fn do_without(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
+    /// [`Self::do_without`] with internal messages.
+    #[doc(hidden)]
+    pub fn do_without_internal(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
         let Some(slot) = self.cx.views.slot_of(replica) else { return };
         self.cx.now = now;
         self.cx.detector.enable();
@@ -280,8 +230,8 @@ impl ShardLeader {
         self.finish_step(out);
     }
 
-    /// The time at which [`Input::Tick`] is due if no other input arrives first. Valid right after a flush. `None` if
-    /// no tick is needed.
+    /// The time at which [`Input::Tick`](crate::Input::Tick) is due if no other input arrives first. Valid right after
+    /// a flush. `None` if no tick is needed.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let check = self.cx.detector.next_check;
@@ -421,7 +371,9 @@ impl ShardLeader {
     fn on_member(&mut self, slot: usize, message: ToLeader) {
         let cx = &mut self.cx;
         cx.detector.note_message(cx.now, slot);
-        if let Some(offer) = Offer::of(&message).filter(|_| cx.fast_path.is_enabled) {
+        if let ToLeader::Offer(offer) = message
+            && cx.fast_path.is_enabled
+        {
             return cx.fast_path.on_offer(slot, offer);
         }
         if matches!(message, ToLeader::Sealed(_)) {

@@ -7,9 +7,8 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, DeleteColor, Failure, Request, RequestId, StatsQuery};
-use flexlog_protocol::labels::LabelRequest;
-use flexlog_protocol::transfer::Locate;
+use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::internal::{Answer, AuxRequest, FailureCode, Request};
 use flexlog_protocol::{Time, Token};
 
 use super::NEVER;
@@ -57,13 +56,14 @@ struct Call<C> {
 impl<C> Call<C> {
     /// `None` for requests that are about one node, or whose late duplicate could undo a later request.
     fn hedge_after(&self) -> Option<u64> {
-        use Request::{Colors, Lookup, Read, ReadNext, ReadPrev, Tail, Trim};
+        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, Tail, Trim};
         match &self.request {
             Lookup { retention, .. } => retention.is_nothing().then_some(HEDGE_LOOKUP_MICROS),
             Colors { .. } => Some(HEDGE_LOOKUP_MICROS),
             Read { .. } | ReadNext { .. } | ReadPrev { .. } | Tail { .. } | Trim { .. } => Some(HEDGE_READ_MICROS),
-            request if StatsQuery::of(request).is_some() => Some(HEDGE_READ_MICROS),
-            request => Locate::of(request).map(|_| HEDGE_LOOKUP_MICROS),
+            Aux { request: AuxRequest::Stats { .. }, .. } => Some(HEDGE_READ_MICROS),
+            Aux { request: AuxRequest::Locate, .. } => Some(HEDGE_LOOKUP_MICROS),
+            _ => None,
         }
     }
 
@@ -72,11 +72,10 @@ impl<C> Call<C> {
     }
 
     /// Whether another node may succeed where one has failed like this.
-    fn may_succeed_elsewhere(&self, why: &Failure) -> bool {
+    fn may_succeed_elsewhere(&self, code: FailureCode) -> bool {
         let needs_metadata = matches!(self.request, Request::Lookup { .. } | Request::Colors { .. })
-            || DeleteColor::of(&self.request).is_some()
-            || LabelRequest::is(&self.request);
-        needs_metadata && matches!(why, Failure::Metadata(_)) && why.access_refusal().is_none()
+            || matches!(self.request, Request::Aux { request: AuxRequest::DeleteColor | AuxRequest::Labels(_), .. });
+        needs_metadata && code == FailureCode::Metadata
     }
 
     /// Marks its current node as tried. Returns whether another is left.
@@ -101,8 +100,8 @@ impl<C> Call<C> {
 }
 
 /// A sequencer of a release without moves takes a `Locate` for a request to a replica, and would never be ready for it.
-fn is_unknown_to_node(request: &Request, why: &Failure) -> bool {
-    Locate::of(request).is_some() && why.is_no_replica()
+fn is_unknown_to_node(request: &Request, code: FailureCode) -> bool {
+    matches!(request, Request::Aux { request: AuxRequest::Locate, .. }) && code == FailureCode::NoReplica
 }
 
 /// The open calls.
@@ -223,15 +222,15 @@ impl<C> Calls<C> {
             call.slow.retain(|slow| *slow != from);
         }
         let answer = match answer {
-            Answer::Failed { id, why }
-                if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, &why)) =>
+            Answer::Failed { id, code, .. }
+                if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, code)) =>
             {
-                Answer::Failed { id, why: Failure::Unsupported("moves of colors".to_owned()) }
+                Answer::failed(id, Failure::Unsupported("moves of colors".to_owned()))
             }
             answer => answer,
         };
-        if let Answer::Failed { why, .. } = &answer
-            && let Some(call) = self.open.get_mut(&id).filter(|call| call.may_succeed_elsewhere(why))
+        if let Answer::Failed { code, why, .. } = &answer
+            && let Some(call) = self.open.get_mut(&id).filter(|call| call.may_succeed_elsewhere(*code))
         {
             call.not_ready = Some(why.to_string());
             if !call.failed.contains(&from) {
@@ -261,8 +260,11 @@ impl<C> Calls<C> {
                     routing.prefer(call.to, from);
                 }
                 self.backoff.reset();
-                let outcome =
-                    if let Answer::Failed { why, .. } = answer { Err(CallFailure::Failed(why)) } else { Ok(answer) };
+                let outcome = if let Answer::Failed { why, .. } = answer {
+                    Err(CallFailure::Failed(why))
+                } else {
+                    Ok(answer.in_reply_to(&call.request))
+                };
                 return Some((call.waiter, outcome));
             }
         };
@@ -408,7 +410,7 @@ mod tests {
         let (mut calls, mut routing) = asking(To::Home, Request::Colors { id: 1, after: None });
         for node in 0..3 {
             assert!(is_sent(&mut calls, Time(0), node));
-            let failed = Answer::Failed { id: 1, why: Failure::Metadata("unreachable".to_owned()) };
+            let failed = Answer::failed(1, Failure::Metadata("unreachable".to_owned()));
             let outcome = calls.answer(Time(0), NodeId(node), 1, failed, &mut routing, &mut None);
             assert_eq!(outcome.is_some(), node == 2);
         }
@@ -427,7 +429,7 @@ mod tests {
         assert!(is_sent(&mut calls, Time(0), 0));
         for node in 1..3 {
             assert_eq!(next_node(&mut calls, &mut routing), Some(node));
-            let failed = Answer::Failed { id: 1, why: why.clone() };
+            let failed = Answer::failed(1, why.clone());
             assert!(calls.answer(Time(0), NodeId(node), 1, failed, &mut routing, &mut None).is_none());
         }
         (calls, routing)

@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
 use flexlog_planted::{is_planted, plant};
-use flexlog_protocol::api::{AppendRefusal, Appended, Retention, ShardInfo};
+use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Request, Retention, ShardInfo};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Condition, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request, Status};
-use flexlog_protocol::transfer::{Locate, Placement};
+use flexlog_protocol::api::{AppendRefusal, Failure, Status};
+use flexlog_protocol::internal::{Answer, AuxRequest, FailureCode, Request};
+use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Color, Condition, Guard, ShardId, Time, Token};
 
 use super::nodes::To;
@@ -113,8 +113,7 @@ pub(crate) fn is_pinned(guard: Option<&Guard>) -> bool {
 /// Whether a failed `Locate` leaves the location unknown. Any other failure means a deleted color, or a node of an
 /// earlier release.
 pub(crate) fn is_inconclusive(why: &Failure) -> bool {
-    matches!(why, Failure::Metadata(_))
-        && why.access_refusal().is_none_or(|refusal| refusal == AccessRefusal::OverLimit)
+    matches!(why.code(), FailureCode::Metadata | FailureCode::OverLimit)
 }
 
 /// Whether a status shows that the shard was removed. It must have been requested after the shard became known.
@@ -137,7 +136,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// Requests a color's location. If it was moved, [`Moves::newest`] is updated before the outcome is delivered.
     pub(crate) fn locate(&mut self, deadline: Time, color: Color, waiter: Option<C>) {
-        self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| Locate { color }.to_request(id));
+        self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| AuxRequest::Locate.about(id, color));
     }
 
     /// Handles a sign that a color may have been moved.

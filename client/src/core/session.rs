@@ -19,10 +19,11 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
+use flexlog_protocol::internal::{Answer, Request};
 use rustc_hash::FxHashSet;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure, Request, RequestId, StagedReport};
+use flexlog_protocol::api::{AppendRefusal, Appended, Failure, RequestId, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Color, Record, ReplicaId, SeqNum, ShardId, Time, Token};
 

@@ -7,7 +7,8 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, Failure, PayloadFilter, Request, RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, PayloadFilter, RequestId, delivered_cost};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
 
 use super::backoff::Backoff;
@@ -307,7 +308,8 @@ impl Streams {
             } else {
                 // No credit until the filter is installed.
                 into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
-                into.push(PayloadFilter { subscription: id, tags: stream.omitted.clone() }.to_request(color));
+                let tags = stream.omitted.iter().take(PayloadFilter::MAX_TAGS).cloned().collect();
+                into.push(AuxRequest::PayloadFilter(PayloadFilter { subscription: id, tags }).about(0, color));
                 into.push(Request::Credit { id, bytes: credit });
             }
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRequest, Appended};
+use flexlog_protocol::api::{Answer, AppendRequest, Appended, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Assign, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 

@@ -17,9 +17,10 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
+use flexlog_protocol::internal::Request;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Request};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{
     Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
+use flexlog_protocol::api::{ColorInfo, Failure, Placement, RequestId, RetentionChange, Status};
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, ShardInfo};
-use flexlog_protocol::decoded::AuxRequest;
+use flexlog_protocol::api::{Failure, RequestId, ShardInfo};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::Placement;
@@ -209,7 +209,7 @@ impl Handle {
     /// its shard. Returns `None` if the client is closed.
     async fn require_extensions(&self, deadline: Time) -> Option<Result<(), AppendFailure>> {
         let unsupported = || Failure::Unsupported("headers and more than 8 tags: upgrade the cluster".to_owned());
-        let why = match self.call(deadline, To::Home, |id| AuxRequest::CheckExtensions.encode(id, Color(0))).await {
+        let why = match self.call(deadline, To::Home, |id| AuxRequest::CheckExtensions.with_id(id)).await {
             Ok(Answer::Noted { .. }) => {
                 self.shared.has_extensions.store(true, Ordering::Relaxed);
                 return Some(Ok(()));
@@ -364,7 +364,7 @@ impl Handle {
     ) -> super::Answered {
         let (waiter, answer) = oneshot::channel();
         self.begin(|state| {
-            state.core.call(deadline, to, waiter, request);
+            state.core.call_internal(deadline, to, waiter, request);
             self.shared.tick_by(state, deadline);
         });
         answer

@@ -11,7 +11,8 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use flexlog_protocol::api::{Answer, Hello, Request};
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::net::Connect;
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
@@ -19,7 +20,7 @@ use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
 use crate::access::{Notices, Secret};
-use crate::core::{AppendOutcomes, CallFailure, Core, NEVER, NodeId, Outcomes, SILENCE_MICROS, SessionKey};
+use crate::core::{AppendOutcomes, CallFailure, Completed, Core, NEVER, NodeId, SILENCE_MICROS, SessionKey};
 use crate::subscription::Inbox;
 
 pub(super) type AppendResult = Result<SeqNum, Failed>;
@@ -272,7 +273,7 @@ impl Shared {
     /// Applies an input to the core, and delivers the resulting outcomes. Called by the task of `busy` or by the
     /// manager.
     pub(super) fn update(&self, busy: Option<NodeId>, input: impl FnOnce(&mut State)) {
-        let mut outcomes = Outcomes::default();
+        let mut outcomes = Completed::default();
         let mut state = self.state.lock();
         input(&mut state);
         if !state.core.moves().is_empty() {
@@ -280,7 +281,7 @@ impl Shared {
         }
         let is_handing_over = state.core.moves().is_any_leaving();
         state.core.take_durable(|waiter| waiter.durable.take().into_iter().flatten().for_each(|it| _ = it.send(())));
-        state.core.take_outcomes(&mut outcomes);
+        state.core.take_outcomes_internal(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));
         let has_new_delay = state.core.take_new_delay();
@@ -305,14 +306,14 @@ impl Shared {
     pub(super) fn take_requests(&self, link: &Link, outbox: &mut Vec<Request>) -> bool {
         let now = self.now();
         let mut state = self.state.lock();
-        state.core.take_requests(now, link.node, outbox);
+        state.core.take_requests_internal(now, link.node, outbox);
         if !outbox.is_empty()
             && let Some(deadline) = state.core.next_deadline()
         {
             self.tick_by(&mut state, deadline);
         }
         if state.is_over() {
-            state.core.close_sessions(link.node, outbox);
+            state.core.close_sessions_internal(link.node, outbox);
             return true;
         }
         link.dismissed.load(Ordering::Relaxed)

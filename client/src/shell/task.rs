@@ -1,6 +1,7 @@
 //! A client's background tasks. The manager ticks the core, and starts one task for each node that the core needs. Each
 //! connection task sends the core's requests, delivers the answers, and reconnects.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +9,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::api;
+use flexlog_protocol::internal::{Answer, Request};
+use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 
 use super::shared::{Link, Shared};
@@ -103,7 +106,7 @@ async fn serve(
             reader.step().await?;
             continue;
         }
-        let mut sending = sender.send(&mut outbox);
+        let mut sending = pin!(send(&mut *sender, &mut outbox));
         loop {
             // The node may wait for its answers to be read before it reads requests.
             tokio::select! {
@@ -122,7 +125,7 @@ async fn serve(
 struct Reader<'a> {
     shared: &'a Shared,
     link: &'a Link,
-    receiver: Box<dyn Receiver<Answer>>,
+    receiver: Box<dyn Receiver<api::Answer>>,
     peer: String,
     inbox: Vec<Answer>,
     /// When data last arrived from the node, and the total bytes received by then.
@@ -134,7 +137,7 @@ impl Reader<'_> {
     async fn step(&mut self) -> Result<(), String> {
         tokio::select! {
             biased;
-            got = self.receiver.recv(&mut self.inbox) => {
+            got = recv(&mut *self.receiver, &mut self.inbox) => {
                 if !got.map_err(|error| error.to_string())? {
                     return Err(format!("{} closed the connection", self.peer));
                 }
@@ -151,7 +154,7 @@ impl Reader<'_> {
                         outcome = Err(format!("{} closed the connection: {reason}", self.peer));
                     }
                     state.notices.take_in(&answer);
-                    state.core.answer(now, node, answer);
+                    state.core.answer_internal(now, node, answer);
                 }
             });
         }
@@ -178,9 +181,13 @@ impl Reader<'_> {
 
 /// Sends the last requests, which close the sessions, and waits briefly for the node to read them. Best effort:
 /// otherwise the sessions expire.
-async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Receiver<Answer>>, mut last: Vec<Request>) {
+async fn leave(
+    mut sender: Box<dyn Sender<api::Request>>,
+    mut receiver: Box<dyn Receiver<api::Answer>>,
+    mut last: Vec<Request>,
+) {
     let goodbye = async {
-        if sender.send(&mut last).await.is_ok() && sender.finish().await.is_ok() {
+        if send(&mut *sender, &mut last).await.is_ok() && sender.finish().await.is_ok() {
             receiver.discard().await;
         }
     };

@@ -6,6 +6,7 @@ use flexlog_client::transport::Answer;
 use flexlog_client::{Client, ClientBuilder, ColorInfo, Failure};
 use flexlog_protocol::api::Status;
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
+use flexlog_protocol::wire::legacy::text::is_unknown_request;
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use flexlog_tree_config::operations::Reservation;
 use futures::future::try_join_all;
@@ -76,7 +77,7 @@ impl Cluster {
         match self.client.operate(request.into()).await.map_err(Error::from) {
             Ok(reply) => serde_json::from_slice(&reply).map_err(|_| outdated()),
             // An earlier release reads the operation as a request about color 0.
-            Err(Error::Failed(Failure::NoSuchColor(what))) if what == "with id 0" => Err(outdated()),
+            Err(Error::Failed(why)) if is_unknown_request(&why) => Err(outdated()),
             Err(error) => Err(error),
         }
     }

@@ -1,13 +1,16 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::{Answer, Appended, StagedReport, delivered_cost};
+use flexlog_protocol::api::{Appended, StagedReport, delivered_cost};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::ConnId;
+use flexlog_replica::internal::Input;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::{Engine, Mark, Message};
+use crate::internal::Message;
+use crate::{Engine, Mark};
 
 /// Outbound bytes above which a client counts as full. Half the limit, because as much again may be queued before the
 /// backpressure takes effect.
@@ -26,7 +29,7 @@ struct Pending {
 
 impl Pending {
     fn into_answers(mut self) -> Vec<Answer> {
-        self.answers.extend(self.staged.iter().map(StagedReport::to_answer));
+        self.answers.extend(self.staged.into_iter().map(Answer::Staged));
         self.answers
     }
 }
@@ -90,9 +93,9 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Takes the buffered answers, by connection. The caller sends them, then calls [`Engine::set_full`] for each
-    /// connection.
-    pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
+    /// [`Self::take_answers`] with internal messages.
+    #[doc(hidden)]
+    pub fn take_answers_internal(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
         self.answers.pending.drain().map(|(to, pending)| (to, pending.into_answers()))
     }
 
@@ -123,6 +126,12 @@ pub fn cost(answer: &Answer) -> usize {
         Answer::Appended(appended) => appended.runs.len() * 48,
         Answer::Colors { colors, .. } => colors.len() * 128,
         Answer::Aux { value, .. } => value.as_ref().map_or(0, |value| value.len()),
+        Answer::Staged(report) => size_of_val(&report.seqs[..]),
+        Answer::AppendNotice(notice) => notice.why.len(),
+        Answer::SpentTags { spent, .. } => spent.tags.iter().map(|tag| tag.as_bytes().len()).sum(),
+        Answer::Labels { reply, .. } => {
+            reply.colors.iter().flat_map(|(_, labels)| labels).map(|(name, value)| name.len() + value.len()).sum()
+        }
         Answer::Status { status, .. } => (status.tree.positions.len() + status.tree.shards.len()) * 128,
         _ => 0,
     };

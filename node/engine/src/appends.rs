@@ -5,12 +5,15 @@
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Append, ReplicaId};
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::ConnId;
+use flexlog_replica::internal::Input;
 
-use crate::{Engine, Member, Message};
+use crate::internal::Message;
+use crate::{Engine, Member};
 
 /// The most bytes of appends held while a store frees space. The excess is dispatched, and may be refused temporarily.
 const MAX_HELD_BYTES: usize = 64 << 20;

@@ -3,7 +3,8 @@
 use flexlog_protocol::Color;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::transfer::Phase;
-use flexlog_replica::{Input, Replica};
+use flexlog_replica::Replica;
+use flexlog_replica::internal::Input;
 
 use crate::{Engine, OWN};
 

@@ -23,13 +23,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::api::{AppendRequest, Failure, ReplicaStatus, SpentTags};
+use flexlog_protocol::internal::{Answer, AuxRequest, NodeMessage, Request, ToLeader};
 use flexlog_protocol::media::{Background, LogStore, Room};
-use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader};
+use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
-use flexlog_replica::{ConnId, Fetch, Input};
-use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
+use flexlog_replica::internal::Input;
+use flexlog_replica::{ConnId, Fetch};
+use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, internal as leader, tree};
 
 #[doc(hidden)]
 pub mod access;
@@ -40,10 +41,13 @@ mod deleted;
 mod duty;
 mod growth;
 mod health;
+#[doc(hidden)]
+pub mod internal;
 mod large_records;
 mod members;
 mod missing;
 mod position;
+mod released;
 mod routing;
 mod scrub;
 mod slow;
@@ -52,13 +56,14 @@ pub mod standby;
 mod trace;
 
 use answers::Answers;
-pub use answers::{FULL_BYTES, cost};
+pub use answers::FULL_BYTES;
 pub use counts::{MemberState, Stopwatch, Written};
 pub use duty::Duty;
 pub use growth::Growth;
 pub use members::{Member, ReadDone, SlowRead, StoreAt, restore};
 use position::PositionCores;
 pub use position::{Claimed, PositionConfig, ShardConfig};
+pub use released::{Message, cost};
 use routing::has_entries;
 pub use slow::Slow;
 pub use trace::{Mark, Tracer};
@@ -68,17 +73,6 @@ const MAX_SEARCHES: usize = 64;
 
 /// The connection id of the server's internal requests, which enforce retention. No client has this id.
 pub const OWN: ConnId = ConnId(u64::MAX);
-
-/// A message inside the process, and the core that it is addressed to.
-#[derive(Debug)]
-pub enum Message {
-    /// For the member at this index.
-    Member(usize, Input),
-    /// For the leader of this shard.
-    Leader(ShardId, flexlog_sequencer::Input),
-    /// For the position's sequencer.
-    Sequencer(tree::Input),
-}
 
 /// An event that the engine's caller must handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,9 +104,11 @@ pub struct Engine<S> {
     /// Status of this process's replicas whose stores did not open.
     unopened: Vec<ReplicaStatus>,
     cores: Option<PositionCores>,
-    queue: VecDeque<Message>,
+    queue: released::Queue,
     /// Outgoing messages, in order for each destination process.
     remote: Vec<(Peer, Vec<NodeMessage>)>,
+    /// Those that [`Engine::remote_messages`] has converted, and its caller has not taken.
+    released_remote: Vec<(Peer, Vec<flexlog_protocol::peer::NodeMessage>)>,
     answers: Answers,
     reads: Vec<SlowRead>,
     work: Vec<(StoreAt, Background)>,
@@ -142,8 +138,8 @@ pub struct Engine<S> {
     tracer: Option<Tracer>,
     /// The time passed to the latest call of [`Engine::run`].
     now: Time,
-    member_out: Vec<flexlog_replica::Output>,
-    leader_out: Vec<flexlog_sequencer::Output>,
+    member_out: Vec<flexlog_replica::internal::Output>,
+    leader_out: Vec<leader::Output>,
     sequencer_out: Vec<tree::Output>,
 }
 
@@ -158,8 +154,9 @@ impl<S: LogStore> Engine<S> {
             members,
             unopened: Vec::new(),
             cores: position.map(PositionCores::new),
-            queue: VecDeque::new(),
+            queue: released::Queue::default(),
             remote: Vec::new(),
+            released_remote: Vec::new(),
             answers: Answers::default(),
             reads: Vec::new(),
             work: Vec::new(),
@@ -263,7 +260,7 @@ impl<S: LogStore> Engine<S> {
         for (index, Member { id, replica, .. }) in self.members.iter().enumerate() {
             let is_newer = replica.view().is_some_and(|known| known.number < view.number);
             if replica.shard() == shard && is_newer && !view.members.contains(id) && !replica.is_outside() {
-                self.queue.push_back(Message::Member(index, Input::LeftOut));
+                self.queue.push_back(internal::Message::Member(index, Input::LeftOut));
             }
         }
     }
@@ -273,13 +270,13 @@ impl<S: LogStore> Engine<S> {
     pub fn lead(&mut self, now: Time, incarnation: Incarnation, claimed: Claimed) {
         let Some(cores) = &mut self.cores else { return };
         // Messages queued for the old sequencer and leaders must not reach the new ones.
-        self.queue.retain(|message| matches!(message, Message::Member(..)));
+        self.queue.retain(|message| matches!(message, internal::Message::Member(..)));
         self.serving = false;
         self.stopped = None;
         cores.lead(incarnation, claimed, &mut self.sequencer_out);
         self.route_sequencer();
         self.now = now;
-        self.for_each_leader(|leader, out| leader.start(now, out));
+        self.for_each_leader(|leader, out| leader.start_internal(now, out));
         self.skip_failed_replicas();
         self.present_all();
     }
@@ -314,7 +311,7 @@ impl<S: LogStore> Engine<S> {
     fn present(&mut self, replica: ReplicaId) {
         let shard = self.cores.as_ref().and_then(|cores| cores.shard_of(replica));
         if let Some(shard) = shard.filter(|_| self.reached.contains(&replica)) {
-            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Present(replica)));
+            self.queue.push_back(internal::Message::Leader(shard, leader::Input::Present(replica)));
         }
     }
 
@@ -323,14 +320,14 @@ impl<S: LogStore> Engine<S> {
         if let Some(cores) = &mut self.cores {
             cores.set_replicas(shard, replicas.clone());
         }
-        self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Replicas(replicas.clone())));
+        self.queue.push_back(internal::Message::Leader(shard, leader::Input::Replicas(replicas.clone())));
         replicas.into_iter().for_each(|replica| self.present(replica));
     }
 
     /// Takes the outcome of an [`Event::ChangeView`]. Call [`Engine::run`] next.
     pub fn view_decided(&mut self, by: Incarnation, shard: ShardId, outcome: ViewOutcome) {
         if self.cores.as_ref().and_then(PositionCores::incarnation) == Some(by) {
-            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::View(outcome)));
+            self.queue.push_back(internal::Message::Leader(shard, leader::Input::View(outcome)));
             // A dropped member may have stayed connected, and then no link announces it again. An abandoned learner
             // still waits out its backoff.
             if outcome == ViewOutcome::Applied {
@@ -344,14 +341,14 @@ impl<S: LogStore> Engine<S> {
     pub fn depose(&mut self) {
         let Some(cores) = &mut self.cores else { return };
         cores.depose();
-        self.queue.retain(|message| matches!(message, Message::Member(..)));
+        self.queue.retain(|message| matches!(message, internal::Message::Member(..)));
         self.serving = false;
         self.stopped = None;
         self.flush_due = None;
     }
 
     /// Applies `action` to every shard leader, and routes the outputs.
-    fn for_each_leader(&mut self, action: impl Fn(&mut ShardLeader, &mut Vec<flexlog_sequencer::Output>)) {
+    fn for_each_leader(&mut self, action: impl Fn(&mut ShardLeader, &mut Vec<leader::Output>)) {
         let mut index = 0;
         while let Some(&mut (shard, ref mut leader)) =
             self.cores.as_mut().and_then(|cores| cores.leaders.get_mut(index))
@@ -362,30 +359,31 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Takes a message from a core of another process. Call [`Engine::run`] next.
-    pub fn remote(&mut self, message: NodeMessage) {
+    /// [`Self::remote`] with internal messages.
+    #[doc(hidden)]
+    pub fn remote_internal(&mut self, message: NodeMessage) {
         match message {
             NodeMessage::ToMember { to, message, .. } => {
                 if has_entries(&message) {
                     self.trace(Mark::Told);
                 }
                 if let Some(index) = self.members.iter().position(|member| member.id == to) {
-                    self.queue.push_back(Message::Member(index, Input::Leader(message)));
+                    self.queue.push_back(internal::Message::Member(index, Input::Leader(message)));
                 }
             }
             NodeMessage::ToLeader { shard, from, message } => {
                 if matches!(message.message, ToLeader::Persisted(_)) {
                     self.trace(Mark::Heard);
                 }
-                self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
+                self.queue.push_back(internal::Message::Leader(shard, leader::Input::Member { from, message }));
             }
             NodeMessage::Peer { from, to, message, .. } => self.send_to_peer(from, to, message),
             NodeMessage::Up { to, message } if self.holds(to) => {
                 let from = message.from.position;
-                self.queue.push_back(Message::Sequencer(tree::Input::Child { from, message }));
+                self.queue.push_back(internal::Message::Sequencer(tree::Input::Child { from, message }));
             }
             NodeMessage::Down { to, message } if self.holds(to) => {
-                self.queue.push_back(Message::Sequencer(tree::Input::Parent(message)));
+                self.queue.push_back(internal::Message::Sequencer(tree::Input::Parent(message)));
             }
             // Sent to another position that had this address before.
             NodeMessage::Up { .. } | NodeMessage::Down { .. } => {}
@@ -401,7 +399,7 @@ impl<S: LogStore> Engine<S> {
         match (peer, &self.cores) {
             (Peer::Replica(replica), cores) => {
                 if let Some(shard) = cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
-                    self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Lost(replica)));
+                    self.queue.push_back(internal::Message::Leader(shard, leader::Input::Lost(replica)));
                     // The replica may still be connected, and can then rejoin.
                     self.present(replica);
                 }
@@ -413,22 +411,23 @@ impl<S: LogStore> Engine<S> {
                 let held = cores.incarnation().map(|me| me.epoch);
                 for (index, member) in self.members.iter().enumerate() {
                     if held < Some(member.replica.summary().epoch) {
-                        self.queue.push_back(Message::Member(index, Input::LeaderReplaced(position)));
+                        self.queue.push_back(internal::Message::Member(index, Input::LeaderReplaced(position)));
                     }
                 }
             }
             (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
-                self.queue.push_back(Message::Sequencer(tree::Input::ParentReplaced));
+                self.queue.push_back(internal::Message::Sequencer(tree::Input::ParentReplaced));
             }
             (Peer::Position(position), Some(_)) => {
-                self.queue.push_back(Message::Sequencer(tree::Input::ChildReplaced(position)));
+                self.queue.push_back(internal::Message::Sequencer(tree::Input::ChildReplaced(position)));
             }
             (Peer::Position(position), None) => self.broadcast(|| Input::LeaderReplaced(position)),
         }
     }
 
-    /// Outgoing messages, in order for each destination process. The caller clears the lists.
-    pub fn remote_messages(&mut self) -> impl Iterator<Item = (Peer, &mut Vec<NodeMessage>)> {
+    /// [`Self::remote_messages`] with internal messages.
+    #[doc(hidden)]
+    pub fn remote_messages_internal(&mut self) -> impl Iterator<Item = (Peer, &mut Vec<NodeMessage>)> {
         self.remote.iter_mut().filter(|(_, messages)| !messages.is_empty()).map(|(peer, messages)| (*peer, messages))
     }
 
@@ -448,44 +447,37 @@ impl<S: LogStore> Engine<S> {
         (0..count).map(|i| first.wrapping_add(i) % count).find(serves).unwrap_or(first % count)
     }
 
-    /// Decodes and queues a client's request. Call [`Engine::run`] next.
-    pub fn request(&mut self, from: ConnId, request: Request) {
-        self.decoded_request(from, request.into());
-    }
-
     /// As [`Engine::request`], for a request that is already decoded.
     #[doc(hidden)]
-    pub fn decoded_request(&mut self, from: ConnId, request: DecodedRequest) {
+    pub fn decoded_request(&mut self, from: ConnId, request: Request) {
         match request {
-            DecodedRequest::Append(request) => {
+            Request::Append(request) => {
                 self.trace(Mark::Received);
                 self.append(from, &request);
             }
             // Only replicas have records; a position that leads them has none.
             request if self.members.is_empty() => {
                 if let Some(id) = request.awaited() {
-                    self.answer(from, Answer::Failed { id, why: Failure::no_replica() });
+                    self.answer(from, Answer::failed(id, Failure::no_replica()));
                 }
             }
-            DecodedRequest::OpenSession { id, .. }
-            | DecodedRequest::Trim { id, .. }
-            | DecodedRequest::Note { id, .. }
+            Request::OpenSession { id, .. } | Request::Trim { id, .. } | Request::Note { id, .. }
                 if self.is_stuck() =>
             {
                 // Entries commit on all members or on none, so the client would wait without ever learning why.
                 let why = Failure::StorageFailed(self.failed().unwrap_or_default());
-                self.answer(from, Answer::Failed { id, why });
+                self.answer(from, Answer::failed(id, why));
             }
             // The connection's reader may have changed since it subscribed; members ignore unknown subscriptions.
             // Each member reports its own staged appends.
-            DecodedRequest::Credit { .. }
-            | DecodedRequest::Unsubscribe { .. }
-            | DecodedRequest::Aux { request: AuxRequest::StagedQuery(_), .. } => {
-                self.broadcast(|| Input::Request { from, request: request.clone().into() });
+            Request::Credit { .. }
+            | Request::Unsubscribe { .. }
+            | Request::Aux { request: AuxRequest::StagedQuery(_), .. } => {
+                self.broadcast(|| Input::Request { from, request: request.clone() });
             }
             request => {
-                let input = Input::Request { from, request: request.into() };
-                self.queue.push_back(Message::Member(self.reader_of(from), input));
+                let reader = self.reader_of(from);
+                self.queue.push_back(internal::Message::Member(reader, Input::Request { from, request }));
             }
         }
     }
@@ -503,14 +495,14 @@ impl<S: LogStore> Engine<S> {
     }
 
     fn broadcast(&mut self, input: impl Fn() -> Input) {
-        self.queue.extend((0..self.members.len()).map(|index| Message::Member(index, input())));
+        self.queue.extend((0..self.members.len()).map(|index| internal::Message::Member(index, input())));
     }
 
     /// Reports that [`Engine::next_deadline`] has passed.
     pub fn tick(&mut self) {
         self.broadcast(|| Input::Tick);
         let shards = self.cores.iter().flat_map(PositionCores::shards);
-        self.queue.extend(shards.map(|shard| Message::Leader(shard, flexlog_sequencer::Input::Tick)));
+        self.queue.extend(shards.map(|shard| internal::Message::Leader(shard, leader::Input::Tick)));
     }
 
     /// When to call [`Engine::tick`], unless something else happens first.
@@ -533,8 +525,8 @@ impl<S: LogStore> Engine<S> {
         self.now = now;
         self.search_on();
         loop {
-            while let Some(message) = self.next_message() {
-                self.step(now, message);
+            while let Some(message) = self.next_message_internal() {
+                self.step_internal(now, message);
             }
             if !self.answers.is_empty() {
                 return true;
@@ -546,13 +538,15 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// The messages waiting for [`Engine::step`], oldest first.
-    pub fn queued(&self) -> &VecDeque<Message> {
+    /// [`Self::queued`] with internal messages.
+    #[doc(hidden)]
+    pub fn queued_internal(&self) -> &VecDeque<internal::Message> {
         &self.queue
     }
 
-    /// Takes the next message out of the queue, for [`Engine::step`].
-    pub fn next_message(&mut self) -> Option<Message> {
+    /// [`Self::next_message`] with internal messages.
+    #[doc(hidden)]
+    pub fn next_message_internal(&mut self) -> Option<internal::Message> {
         let next = self.queue.pop_front();
         if next.is_none() {
             self.dispatched_bytes = 0;
@@ -567,7 +561,7 @@ impl<S: LogStore> Engine<S> {
         if self.queue.is_empty() {
             self.flush_members();
         }
-        self.for_each_leader(ShardLeader::flush);
+        self.for_each_leader(ShardLeader::flush_internal);
         self.probe(now);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
         if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
@@ -616,25 +610,26 @@ impl<S: LogStore> Engine<S> {
         mem::take(&mut self.events)
     }
 
-    /// Delivers one message to its core, and routes the core's outputs.
-    pub fn step(&mut self, now: Time, message: Message) {
+    /// [`Self::step`] with internal messages.
+    #[doc(hidden)]
+    pub fn step_internal(&mut self, now: Time, message: internal::Message) {
         self.now = now;
         match message {
-            Message::Member(index, input) => {
+            internal::Message::Member(index, input) => {
                 if matches!(input, Input::StageRefused(_)) {
                     self.members[index].refusing.told();
                 }
                 let Some(input) = self.members[index].hold_copy(now, input) else { return };
-                self.members[index].replica.handle(now, input, &mut self.member_out);
+                self.members[index].replica.handle_internal(now, input, &mut self.member_out);
                 self.route_member(index);
             }
-            Message::Leader(shard, input) => {
+            internal::Message::Leader(shard, input) => {
                 if let Some(leader) = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard)) {
-                    leader.handle(now, input, &mut self.leader_out);
+                    leader.handle_internal(now, input, &mut self.leader_out);
                     self.route_leader(shard);
                 }
             }
-            Message::Sequencer(input) => {
+            internal::Message::Sequencer(input) => {
                 if let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
                     sequencer.handle(input, &mut self.sequencer_out);
                     if self.linger_micros > 0 {

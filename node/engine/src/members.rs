@@ -3,18 +3,20 @@
 use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
+use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::{
     FenceId, Late, LaterRead, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
 };
-use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
-use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
+use flexlog_replica::internal::{Input, Output};
+use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
 
 use crate::counts::Fences;
+use crate::internal::Message;
 use crate::position::PositionCores;
 use crate::scrub::Scrub;
 use crate::space::SpaceWarning;
-use crate::{Engine, MAX_SEARCHES, Message, OWN};
+use crate::{Engine, MAX_SEARCHES, OWN};
 
 /// How long a learner holds copied records while its store frees space, in microseconds.
 const HOLD_MICROS: u64 = 100_000;
@@ -62,7 +64,7 @@ pub fn restore(
     store: &mut impl LogStore,
     recovered: Recovered,
 ) -> Result<Replica, RestoreError> {
-    let (replica, outputs) = Replica::restore(id, shard, recovered)?;
+    let (replica, outputs) = Replica::restore_internal(id, shard, recovered)?;
     outputs.into_iter().for_each(|output| discard(store, output));
     Ok(replica)
 }
@@ -304,7 +306,7 @@ impl<S: LogStore> Engine<S> {
             let member = &mut self.members[index];
             let has_room = !member.store.is_short_of_space();
             if let Some((_, input)) = member.held_copy.take_if(|(until, _)| has_room || *until <= now) {
-                member.replica.handle(now, input, &mut self.member_out);
+                member.replica.handle_internal(now, input, &mut self.member_out);
                 self.route_member(index);
             }
         }
@@ -506,7 +508,7 @@ impl<S: LogStore> Engine<S> {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
             let room = member.room();
-            member.replica.flush(self.now, room, &mut self.member_out);
+            member.replica.flush_internal(self.now, room, &mut self.member_out);
             self.route_member(index);
         }
     }

@@ -4,15 +4,17 @@
 use std::mem;
 use std::sync::Arc;
 
+use flexlog_protocol::internal::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, Peer};
 use flexlog_protocol::{ReplicaId, ShardId};
-use flexlog_replica::Input;
+use flexlog_replica::internal::Input;
 use flexlog_sequencer::{ShardLeader, StopReason, tree};
 
+use crate::internal::Message;
 use crate::members::discard;
 use crate::position::{PositionCores, with_advice};
-use crate::{Engine, Event, Mark, Message};
+use crate::{Engine, Event, Mark};
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn route_sequencer(&mut self) {
@@ -22,7 +24,7 @@ impl<S: LogStore> Engine<S> {
             match output {
                 Output::Child { to, message } => push_remote(&mut self.remote, NodeMessage::Down { to, message }),
                 Output::Shard { to, message } => {
-                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
+                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::internal::Input::Parent(message)));
                 }
                 Output::Parent(message) => {
                     if let Some(to) = cores.config.parent {
@@ -37,7 +39,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     pub(crate) fn route_leader(&mut self, shard: ShardId) {
-        use flexlog_sequencer::Output;
+        use flexlog_sequencer::internal::Output;
         let mut outputs = mem::take(&mut self.leader_out);
         for output in outputs.drain(..) {
             match output {
@@ -91,14 +93,14 @@ impl<S: LogStore> Engine<S> {
         // A server that has a member and only stands by for the leaf must reach the leader in another process.
         let held = self.cores.as_ref().and_then(PositionCores::incarnation);
         if held.is_some_and(|me| me.position == message.leader.position && me.epoch >= message.leader.epoch) {
-            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
+            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::internal::Input::Member { from, message }));
         } else {
             push_remote(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
         }
     }
 
     pub(crate) fn route_member(&mut self, index: usize) {
-        use flexlog_replica::Output;
+        use flexlog_replica::internal::Output;
         let from = self.members[index].id;
         let mut outputs = mem::take(&mut self.member_out);
         for output in outputs.drain(..) {

@@ -6,10 +6,12 @@
 
 use flexlog_protocol::media::{Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, Record, SeqNum, Time};
-use flexlog_replica::{Damage, FetchId, Input};
+use flexlog_replica::internal::Input;
+use flexlog_replica::{Damage, FetchId};
 
+use crate::Engine;
+use crate::internal::Message;
 use crate::members::{Member, Purpose, SlowRead};
-use crate::{Engine, Message};
 
 /// The most bytes read in one chunk.
 const CHUNK_BYTES: usize = 128 << 10;

@@ -11,6 +11,8 @@
 //! from the task that runs the engine. All messages of one read reach the engine together, and the reading task may run
 //! the engine itself ([`Links::on_arrival`]). No timer is on that path.
 
+mod released;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
@@ -19,10 +21,11 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_protocol::extend_enum;
+use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
 use flexlog_protocol::net::{ConnectError, Connection, Receiver, Sender};
-use flexlog_protocol::peer::NodeMessage;
-use flexlog_protocol::wire;
+use flexlog_protocol::wire::{self, Capabilities};
 use tokio::select;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -34,6 +37,7 @@ use crate::writer::Writer;
 
 pub use flexlog_protocol::api::LinkStatus;
 pub use flexlog_protocol::peer::Peer;
+pub use released::Event;
 
 /// Delay before the second connection attempt; it doubles with each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
@@ -59,24 +63,17 @@ pub type Dial = Box<dyn Fn(String) -> Dialing>;
 /// Called after each failed attempt to connect, with whether the peer was ever connected.
 type OnUnreachable = Box<dyn Fn(Peer, bool)>;
 
-/// An event for the engine: a message, or a change of a link.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
-    /// A message for a core of this process.
-    Message(NodeMessage),
-    /// The peer restarted or lost the stream. Earlier messages that were not answered may not have arrived.
-    Restarted(Peer),
-    /// The peer's send queue overflowed. Earlier messages that were not answered may not have arrived.
-    Overflowed(Peer),
-    /// The peer is connected.
-    Up(Peer),
-    /// The connection to the peer was lost, or the first attempt failed. Attempts continue.
-    Down {
-        /// The peer.
-        peer: Peer,
-        /// The cause, for the operator.
-        why: String,
-    },
+extend_enum! {
+    /// An [`Event`] with internal messages.
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub enum InternalEvent extends Event {
+        Message(message: NodeMessage),
+        Restarted(peer: Peer),
+        Overflowed(peer: Peer),
+        Up(peer: Peer),
+        Down { peer: Peer, why: String },
+    }
 }
 
 /// The address of the peer is not known; see [`Links::locate`].
@@ -147,26 +144,26 @@ impl Link {
 #[derive(Default)]
 struct Inbox {
     /// Each event with the bytes charged for it.
-    events: RefCell<VecDeque<(Event, usize)>>,
+    events: RefCell<VecDeque<(InternalEvent, usize)>>,
     bytes: Cell<usize>,
     filled: Notify,
     emptied: Notify,
 }
 
 impl Inbox {
-    fn push(&self, event: Event, bytes: usize) {
+    fn push(&self, event: InternalEvent, bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().push_back((event, bytes));
         self.filled.notify_one();
     }
 
     /// Queues events that arrived together, charging all their bytes to the first. The caller notifies the engine.
-    fn extend(&self, events: impl Iterator<Item = Event>, mut bytes: usize) {
+    fn extend(&self, events: impl Iterator<Item = InternalEvent>, mut bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().extend(events.map(|event| (event, std::mem::take(&mut bytes))));
     }
 
-    fn pop(&self) -> Option<Event> {
+    fn pop(&self) -> Option<InternalEvent> {
         let (event, bytes) = self.events.borrow_mut().pop_front()?;
         let before = self.bytes.replace(self.bytes.get() - bytes);
         if before > MAX_INBOX_BYTES && before - bytes <= MAX_INBOX_BYTES {
@@ -256,20 +253,15 @@ impl Links {
         }
     }
 
-    /// Sends `messages` to `peer`, in one write if the connection accepts them. Returns at once; losses are reported as
-    /// events. The first message to a peer opens the connection. Must be called inside a `LocalSet`.
-    ///
-    /// # Errors
-    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
-    pub fn send(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+    /// [`Self::send`] with internal messages.
+    #[doc(hidden)]
+    pub fn send_internal(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
         self.enqueue(peer, messages).map(|link| link.iter().for_each(|link| link.write()))
     }
 
-    /// Like [`Links::send`], but the messages are written with the next ones to `peer`, or at [`Links::flush`].
-    ///
-    /// # Errors
-    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
-    pub fn send_later(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+    /// [`Self::send_later`] with internal messages.
+    #[doc(hidden)]
+    pub fn send_later_internal(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
         self.enqueue(peer, messages).map(drop)
     }
 
@@ -289,17 +281,12 @@ impl Links {
         if link.lost.get() {
             return Ok(None);
         }
-        let mut rest = messages;
-        while !rest.is_empty() {
-            let mut run = rest.len();
-            let sent = link.outgoing.borrow_mut().send(|out| run = wire::encode_node_messages(rest, out));
-            if sent.is_err() {
-                link.outgoing.borrow_mut().restart(Uuid::new_v4());
-                link.reconnect.notify_one();
-                self.shared.lost(&link, Event::Overflowed(peer));
-                return Ok(None);
-            }
-            rest = &rest[run..];
+        let sent = link.outgoing.borrow_mut().send_messages(messages);
+        if sent.is_err() {
+            link.outgoing.borrow_mut().restart(Uuid::new_v4());
+            link.reconnect.notify_one();
+            self.shared.lost(&link, InternalEvent::Overflowed(peer));
+            return Ok(None);
         }
         Ok(Some(link))
     }
@@ -354,12 +341,11 @@ impl Links {
         }
     }
 
-    /// Takes the next event. After [`Links::ready`], call it until it returns `None`. Once it has returned a loss,
-    /// messages to that peer are sent again.
-    #[must_use]
-    pub fn next(&self) -> Option<Event> {
+    /// [`Self::next`] with internal messages.
+    #[doc(hidden)]
+    pub fn next_internal(&self) -> Option<InternalEvent> {
         let event = self.shared.inbox.pop()?;
-        if let Event::Restarted(peer) | Event::Overflowed(peer) = event
+        if let InternalEvent::Restarted(peer) | InternalEvent::Overflowed(peer) = event
             && let Some(link) = self.shared.links.borrow().get(&peer)
         {
             link.lost.set(false);
@@ -382,7 +368,7 @@ impl Links {
 
 impl Shared {
     /// Reports lost messages. Further losses before the engine takes the event are not reported again.
-    fn lost(&self, link: &Link, event: Event) {
+    fn lost(&self, link: &Link, event: InternalEvent) {
         if !link.lost.replace(true) {
             self.inbox.push(event, 0);
         }
@@ -407,7 +393,7 @@ impl Shared {
             let was_up = link.down.replace(Some(why.clone())).is_none();
             if was_up || !failed {
                 logging::info!(peer = %link.peer, "no connection: {why}");
-                self.inbox.push(Event::Down { peer: link.peer, why }, 0);
+                self.inbox.push(InternalEvent::Down { peer: link.peer, why }, 0);
             }
             if link.forgotten.get() {
                 return;
@@ -450,7 +436,7 @@ impl Shared {
         let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
         handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
         link.down.replace(None);
-        self.inbox.push(Event::Up(link.peer), 0);
+        self.inbox.push(InternalEvent::Up(link.peer), 0);
         link.writer.open(sender);
         select! {
             biased;
@@ -474,12 +460,12 @@ impl Shared {
             read_frames(link, receiver, &mut frames).await?;
             match frames.drain(..).next() {
                 Some(LinkFrame::Welcome { process, next }) => {
-                    let welcomed = link.outgoing.borrow_mut().welcomed(process, next);
+                    let welcomed = link.outgoing.borrow_mut().welcomed_with(process, next, sender.capabilities());
                     if welcomed == Welcomed::Resumed {
                         return Ok(());
                     }
                     link.outgoing.borrow_mut().restart(Uuid::new_v4());
-                    self.lost(link, Event::Restarted(link.peer));
+                    self.lost(link, InternalEvent::Restarted(link.peer));
                 }
                 Some(LinkFrame::Refused { reason }) => return Err(refused(link, &reason)),
                 frame => return Err(format!("{} answered the opening of a link with {frame:?}", link.peer)),
@@ -599,12 +585,12 @@ impl Shared {
     }
 
     fn deliver(&self, via: Via, bytes: &bytes::Bytes, messages: &mut Vec<NodeMessage>) -> Result<(), String> {
-        if let Err(error) = wire::decode_node_messages(bytes, messages) {
+        if let Err(error) = wire::decode_runs(bytes, Capabilities::ALL, messages) {
             // The sender would resend it forever. Forgetting the stream makes the sender report a loss instead.
             self.incoming.borrow_mut().forget(via);
             return Err(error.to_string());
         }
-        self.inbox.extend(messages.drain(..).map(Event::Message), bytes.len());
+        self.inbox.extend(messages.drain(..).map(InternalEvent::Message), bytes.len());
         Ok(())
     }
 }

@@ -52,7 +52,8 @@ use std::sync::Arc;
 
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_protocol::api::{Hello, Retention, Role};
-use flexlog_protocol::net::{NodeConnection, in_process};
+use flexlog_protocol::net::in_process;
+use flexlog_protocol::net::internal::NodeConnection;
 use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::{ColorRecord, Metadata, Revision};

@@ -1,11 +1,10 @@
 //! Requests about a whole color: statistics and deletion.
-//!
-//! The request enum is exhaustive, so these travel as a [`Request::Aux`](super::Request::Aux) with a reserved number.
-//! An older node treats them as auxiliary data, and echoes the value.
 
 use super::Failure;
 use crate::ids::{Color, SeqNum};
+use crate::internal::FailureCode;
 use crate::record::{Record, UnixNanos};
+use crate::wire::legacy::text::UNKNOWN_POSITION;
 
 /// Requests a color's statistics on one shard. It is read-only, and answered by a [`StatsReport`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,23 +69,20 @@ pub struct DeleteColor {
 }
 
 impl Failure {
-    /// The start of the text of [`Failure::unknown_position`].
-    const UNKNOWN_POSITION: &str = "unknown position";
-
     /// The failure of a reader that resumes at `next`, which a color with this tail cannot have issued.
     #[must_use]
     pub fn unknown_position(next: SeqNum, tail: SeqNum) -> Self {
         Self::Unreadable(format!(
             "{} {next}: the color's next number is only {tail}, so the position belongs to another color or cluster. \
              Read again from 0.0",
-            Self::UNKNOWN_POSITION
+            UNKNOWN_POSITION
         ))
     }
 
     /// Whether this is a [`Failure::unknown_position`].
     #[must_use]
     pub fn is_unknown_position(&self) -> bool {
-        matches!(self, Self::Unreadable(text) if text.starts_with(Self::UNKNOWN_POSITION))
+        self.code() == FailureCode::UnknownPosition
     }
 
     /// The failure of a request for a deleted color.

@@ -6,7 +6,9 @@ use std::io;
 use async_trait::async_trait;
 use tokio::sync::mpsc;
 
-use super::{ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Receiver, Sender};
+use super::{
+    ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Receiver, Sender, internal,
+};
 use crate::api::Hello;
 use crate::wire;
 
@@ -27,18 +29,24 @@ pub fn listen(name: impl Into<String>, hello: Hello) -> (Connector, Listener) {
 pub struct Connector {
     name: String,
     hello: Hello,
-    incoming: mpsc::Sender<NodeConnection>,
+    incoming: mpsc::Sender<internal::NodeConnection>,
 }
 
 /// Accepts client connections for as long as a [`Connector`] exists.
 #[derive(Debug)]
 pub struct Listener {
-    accepted: mpsc::Receiver<NodeConnection>,
+    accepted: mpsc::Receiver<internal::NodeConnection>,
 }
 
 impl Listener {
     /// The next connection; `None` when there is no [`Connector`] left.
     pub async fn accept(&mut self) -> Option<NodeConnection> {
+        self.accept_internal().await.map(internal::released)
+    }
+
+    /// [`Self::accept`] with internal messages.
+    #[doc(hidden)]
+    pub async fn accept_internal(&mut self) -> Option<internal::NodeConnection> {
         self.accepted.recv().await
     }
 }
@@ -57,7 +65,7 @@ impl Connect for Connector {
             let source = io::Error::new(io::ErrorKind::ConnectionRefused, "the node in this process has stopped");
             return Err(ConnectError::Unreachable { address: self.name.clone(), source });
         }
-        Ok(connection(requests, client_in, self.hello.clone(), self.name.clone()))
+        Ok(internal::released(connection(requests, client_in, self.hello.clone(), self.name.clone())))
     }
 
     fn address(&self) -> String {
@@ -113,6 +121,10 @@ impl<M: Send + 'static> Sender<M> for ChannelSender<M> {
             self.out = None;
         }
         Ok(())
+    }
+
+    fn capabilities(&self) -> wire::Capabilities {
+        wire::Capabilities::ALL
     }
 }
 

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use super::frame::{FrameError, FrameReader, FrameWriter};
 use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown, address};
 use crate::api::{Hello, Role, Welcome};
-use crate::wire::{self, HelloExtras, MAX_HANDSHAKE_BYTES, Message};
+use crate::internal::{Answer, Request};
+use crate::wire::{self, Capabilities, HelloExtras, MAX_HANDSHAKE_BYTES, Message};
 
 /// Gives up on a handshake with `address` after `patience`.
 pub(super) async fn with_timeout<T>(
@@ -59,6 +60,7 @@ impl ErrorContext {
 pub(super) struct Halves<R, W> {
     reader: FrameReader<R>,
     writer: FrameWriter<W>,
+    agreed: Capabilities,
     context: ErrorContext,
 }
 
@@ -71,7 +73,12 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         map_io_error: impl Fn(String, io::Error) -> NetError + Send + Sync + 'static,
     ) -> Self {
         let context = ErrorContext { peer: peer.to_owned(), map_io_error: Arc::new(map_io_error) };
-        Self { reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES), writer: FrameWriter::new(write), context }
+        Self {
+            reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES),
+            writer: FrameWriter::new(write),
+            agreed: Capabilities::NONE,
+            context,
+        }
     }
 
     /// The other side's address, human-readable.
@@ -82,11 +89,14 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     /// The dialing side's handshake, which asks for the server in the peer's address. Returns the peer's hello.
     pub(super) async fn dial(&mut self, hello: &Hello, node_key: Option<Bytes>) -> Result<Hello, ConnectError> {
         let server = Some(address::split(self.peer()).1.to_owned());
-        wire::encode_dialer_hello(hello, HelloExtras { node_key, server }, self.writer.buffer());
+        let extras = HelloExtras { node_key, server, capabilities: Capabilities::ALL };
+        wire::encode_dialer_hello(hello, extras, self.writer.buffer());
         self.flush().await?;
         let frame = self.frame().await?;
+        let (welcome, agreed) = wire::decode_agreement(frame).map_err(|source| self.context.net_error(source))?;
+        self.agreed = agreed;
         let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
-        match wire::decode_welcome(frame).map_err(|source| self.context.net_error(source))? {
+        match welcome {
             Welcome::Refused(reason) => refused(reason),
             Welcome::Accepted(theirs) => match wire::mismatch(hello, &theirs) {
                 Some(reason) => refused(reason),
@@ -127,7 +137,8 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         match refusal {
             None => {
                 let chosen = Hello { version: theirs.version, ..hello.clone() };
-                wire::encode_welcome(&Welcome::Accepted(chosen), self.writer.buffer());
+                self.agreed = extras.capabilities;
+                wire::encode_agreement(&Welcome::Accepted(chosen), self.agreed, self.writer.buffer());
                 self.flush().await?;
                 Ok(Greeting { hello: theirs, server: extras.server, certificate })
             }
@@ -167,7 +178,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     pub(super) fn replace_handles(self, renew: impl FnOnce(R, W) -> io::Result<(R, W)>) -> Result<Self, NetError> {
         let (read, reader) = self.reader.detach();
         let (read, write) = renew(read, self.writer.into_stream()).map_err(|error| self.context.net_error(error))?;
-        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), context: self.context })
+        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), agreed: self.agreed, context: self.context })
     }
 
     /// Builds the connection after the handshake. `hello` is the peer's.
@@ -175,7 +186,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         self.reader.lift_limit();
         let peer = self.peer().to_owned();
         Connection {
-            sender: Box::new(StreamSender { writer: self.writer, context: self.context.clone() }),
+            sender: Box::new(StreamSender { writer: self.writer, agreed: self.agreed, context: self.context.clone() }),
             receiver: Box::new(StreamReceiver { reader: self.reader, context: self.context }),
             hello,
             peer,
@@ -185,17 +196,28 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
 
 struct StreamSender<W> {
     writer: FrameWriter<W>,
+    agreed: Capabilities,
     context: ErrorContext,
 }
 
 #[async_trait]
 impl<M: Message, W: AsyncWrite + Unpin + Send> Sender<M> for StreamSender<W> {
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
-        self.writer.send(batch).await.map_err(|error| self.context.net_error(error))
+        M::encode_for(batch, self.agreed, self.writer.buffer()).map_err(|error| self.context.net_error(error))?;
+        batch.clear();
+        self.writer.flush().await.map_err(|error| self.context.net_error(error))
     }
 
     async fn finish(&mut self) -> Result<(), NetError> {
         self.writer.finish().await.map_err(|error| self.context.net_error(error))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.agreed
+    }
+
+    fn as_internal(&mut self) -> Option<&mut dyn Sender<Request>> {
+        Some(self)
     }
 }
 
@@ -227,5 +249,9 @@ impl<M: Message, R: AsyncRead + Unpin + Send> Receiver<M> for StreamReceiver<R> 
 
     fn received_bytes(&self) -> u64 {
         self.reader.received_bytes()
+    }
+
+    fn as_internal(&mut self) -> Option<&mut dyn Receiver<Answer>> {
+        Some(self)
     }
 }

@@ -267,6 +267,31 @@ async fn close_delivers_its_reason(mut fixture: Fixture) {
     closing.await.unwrap();
 }
 
+async fn capabilities_are_agreed_and_internal_messages_pass(mut fixture: Fixture) {
+    let (mut client, mut node) = fixture.pair().await;
+    assert_eq!([client.sender.capabilities(), node.sender.capabilities()], [Capabilities::ALL; 2]);
+    assert!(client.sender.as_internal().is_some() && client.receiver.as_internal().is_some());
+    let shard = ShardId(3);
+    internal::send(&mut *client.sender, &mut vec![crate::internal::Request::Bind { shard }]).await.unwrap();
+    assert_eq!(recv_exactly(&mut *node.receiver, 1).await, [Request::bind(shard)]);
+    let why = AccessRefusal::Denied.failure("no role");
+    node.sender.send(&mut vec![Answer::Failed { id: 1, why: why.clone() }]).await.unwrap();
+    let mut answers = Vec::new();
+    assert!(internal::recv(&mut *client.receiver, &mut answers).await.unwrap());
+    assert_eq!(answers, [crate::internal::Answer::Failed { id: 1, code: FailureCode::Denied, why }]);
+}
+
+#[tokio::test]
+async fn a_client_that_names_no_capabilities_gets_the_released_bytes() {
+    let (mut stream, mut node) = raw(&mut Fixture::tcp().await).await;
+    assert_eq!(node.sender.capabilities(), Capabilities::NONE);
+    node.sender.send(&mut vec![Answer::Failed { id: 1, why: crate::api::Failure::TooManySessions }]).await.unwrap();
+    node.sender.finish().await.unwrap();
+    let mut received = Vec::new();
+    stream.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, [9, 0, 0, 0, 10, 7, 8, 1, 0x8a, 1, 2, 32, 1]);
+}
+
 macro_rules! conformance {
     ($($name:ident),* $(,)?) => {
         mod over_tcp {
@@ -306,6 +331,7 @@ macro_rules! conformance {
 
 conformance!(
     hellos_are_exchanged_and_checked,
+    capabilities_are_agreed_and_internal_messages_pass,
     messages_arrive_in_order_both_ways_at_once,
     large_messages_arrive_whole,
     dropped_calls_lose_nothing,

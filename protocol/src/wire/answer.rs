@@ -4,46 +4,91 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
 use super::convert::{Wire, ensure};
+use super::legacy::text::code_of_reason;
 use super::proto::{self, answer::Kind};
 use super::values::{ascend_below, check_assign};
 use super::{
-    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery, for_each_message,
-    scan,
+    Capabilities, Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery,
+    for_each_message, put_all, scan,
 };
 use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, Retention, ShardInfo};
 use crate::entry::Assign;
 use crate::ids::{SeqNum, Token};
+use crate::internal::{self, Extends, FailureCode, with_released};
 use crate::record::Record;
+
+const UNKNOWN: &str = "unknown response type";
+
+impl Message for internal::Answer {
+    fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        Self::encode_for(answers, Capabilities::NONE, out)
+    }
+
+    fn encode_for(answers: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
+        put_all(answers, out, |frames, answer| {
+            let (id, kind) = match answer {
+                // The frequent answers are not cloned.
+                Self::Delivered { id, records, upto } => return put_delivery(frames, *id, records, *upto),
+                Self::Appended(appended) => (0, Kind::Appended(appended.to_wire())),
+                other => match other.clone().into_released() {
+                    Some(released) => Answer::to_wire(&released),
+                    None => return Ok(()),
+                },
+            };
+            let code = if agreed.has(Capabilities::FAILURE_CODES) { code_of(answer) } else { None };
+            frames.put(&proto::Answer { id, kind: Some(kind), code: code.unwrap_or_default().into() })
+        })
+    }
+
+    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
+        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| decode(&frame, message).map(|it| into.push(it)))
+    }
+}
 
 impl Message for Answer {
     /// Large deliveries are split.
     fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        let mut frames = Frames::new(out);
-        for answer in answers {
-            if let Self::Delivered { id, records, upto } = answer {
-                for (records, upto) in deliveries(records, *upto) {
-                    delivery::put(&mut frames, *id, records, upto)?;
-                }
-            } else {
-                let (id, kind) = answer.to_wire();
-                frames.put(&proto::Answer { id, kind: Some(kind) })?;
-            }
-        }
-        frames.close();
-        Ok(())
+        Self::encode_for(answers, Capabilities::NONE, out)
+    }
+
+    fn encode_for(answers: &[Self], agreed: Capabilities, out: &mut BytesMut) -> Result<(), WireError> {
+        let answers: Vec<_> = answers.iter().cloned().map(internal::Answer::from).collect();
+        internal::Answer::encode_for(&answers, agreed, out)
     }
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
-            if let Some(delivered) = delivery::decode(&frame, message)? {
-                return check_answer(&delivered).map(|()| into.push(delivered));
-            }
-            let proto::Answer { id, kind } = proto::Answer::decode(scan::share(&frame, message))?;
-            let kind = kind.ok_or(WireError::Malformed("unknown response type"))?;
-            into.push(Self::from_wire((id, kind))?);
-            Ok(())
-        })
+        with_released(into, |into| internal::Answer::decode(frame, into))
     }
+}
+
+/// The code of an answer that reports a failure. A refused append has its own, the [`AppendRefusal`].
+fn code_of(answer: &internal::Answer) -> Option<FailureCode> {
+    match answer {
+        internal::Answer::Failed { code, .. } => Some(*code),
+        internal::Answer::Closing { reason } => Some(code_of_reason(reason)),
+        internal::Answer::AppendNotice(notice) => notice.refusal().map(FailureCode::from),
+        _ => None,
+    }
+}
+
+#[inline]
+fn decode(frame: &Bytes, message: &[u8]) -> Result<internal::Answer, WireError> {
+    if let Some(delivered) = delivery::decode(frame, message)? {
+        return check_answer(&delivered).map(|()| delivered.into());
+    }
+    let wire = proto::Answer::decode(scan::share(frame, message))?;
+    // A code of a later release reads as unspecified.
+    let (id, code) = (wire.id, wire.code());
+    Ok(match wire.kind.ok_or(WireError::Malformed(UNKNOWN))? {
+        Kind::Failed(why) if code != FailureCode::Unspecified => {
+            internal::Answer::Failed { id, code, why: Wire::from_wire(why.kind)? }
+        }
+        released => Answer::from_wire((id, released))?.into(),
+    })
+}
+
+fn put_delivery(frames: &mut Frames<'_>, id: u64, records: &[(SeqNum, Record)], upto: SeqNum) -> Result<(), WireError> {
+    deliveries(records, upto).try_for_each(|(records, upto)| delivery::put(frames, id, records, upto))
 }
 
 /// Cuts a delivery into pieces of about [`TARGET_FRAME_BYTES`]; each ends where the next one begins.

@@ -112,6 +112,7 @@ macro_rules! convert_names {
     };
     ($way:ident: { $($inner:tt)* } $($rest:tt)*) => { convert_names!($way: $($inner)* $($rest)*); };
     ($way:ident: ( $($inner:tt)* ) $($rest:tt)*) => { convert_names!($way: $($inner)* $($rest)*); };
+    ($way:ident: :: $variant:ident $($rest:tt)*) => { convert_names!($way: $($rest)*); };
     ($way:ident: $other:tt $($rest:tt)*) => { convert_names!($way: $($rest)*); };
 }
 

@@ -18,9 +18,16 @@ pub struct Hello {
     /// from the dialer: NAME of the address HOST:PORT/NAME, or empty
     #[prost(string, optional, tag = "6")]
     pub server: ::core::option::Option<::prost::alloc::string::String>,
+    /// A sum of flags: 1 offers and notices between nodes, 2 failure codes. The dialer names its own, and the node
+    /// answers with those that both have. Unknown bits are ignored.
+    #[prost(uint64, tag = "7")]
+    pub capabilities: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
+    /// the cause of a refusal
+    #[prost(enumeration = "FailureCode", tag = "3")]
+    pub code: i32,
     #[prost(oneof = "welcome::Kind", tags = "1, 2")]
     pub kind: ::core::option::Option<welcome::Kind>,
 }
@@ -354,6 +361,9 @@ pub struct Answer {
     /// 0 for appends and Closing
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// With the capability for it: the cause of `failed`, of `closing`, and of a notice about refused appends.
+    #[prost(enumeration = "FailureCode", tag = "24")]
+    pub code: i32,
     #[prost(
         oneof = "answer::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
@@ -1029,6 +1039,97 @@ impl Refusal {
         }
     }
 }
+/// The cause of a failure. A receiver that does not know a code goes by the kind of the message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureCode {
+    Unspecified = 0,
+    NoSuchColor = 1,
+    BadName = 2,
+    TooManyColors = 3,
+    TooManySessions = 4,
+    TrimBeyondTail = 5,
+    TooMany = 6,
+    NoSuchShard = 7,
+    Unsupported = 8,
+    Unreadable = 9,
+    Metadata = 10,
+    NotReady = 11,
+    StorageFailed = 12,
+    Placement = 13,
+    /// the token is missing, unknown, revoked or expired
+    Unauthenticated = 14,
+    /// the principal lacks a role
+    Denied = 15,
+    /// a limit of the principal or of the color is exceeded
+    OverLimit = 16,
+    /// the request needs a replica, and the process has none
+    NoReplica = 17,
+    /// a reader resumes at a number that the color cannot have issued
+    UnknownPosition = 18,
+    /// the two sides belong to different clusters
+    OtherCluster = 19,
+    /// a connection is refused or closed for any other reason
+    Connection = 20,
+}
+impl FailureCode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FAILURE_CODE_UNSPECIFIED",
+            Self::NoSuchColor => "FAILURE_CODE_NO_SUCH_COLOR",
+            Self::BadName => "FAILURE_CODE_BAD_NAME",
+            Self::TooManyColors => "FAILURE_CODE_TOO_MANY_COLORS",
+            Self::TooManySessions => "FAILURE_CODE_TOO_MANY_SESSIONS",
+            Self::TrimBeyondTail => "FAILURE_CODE_TRIM_BEYOND_TAIL",
+            Self::TooMany => "FAILURE_CODE_TOO_MANY",
+            Self::NoSuchShard => "FAILURE_CODE_NO_SUCH_SHARD",
+            Self::Unsupported => "FAILURE_CODE_UNSUPPORTED",
+            Self::Unreadable => "FAILURE_CODE_UNREADABLE",
+            Self::Metadata => "FAILURE_CODE_METADATA",
+            Self::NotReady => "FAILURE_CODE_NOT_READY",
+            Self::StorageFailed => "FAILURE_CODE_STORAGE_FAILED",
+            Self::Placement => "FAILURE_CODE_PLACEMENT",
+            Self::Unauthenticated => "FAILURE_CODE_UNAUTHENTICATED",
+            Self::Denied => "FAILURE_CODE_DENIED",
+            Self::OverLimit => "FAILURE_CODE_OVER_LIMIT",
+            Self::NoReplica => "FAILURE_CODE_NO_REPLICA",
+            Self::UnknownPosition => "FAILURE_CODE_UNKNOWN_POSITION",
+            Self::OtherCluster => "FAILURE_CODE_OTHER_CLUSTER",
+            Self::Connection => "FAILURE_CODE_CONNECTION",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAILURE_CODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "FAILURE_CODE_NO_SUCH_COLOR" => Some(Self::NoSuchColor),
+            "FAILURE_CODE_BAD_NAME" => Some(Self::BadName),
+            "FAILURE_CODE_TOO_MANY_COLORS" => Some(Self::TooManyColors),
+            "FAILURE_CODE_TOO_MANY_SESSIONS" => Some(Self::TooManySessions),
+            "FAILURE_CODE_TRIM_BEYOND_TAIL" => Some(Self::TrimBeyondTail),
+            "FAILURE_CODE_TOO_MANY" => Some(Self::TooMany),
+            "FAILURE_CODE_NO_SUCH_SHARD" => Some(Self::NoSuchShard),
+            "FAILURE_CODE_UNSUPPORTED" => Some(Self::Unsupported),
+            "FAILURE_CODE_UNREADABLE" => Some(Self::Unreadable),
+            "FAILURE_CODE_METADATA" => Some(Self::Metadata),
+            "FAILURE_CODE_NOT_READY" => Some(Self::NotReady),
+            "FAILURE_CODE_STORAGE_FAILED" => Some(Self::StorageFailed),
+            "FAILURE_CODE_PLACEMENT" => Some(Self::Placement),
+            "FAILURE_CODE_UNAUTHENTICATED" => Some(Self::Unauthenticated),
+            "FAILURE_CODE_DENIED" => Some(Self::Denied),
+            "FAILURE_CODE_OVER_LIMIT" => Some(Self::OverLimit),
+            "FAILURE_CODE_NO_REPLICA" => Some(Self::NoReplica),
+            "FAILURE_CODE_UNKNOWN_POSITION" => Some(Self::UnknownPosition),
+            "FAILURE_CODE_OTHER_CLUSTER" => Some(Self::OtherCluster),
+            "FAILURE_CODE_CONNECTION" => Some(Self::Connection),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRequest {
     #[prost(uint32, tag = "1")]
@@ -1321,7 +1422,10 @@ pub struct LeaderToMember {
     pub to: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "leader_to_member::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
 /// Nested message and enum types in `LeaderToMember`.
@@ -1348,6 +1452,30 @@ pub mod leader_to_member {
         Learn(super::Learn),
         #[prost(message, tag = "13")]
         Refused(super::Command),
+        /// only with the capability for offers and notices
+        #[prost(message, tag = "14")]
+        Notice(super::Notice),
+    }
+}
+/// The fast path: to a member that has sent an Offer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Notice {
+    #[prost(oneof = "notice::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<notice::Kind>,
+}
+/// Nested message and enum types in `Notice`.
+pub mod notice {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// report each append as soon as the store has accepted it
+        #[prost(message, tag = "1")]
+        Eager(super::Nothing),
+        /// leave that to this replica, the anchor
+        #[prost(uint32, tag = "2")]
+        Quiet(u32),
+        /// lsn, digest; of entries that follow
+        #[prost(message, tag = "3")]
+        Digests(super::Numbers),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1451,7 +1579,7 @@ pub struct MemberToLeader {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
@@ -1486,7 +1614,16 @@ pub mod member_to_leader {
         Command(super::Command),
         #[prost(message, tag = "16")]
         Placed(super::Placed),
+        /// only with the capability for offers and notices
+        #[prost(message, tag = "17")]
+        Offer(super::Offer),
     }
+}
+/// The fast path: whether the member has space for appends that are numbered before it has them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Offer {
+    #[prost(bool, tag = "1")]
+    pub open: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Placed {

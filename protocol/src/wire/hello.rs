@@ -1,13 +1,15 @@
 //! The handshake's encoding, and the compatibility check between two peers.
 //!
 //! The dialer sends its range of protocol versions, and the listener answers with the newest common one. A program of
-//! the first release supports one version, and ignores the field that extends the range.
+//! the first release supports one version, and ignores the field that extends the range. [`Capabilities`] are
+//! agreed in the same way: the dialer names its own, and the listener answers with the common ones.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::convert::Wire;
-use super::{VERSION, VERSIONS, WireError, proto};
+use super::legacy::text::{OTHER_CLUSTER, code_of_reason};
+use super::{Capabilities, VERSION, VERSIONS, WireError, proto};
 use crate::api::{Hello, Role, Welcome};
 use crate::ids::ClusterId;
 use crate::version::Versions;
@@ -35,6 +37,7 @@ fn to_proto(hello: &Hello, offered: Versions) -> proto::Hello {
         role: role.into(),
         node_key: None,
         server: None,
+        capabilities: 0,
     }
 }
 
@@ -57,19 +60,22 @@ pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
     encode_dialer_hello(hello, HelloExtras::default(), out);
 }
 
-/// The fields that only a dialer's hello has.
+/// The fields of a dialer's hello that [`Hello`] lacks.
 #[derive(Default)]
 pub(crate) struct HelloExtras {
     /// The key that a node presents to another.
     pub(crate) node_key: Option<Bytes>,
     /// The server's name in the dialed address. Earlier releases send none.
     pub(crate) server: Option<String>,
+    /// The dialer's capabilities. Once decoded, only those that this program has too.
+    pub(crate) capabilities: Capabilities,
 }
 
 /// Like [`encode_hello`], with the dialer's fields.
 pub(crate) fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
-    let HelloExtras { node_key, server } = extras;
-    frame(&proto::Hello { node_key, server, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
+    let HelloExtras { node_key, server, capabilities } = extras;
+    let capabilities = capabilities.bits();
+    frame(&proto::Hello { node_key, server, capabilities, ..to_proto(hello, offered(VERSIONS, hello.version)) }, out);
 }
 
 /// The hello in a frame without its header.
@@ -83,19 +89,27 @@ pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
 /// Like [`decode_hello`], with the dialer's fields.
 pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
     let hello = proto::Hello::decode(frame)?;
-    Ok((from_proto(&hello, VERSIONS)?, HelloExtras { node_key: hello.node_key, server: hello.server }))
+    let capabilities = Capabilities::from_bits(hello.capabilities);
+    Ok((from_proto(&hello, VERSIONS)?, HelloExtras { node_key: hello.node_key, server: hello.server, capabilities }))
 }
 
 /// Appends a frame with the node's answer to `out`. Its version must be the negotiated one, from the decoded hello that
 /// it answers.
 pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
-    let kind = match welcome {
+    encode_agreement(welcome, Capabilities::NONE, out);
+}
+
+/// Like [`encode_welcome`], with the agreed capabilities.
+pub(crate) fn encode_agreement(welcome: &Welcome, agreed: Capabilities, out: &mut BytesMut) {
+    use proto::welcome::Kind;
+    let (kind, code) = match welcome {
         Welcome::Accepted(hello) => {
-            proto::welcome::Kind::Accepted(to_proto(hello, Versions::new(hello.version, hello.version)))
+            let hello = to_proto(hello, Versions::new(hello.version, hello.version));
+            (Kind::Accepted(proto::Hello { capabilities: agreed.bits(), ..hello }), 0)
         }
-        Welcome::Refused(reason) => proto::welcome::Kind::Refused(reason.clone()),
+        Welcome::Refused(reason) => (Kind::Refused(reason.clone()), code_of_reason(reason).into()),
     };
-    frame(&proto::Welcome { kind: Some(kind) }, out);
+    frame(&proto::Welcome { kind: Some(kind), code }, out);
 }
 
 /// The node's answer in a frame without its header.
@@ -103,9 +117,16 @@ pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
 pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
+    Ok(decode_agreement(frame)?.0)
+}
+
+/// Like [`decode_welcome`], with the agreed capabilities.
+pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), WireError> {
     match proto::Welcome::decode(frame)?.kind {
-        Some(proto::welcome::Kind::Accepted(hello)) => Ok(Welcome::Accepted(from_proto(&hello, VERSIONS)?)),
-        Some(proto::welcome::Kind::Refused(reason)) => Ok(Welcome::Refused(reason)),
+        Some(proto::welcome::Kind::Accepted(hello)) => {
+            Ok((Welcome::Accepted(from_proto(&hello, VERSIONS)?), Capabilities::from_bits(hello.capabilities)))
+        }
+        Some(proto::welcome::Kind::Refused(reason)) => Ok((Welcome::Refused(reason), Capabilities::NONE)),
         None => Err(WireError::Malformed("the handshake response neither accepts nor refuses")),
     }
 }
@@ -138,15 +159,6 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
         return Some(format!("{them}{OTHER_CLUSTER}{cluster}, {me} of {own}: check the address"));
     }
     None
-}
-
-/// Marks a [`mismatch`] of clusters. A handshake's refusal has no code, so this is part of the wire protocol.
-const OTHER_CLUSTER: &str = " is of cluster ";
-
-/// Whether the reason of a [`mismatch`] is that the two sides belong to different clusters.
-#[must_use]
-pub fn is_cluster_mismatch(reason: &str) -> bool {
-    reason.contains(OTHER_CLUSTER)
 }
 
 /// Returns the reason for refusing `theirs` on a port that serves only clients; `None` for a client.
@@ -199,6 +211,32 @@ mod tests {
                 encode_welcome(&welcome, &mut out);
                 assert_eq!(decode_welcome(body(&out)).unwrap(), welcome);
             }
+        }
+    }
+
+    #[test]
+    fn unknown_capabilities_are_ignored_in_both_directions() {
+        let known = Capabilities::FAILURE_CODES;
+        let plain = to_proto(&Hello::node(ClusterId::default()), VERSIONS);
+        for (capabilities, agreed) in [(0, Capabilities::NONE), (1 << 63 | known.bits(), known)] {
+            let hello = proto::Hello { capabilities, ..plain.clone() };
+            assert_eq!(decode_dialer_hello(hello.encode_to_vec().into()).unwrap().1.capabilities, agreed);
+            let welcome = proto::Welcome { kind: Some(proto::welcome::Kind::Accepted(hello)), code: 0 };
+            assert_eq!(decode_agreement(welcome.encode_to_vec().into()).unwrap().1, agreed);
+        }
+    }
+
+    #[test]
+    fn a_refusal_has_a_code() {
+        let [one, two] = [1, 2].map(|id| Hello::node(ClusterId(Uuid::from_u128(id))));
+        for (reason, code) in [
+            (mismatch(&one, &two).unwrap(), proto::FailureCode::OtherCluster),
+            (crate::access::AccessRefusal::Unauthenticated.text("no key"), proto::FailureCode::Unauthenticated),
+            (not_a_client(&one).unwrap(), proto::FailureCode::Connection),
+        ] {
+            let mut out = BytesMut::new();
+            encode_welcome(&Welcome::Refused(reason), &mut out);
+            assert_eq!(proto::Welcome::decode(body(&out)).unwrap().code(), code);
         }
     }
 

@@ -21,13 +21,12 @@ use prost::Message as _;
 use super::convert::{Wire, ensure};
 use super::proto::{self, node_message::Kind};
 use super::values::{ascend_below, check_token};
-use super::{WireError, for_each_message, scan};
+use super::{Capabilities, WireError, for_each_message, legacy, scan};
 use crate::entry::{Body, Entry};
+use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
-use crate::peer::{
-    FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeader, ToMember,
-    ToParent,
-};
+use crate::internal::{NodeMessage, PeerMessage, ToLeader, ToMember, with_released};
+use crate::peer::{self, FromParent, LeaderEnvelope, PositionEnvelope, Range, SealReport, ToParent};
 use crate::record::{Append, Record};
 use crate::transfer::Placement;
 
@@ -36,9 +35,19 @@ const COPIED_OUT_OF_ORDER: &str = "copied records are not in ascending order, or
 
 /// Appends the first message to `out`, together with the following ones of the same run. Returns how many it encoded,
 /// which is 0 only if `messages` is empty.
-pub fn encode_node_messages(messages: &[NodeMessage], out: &mut BytesMut) -> usize {
+pub fn encode_node_messages(messages: &[peer::NodeMessage], out: &mut BytesMut) -> usize {
+    encode_run(&run::first(messages.iter().cloned().map(NodeMessage::from)), Capabilities::NONE, out)
+}
+
+/// Like [`encode_node_messages`], for a link that has agreed on capabilities; see [`NodeMessage::needs`].
+pub fn encode_run(messages: &[NodeMessage], agreed: Capabilities, out: &mut BytesMut) -> usize {
     let Some(first) = messages.first() else { return 0 };
-    let mut kind = first.to_wire();
+    let mut kind = if agreed.has(first.needs()) {
+        first.to_wire()
+    } else {
+        let Some(older) = legacy::fast_path::encode(first.clone()) else { return 1 };
+        older.to_wire()
+    };
     let count = run::fill(&mut kind, messages);
     let message = proto::NodeMessage { kind: Some(kind) };
     let len = message.encoded_len();
@@ -53,11 +62,16 @@ pub fn encode_node_messages(messages: &[NodeMessage], out: &mut BytesMut) -> usi
 ///
 /// # Errors
 /// `NotProtobuf`, `Malformed` and `Record`. Messages before the invalid one have been appended.
-pub fn decode_node_messages(bytes: &Bytes, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
+pub fn decode_node_messages(bytes: &Bytes, into: &mut Vec<peer::NodeMessage>) -> Result<(), WireError> {
+    with_released(into, |into| decode_runs(bytes, Capabilities::ALL, into))
+}
+
+/// Like [`decode_node_messages`], in a process that has the capabilities `own`.
+pub fn decode_runs(bytes: &Bytes, own: Capabilities, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     for_each_message(bytes, usize::MAX, |message| {
         let message = proto::NodeMessage::decode(scan::share(bytes, message))?;
         check_addressee(&message)?;
-        run::expand(message, into)
+        run::expand(message, own, into)
     })
 }
 
@@ -115,6 +129,14 @@ wire! {
     Self::Stable { upto, commit: Lsn(commit) } <=> Proto::Stable(proto::StableUpto { numbers: upto, commit });
     Self::Learn { from, behind } <=> Proto::Learn(proto::Learn { from, behind });
     Self::Refused(command) <=> Proto::Refused(command);
+    Self::Notice(notice) <=> Proto::Notice(proto::Notice { kind: notice });
+}
+
+wire! {
+    Notice as proto::notice::Kind, required: NO_KIND;
+    Self::Report(Reporting::Eager) <=> Proto::Eager(proto::Nothing {});
+    Self::Report(Reporting::Quiet { anchor }) <=> Proto::Quiet(anchor);
+    Self::Digests(digests) <=> Proto::Digests(proto::Numbers { numbers: digests });
 }
 
 #[inline]
@@ -138,6 +160,13 @@ wire! {
     Self::Command(command) <=> Proto::Command(command);
     Self::Placed { token, color, placement: Placement { after, first } }
         <=> Proto::Placed(proto::Placed { token, color, after, first });
+    Self::Offer(offer) <=> Proto::Offer(offer);
+}
+
+wire! {
+    Offer as proto::Offer;
+    Self::Open <=> Proto { open: true };
+    Self::Closed <=> Proto { open: false };
 }
 
 wire! {

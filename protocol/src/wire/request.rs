@@ -8,44 +8,71 @@ use prost::Message as _;
 use super::convert::{Wire, ensure};
 use super::proto::{self, request::Kind};
 use super::scan::{Fields, Value};
-use super::{Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, for_each_message, scan};
+use super::{
+    Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, for_each_message, put_all, scan,
+};
 use crate::api::{BoundChange, Placement, Request, RetentionChange};
+use crate::internal::{self, Extends};
 use crate::limits::MAX_AUX_BYTES;
 
-impl Message for Request {
+const UNKNOWN: &str = "unknown request type";
+
+impl Message for internal::Request {
     /// Large appends are split.
     fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        let mut frames = Frames::new(out);
-        for request in requests {
-            if let Self::Append(append) = request {
-                for part in append::parts(append, TARGET_FRAME_BYTES) {
-                    let len = part.len();
-                    frames.message(scan::field_bytes_len(len), |out| {
-                        scan::put_field_head(out, 2, len);
-                        part.put(out);
-                    })?;
-                }
-            } else {
-                let (id, kind) = request.to_wire();
-                frames.put(&proto::Request { id, kind: Some(kind) })?;
-            }
-        }
-        frames.close();
-        Ok(())
+        put_all(requests, out, |frames, request| {
+            let released = request.clone().into_released();
+            put(frames, &released.ok_or(WireError::Malformed(UNKNOWN))?)
+        })
     }
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
-            if let Some(append) = append_in(message)? {
-                into.push(Self::Append(append::decode(&frame, append)?.into()));
-            } else {
-                let proto::Request { id, kind } = proto::Request::decode(scan::share(&frame, message))?;
-                let kind = kind.ok_or(WireError::Malformed("unknown request type"))?;
-                into.push(Self::from_wire((id, kind))?);
-            }
-            Ok(())
-        })
+        decode_all(&frame, into, |wire| Request::from_wire(wire).map(Self::from))
     }
+}
+
+/// Unlike the internal type, this one keeps the bytes of a malformed auxiliary request.
+impl Message for Request {
+    /// Large appends are split.
+    fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        put_all(requests, out, put)
+    }
+
+    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
+        decode_all(&frame, into, Self::from_wire)
+    }
+}
+
+fn put(frames: &mut Frames<'_>, request: &Request) -> Result<(), WireError> {
+    let Request::Append(append) = request else {
+        let (id, kind) = request.to_wire();
+        return frames.put(&proto::Request { id, kind: Some(kind) });
+    };
+    for part in append::parts(append, TARGET_FRAME_BYTES) {
+        let len = part.len();
+        frames.message(scan::field_bytes_len(len), |out| {
+            scan::put_field_head(out, 2, len);
+            part.put(out);
+        })?;
+    }
+    Ok(())
+}
+
+/// Decodes a frame. `convert` gets all requests but appends.
+fn decode_all<R: From<Request>>(
+    frame: &Bytes,
+    into: &mut Vec<R>,
+    convert: impl Fn((u64, Kind)) -> Result<R, WireError>,
+) -> Result<(), WireError> {
+    for_each_message(frame, MAX_MESSAGES_PER_FRAME, |message| {
+        if let Some(append) = append_in(message)? {
+            into.push(Request::Append(append::decode(frame, append)?.into()).into());
+        } else {
+            let proto::Request { id, kind } = proto::Request::decode(scan::share(frame, message))?;
+            into.push(convert((id, kind.ok_or(WireError::Malformed(UNKNOWN))?))?);
+        }
+        Ok(())
+    })
 }
 
 /// Returns the bytes of a request's `Append`, if it is one.

@@ -1,17 +1,13 @@
-//! [`crate::transfer`] on the wire. Its requests travel as auxiliary values, and a store keeps a command in these bytes
-//! too.
+//! [`crate::transfer`] on the wire. A store keeps a command in these bytes too.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::convert::{Wire, ensure};
 use super::{WireError, proto};
-use crate::api::{Request, RequestId};
-use crate::ids::{Color, SeqNum};
+use crate::ids::SeqNum;
 use crate::peer::Range;
-use crate::transfer::{
-    Ask, ColorImage, Command, Finish, Image, Locate, Operation, Phase, PhaseChange, Scope, ShardRequest, TagState,
-};
+use crate::transfer::{Ask, ColorImage, Command, Finish, Image, Phase, PhaseChange, Scope, ShardRequest, TagState};
 
 const NO_KIND: &str = "unknown command type";
 
@@ -87,53 +83,6 @@ wire! {
 }
 wire! { ShardRequest { shard, ask } }
 
-impl ShardRequest {
-    /// The reserved number that identifies this request.
-    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 5);
-
-    /// Encodes the shard request as a request with an auxiliary value.
-    #[must_use]
-    pub fn to_request(&self, id: RequestId) -> Request {
-        Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
-    }
-
-    /// Decodes the shard request that `request` carries, if any.
-    #[must_use]
-    pub fn of(request: &Request) -> Option<Self> {
-        let Request::Aux { color: Color(0), number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
-        Self::from_wire(proto::ShardRequest::decode(&bytes[..]).ok()?).ok()
-    }
-}
-
-impl Locate {
-    /// The reserved number that identifies this request.
-    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 6);
-
-    /// Encodes the lookup as a request. A node that does not support it answers with an empty `Aux`, or fails.
-    #[must_use]
-    pub fn to_request(self, id: RequestId) -> Request {
-        Request::Aux { id, color: self.color, number: Self::NUMBER, set: None }
-    }
-
-    /// The `Locate` that a request carries, if any.
-    #[must_use]
-    pub fn of(request: &Request) -> Option<Self> {
-        let Request::Aux { color, number: Self::NUMBER, .. } = request else { return None };
-        Some(Self { color: *color })
-    }
-}
-
-impl Operation {
-    /// The reserved number that identifies this request.
-    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 7);
-
-    /// Encodes the operation as a request.
-    #[must_use]
-    pub fn to_request(&self, id: RequestId) -> Request {
-        Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.0.clone()) }
-    }
-}
-
 wire! {
     Range as proto::Range, required: "numbers are missing";
     Self { first, count } <=> Proto { first, count };
@@ -166,8 +115,9 @@ impl Image {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::Request;
     use crate::limits::{MAX_AUX_BYTES, MAX_TAG_BYTES};
-    use crate::{Epoch, ShardId, Tag, Token};
+    use crate::{Color, Epoch, ShardId, Tag, Token};
 
     #[test]
     fn largest_command_fits_into_a_request_and_all_round_trip() {

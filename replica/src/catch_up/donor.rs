@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::LogEnd;
-use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Color, Condition, Guard, Lsn, ReplicaId, SeqNum, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::COPY_LIMIT;
 use crate::checkpoint;
+use crate::internal::Output;
 use crate::io::{Io, Limit};
-use crate::message::{CopyPurpose, FetchId, Output, Records};
+use crate::message::{CopyPurpose, FetchId, Records};
 use crate::session::{Slot, SlotState};
 use crate::state::State;
 

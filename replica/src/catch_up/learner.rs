@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use flexlog_protocol::peer::{PeerMessage, ToLeader};
+use flexlog_protocol::internal::{PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
 
 use super::COPY_LIMIT;

@@ -2,12 +2,13 @@
 //! then covers an append and its entry. The record precedes the entry in the log, so a durable entry has its record.
 
 use flexlog_protocol::fast_path::{Notice, Reporting};
+use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::{Assign, Time, Token};
 
 use super::Replica;
 use crate::budget::Budget;
-use crate::message::Output;
+use crate::internal::Output;
 use crate::session::SlotState;
 
 impl Replica {
@@ -21,9 +22,9 @@ impl Replica {
         self
     }
 
-    /// Reports that the store has accepted or refused every write so far, and that all refusals were handled. `room` is
-    /// its space for appends.
-    pub fn flush(&mut self, now: Time, room: Room, out: &mut Vec<Output>) {
+    /// [`Self::flush`] with internal messages.
+    #[doc(hidden)]
+    pub fn flush_internal(&mut self, now: Time, room: Room, out: &mut Vec<Output>) {
         if self.io.budget.is_some() {
             self.step(now, out, |this| {
                 this.update_offer(room);
@@ -71,7 +72,7 @@ impl Replica {
         let can_accept = room == Room::Enough && role.is_member() && !io.is_stopped();
         let update = |it: &mut Budget| it.update(io.now, state.log.commit(), state.sessions.usage.bytes, can_accept);
         if let Some(offer) = io.budget.as_mut().and_then(update) {
-            io.send_leader(offer.into());
+            io.send_leader(ToLeader::Offer(offer));
         }
     }
 

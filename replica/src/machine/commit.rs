@@ -6,7 +6,8 @@ use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SeqNum, SessionId,
 
 use super::Replica;
 use crate::color::{ColorState, OutOfOrder};
-use crate::message::{Output, Persist};
+use crate::internal::Output;
+use crate::message::Persist;
 use crate::readers::Readers;
 
 /// Work that is deferred to the end of a batch of committed entries.

@@ -4,15 +4,16 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::fast_path::Notice;
-use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeader, ToMember};
+use flexlog_protocol::internal::{ToLeader, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
 
 use super::Replica;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
+use crate::internal::Output;
 use crate::io::{NO_QUERY, Seal};
-use crate::message::{Output, Persist};
+use crate::message::Persist;
 use crate::session::SlotState;
 use crate::state::runs_of;
 use crate::writes::Write;
@@ -40,7 +41,7 @@ impl Replica {
                 }
             }
             ToMember::Conflict { token } => self.appenders.refuse(token, AppendRefusal::Conflict, &mut self.io),
-            message if Notice::is_in(&message) => Notice::of(&message).into_iter().for_each(|it| self.on_notice(it)),
+            ToMember::Notice(notice) => self.on_notice(notice),
             ToMember::Stable { upto, commit } => {
                 self.follower.on_commit(commit);
                 self.follower.on_stable(upto);
@@ -194,7 +195,7 @@ impl Replica {
         in_use.extend(self.readers.subscriptions.by_color.colors());
         in_use.sort_unstable();
         if let Some(offer) = io.budget.as_ref().map(|budget| budget.offer) {
-            io.send_leader(offer.into());
+            io.send_leader(ToLeader::Offer(offer));
         }
         io.send_leader(ToLeader::Sealed(Box::new(report)));
         placements.into_iter().for_each(|message| _ = io.send_leader(message));

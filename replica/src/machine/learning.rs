@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use flexlog_protocol::api::AppendRefusal;
-use flexlog_protocol::peer::ToLeader;
+use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::{Color, Lsn, ReplicaId};
 
 use super::Replica;

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -211,7 +212,7 @@ impl Query {
             _ if upto < stable => trim,
             None => Verdict::NeedTail,
             Some(tail) if upto >= tail => {
-                Verdict::Answer(Answer::Failed { id: self.caller.1, why: Failure::TrimBeyondTail { upto, tail } })
+                Verdict::Answer(Answer::failed(self.caller.1, Failure::TrimBeyondTail { upto, tail }))
             }
             Some(_) => Verdict::Wait,
         }
@@ -232,7 +233,7 @@ impl Query {
             }
             _ => {
                 let why = Failure::NotReady("the shard did not answer in time: try again".into());
-                Answer::Failed { id, why }
+                Answer::failed(id, why)
             }
         }
     }

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use flexlog_protocol::api::{StatsReport, Tally};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 
@@ -163,7 +164,7 @@ impl ReadHandler<'_> {
                 return self.readers.start_fetch(fetch, ClientFetch::Search { query, upto: gap.end });
             }
         };
-        self.io.answer(conn, report.to_answer(id));
+        self.io.answer(conn, Answer::Stats { id, report });
     }
 
     /// Handles the records that [`Self::count`] read below `upto`.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use flexlog_protocol::api::{Answer, Failure, RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::{Color, SeqNum, Tag, limits};
 
 use super::backpressure::QueuedRead;

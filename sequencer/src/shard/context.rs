@@ -1,6 +1,7 @@
 //! The state that a shard leader has in every role: its identity, the time, the views and the current step's outputs.
 
-use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
+use flexlog_protocol::internal::ToMember;
+use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
 use super::detector::Detector;

@@ -6,6 +6,7 @@
 
 use flexlog_protocol::ReplicaId;
 use flexlog_protocol::fast_path::{Notice, Offer, Reporting};
+use flexlog_protocol::internal::ToMember;
 
 use super::context::Context;
 use super::members::MemberSet;
@@ -68,7 +69,7 @@ impl Context {
                 self.fast_path.eager.insert(slot);
                 Reporting::Eager
             };
-            self.send(slot, Notice::Report(reporting).into());
+            self.send(slot, ToMember::Notice(Notice::Report(reporting)));
         }
     }
 }

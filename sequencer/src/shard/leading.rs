@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_protocol::fast_path::Notice;
+use flexlog_protocol::internal::{ToLeader, ToMember};
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, Range, Staged, ToParent};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time, Token};
 use uuid::Uuid;
@@ -195,7 +196,7 @@ impl Leading {
         let digests: Vec<_> = own.filter_map(|entry| Some((entry.lsn, self.tokens.digest(runs(entry))?))).collect();
         for slot in to.iter() {
             if capable.contains(slot) && !digests.is_empty() {
-                cx.send(slot, Notice::Digests(digests.clone()).into());
+                cx.send(slot, ToMember::Notice(Notice::Digests(digests.clone())));
             }
             cx.send(slot, ToMember::Entries { entries: entries.to_vec(), commit: self.log.commit() });
         }
@@ -242,6 +243,8 @@ impl Leading {
         match message {
             ToLeader::Sealed(report) if is_learner => self.on_learner_report(cx, slot, &report),
             ToLeader::Sealed(report) => self.on_member_report(cx, slot, &report),
+            // The fast path is not enabled.
+            ToLeader::Offer(_) => cx.ignored.out_of_turn += 1,
             ToLeader::Learning => cx.note_progress(slot),
             ToLeader::Learned { upto } if is_learner => self.on_learned(cx, slot, upto),
             ToLeader::Learned { .. } => cx.ignored.out_of_turn += 1,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, MAX_SESSIONS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS};
-use flexlog_protocol::peer::{ColorEnd, Range, SealReport, Staged};
+use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, Range, SealReport, Staged, ToParent};
 use flexlog_protocol::{Assign, Body, Color, Entry, Note, Position, SeqNum, SessionId, Token, ViewNumber};
 use uuid::Uuid;
 
@@ -101,7 +101,7 @@ impl Rig {
     fn sealing() -> Self {
         let mut leader = ShardLeader::new(me(), ShardId(4), view());
         let mut out = Vec::new();
-        leader.start(START, &mut out);
+        leader.start_internal(START, &mut out);
         assert_eq!(out, to_all(&ToMember::Seal));
         Self { leader, now: START }
     }
@@ -126,7 +126,7 @@ impl Rig {
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.handle(self.now, input, &mut out);
+        self.leader.handle_internal(self.now, input, &mut out);
         out
     }
 
@@ -150,7 +150,7 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.flush(&mut out);
+        self.leader.flush_internal(&mut out);
         out
     }
 
@@ -211,7 +211,7 @@ fn a_leader_that_cannot_lead_stops_with_a_reason() {
         let members: Vec<_> = (0..members).map(ReplicaId).collect();
         let reason = StopReason::ViewSize(members.len());
         let mut out = Vec::new();
-        ShardLeader::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start(START, &mut out);
+        ShardLeader::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start_internal(START, &mut out);
         assert_eq!(out, [Output::Stopped(reason)]);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flexlog_protocol::limits::{
     ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, MAX_ADD_PAUSE_MICROS, REPLICA_TIMEOUT_MICROS,
 };
-use flexlog_protocol::peer::{SealReport, Staged};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport, Staged, ToParent};
 use flexlog_protocol::{Assign, Body, Color, Entry, Position, SeqNum, SessionId, Token, ViewNumber};
 use uuid::Uuid;
 
@@ -79,7 +79,7 @@ impl Rig {
         let leader = ShardLeader::new(me(), ShardId(4), view(1, members));
         let mut leader = leader.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
-        leader.start(START, &mut out);
+        leader.start_internal(START, &mut out);
         Self { leader, now: START }
     }
 
@@ -98,7 +98,7 @@ impl Rig {
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.handle(self.now, input, &mut out);
+        self.leader.handle_internal(self.now, input, &mut out);
         out
     }
 
@@ -108,7 +108,7 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leader.flush(&mut out);
+        self.leader.flush_internal(&mut out);
         out
     }
 
@@ -843,7 +843,7 @@ fn an_unfit_member_that_restarts_during_its_copy_starts_over() {
 #[test]
 fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
     let mut rig = exchanging_member(&[A, B]);
-    rig.leader.do_without(rig.now, D, &mut Vec::new());
+    rig.leader.do_without_internal(rig.now, D, &mut Vec::new());
     rig.input(Input::Lost(D));
     rig.receive(B, sealed(longer(10)));
     rig.flush();

@@ -115,6 +115,8 @@ pub enum Bug {
     RepeatsWhatIsUnknown,
     /// A link takes a parcel for acknowledged once it is written.
     AckedWhenWritten,
+    /// A link encodes for its own capabilities, whatever the peer has.
+    CapabilitiesAssumed,
     /// What a link sends again over a new connection is not delivered.
     ResentParcelPassedOver,
     /// It is delivered twice.

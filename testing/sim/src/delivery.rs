@@ -1,7 +1,8 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::peer::{NodeMessage, Peer};
+use flexlog_protocol::internal::NodeMessage;
+use flexlog_protocol::peer::Peer;
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
@@ -25,7 +26,7 @@ impl World {
                     return self.deliver_to_position(candidate, message);
                 }
                 self.forge_copy(at, &mut message);
-                self.at_member(at, |engine| engine.remote(message))
+                self.at_member(at, |engine| engine.remote_internal(message))
             }
             (Stream::Link { to: Endpoint::Position(at), .. }, Packet::Node(message)) => {
                 self.deliver_to_position(at, message)

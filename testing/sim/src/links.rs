@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::BytesMut;
+use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Parcel, Via, Welcomed};
-use flexlog_protocol::peer::{NodeMessage, Peer};
-use flexlog_protocol::wire::{decode_node_messages, encode_node_messages};
+use flexlog_protocol::peer::Peer;
+use flexlog_protocol::wire::{Capabilities, decode_runs};
 use uuid::Uuid;
 
 use crate::bug::Bug;
@@ -25,6 +25,7 @@ use crate::world::{Action, World};
 /// The links of a running process.
 pub(crate) struct Links {
     pub(crate) process: Uuid,
+    capabilities: Capabilities,
     incoming: Incoming,
     outgoing: BTreeMap<Peer, Link>,
     /// The addresses that it knows for the holders of positions, by place.
@@ -78,7 +79,9 @@ impl World {
     pub(crate) fn start_links(&mut self, endpoint: Endpoint, places: impl IntoIterator<Item = usize>) -> Uuid {
         let process = self.chooser.uuid();
         let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
-        let links = Links { process, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
+        let capabilities = self.kind.versions.capabilities(process);
+        let links =
+            Links { process, capabilities, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
         self.links.insert(endpoint, links);
         process
     }
@@ -157,8 +160,7 @@ impl World {
         let peer = message.addressee();
         self.reach(from, peer);
         let Some(link) = self.link(from, peer) else { return Ok(()) };
-        let write = |out: &mut BytesMut| _ = encode_node_messages(std::slice::from_ref(&message), out);
-        link.outgoing.send(write).map_err(broken)?;
+        link.outgoing.send_messages(std::slice::from_ref(&message)).map_err(broken)?;
         link.sent.sends(message);
         self.write(from, peer, false)
     }
@@ -204,7 +206,8 @@ impl World {
         let whole = self.links.get_mut(&to).map_or(Ok(None), |links| links.incoming.data(via, parcel));
         let mut messages = Vec::new();
         if let Some(bytes) = whole.map_err(broken)? {
-            (0..times).try_for_each(|_| decode_node_messages(&bytes, &mut messages)).map_err(broken)?;
+            let own = self.links[&to].capabilities;
+            (0..times).try_for_each(|_| decode_runs(&bytes, own, &mut messages)).map_err(broken)?;
         }
         Ok(messages)
     }
@@ -219,11 +222,13 @@ impl World {
             return Ok(());
         };
         let (via, welcome, _) = there.incoming.open(process, stream, &name, first).map_err(broken)?;
+        let own = self.links[&from].capabilities;
+        let agreed = if self.is_bug(Bug::CapabilitiesAssumed) { own } else { own.common(self.links[&to].capabilities) };
         let (LinkFrame::Welcome { process, next }, Some(link), true) = (welcome, self.link(from, peer), is_heard)
         else {
             return Ok(());
         };
-        let welcomed = link.outgoing.welcomed(process, next);
+        let welcomed = link.outgoing.welcomed_with(process, next, agreed);
         link.sent.welcomed(process, welcomed)?;
         if welcomed == Welcomed::Resumed {
             link.connection = Connection::Open(to, via);

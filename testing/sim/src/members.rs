@@ -2,13 +2,15 @@
 
 use std::mem;
 
-use flexlog_engine::Message;
+use flexlog_engine::internal::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
 use flexlog_protocol::fast_path::Notice;
+use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Body, Incarnation};
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::ConnId;
+use flexlog_replica::internal::Input;
 
 use crate::bug::Bug;
 use crate::invariants::{
@@ -38,8 +40,8 @@ impl World {
         let Some(member) = self.member(at) else { return };
         let engine = &member.engine;
         let may = [
-            (Action::Step(at), 8, !engine.queued().is_empty()),
-            (Action::Idle(at), 6, engine.queued().is_empty() && (member.is_stirred || engine.is_searching())),
+            (Action::Step(at), 8, !engine.queued_internal().is_empty()),
+            (Action::Idle(at), 6, engine.queued_internal().is_empty() && (member.is_stirred || engine.is_searching())),
             (Action::TickMember(at), 4, engine.next_deadline().is_some_and(|due| due <= self.now)),
             (Action::FinishFence(at), 4, member.observed().fence.is_some()),
             (Action::Read(at), 4, !member.reads.is_empty()),
@@ -66,7 +68,7 @@ impl World {
         while !self.power_fails
             && let Some(member) = self.machines[at].up_mut()
         {
-            let message = member.engine.next_message();
+            let message = member.engine.next_message_internal();
             member.is_stirred |= message.is_some();
             member.inspected = member.inspected.saturating_sub(1);
             match (message, candidate) {
@@ -101,7 +103,7 @@ impl World {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         member.is_stirred = false;
         member.engine.search_on();
-        if member.engine.queued().is_empty() {
+        if member.engine.queued_internal().is_empty() {
             member.engine.idle(self.now);
         }
         let said = self.collect(at)?;
@@ -133,7 +135,7 @@ impl World {
 
     fn step_member(&mut self, at: usize, input: Input) -> Checked<Said> {
         if let Some(member) = self.machines[at].up_mut() {
-            member.engine.step(self.now, Message::Member(0, input));
+            member.engine.step_internal(self.now, Message::Member(0, input));
         }
         self.collect(at)
     }
@@ -180,9 +182,9 @@ impl World {
         if !heeded {
             return self.passes_over(at, leader, of);
         }
-        match Notice::of(&of.message) {
-            Some(Notice::Report(_)) => member.buffers_for = Some(leader),
-            Some(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
+        match of.message {
+            ToMember::Notice(Notice::Report(_)) => member.buffers_for = Some(leader),
+            ToMember::Notice(Notice::Digests(_)) if self.config.bug == Some(Bug::DigestsDropped) => return Ok(()),
             _ => {}
         }
         if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
@@ -204,7 +206,11 @@ impl World {
     fn passes_over(&mut self, at: usize, leader: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
         let state = |world: &Self, notices: usize| {
             let member = world.member(at)?;
-            Some((member.replica().summary(), member.observed().written, member.engine.queued().len() - notices))
+            Some((
+                member.replica().summary(),
+                member.observed().written,
+                member.engine.queued_internal().len() - notices,
+            ))
         };
         let is_notice = |message: &LeaderEnvelope<ToLeader>| {
             message.leader == leader
@@ -233,7 +239,8 @@ impl World {
         let Some(member) = self.machines[at].up_mut() else { return Ok(Said::default()) };
         let local = member.take_local_messages();
         let engine = &mut member.engine;
-        let messages: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
+        let messages: Vec<_> =
+            engine.remote_messages_internal().flat_map(|(_, messages)| mem::take(messages)).collect();
         let answers = engine.take_answers().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
         let said = Said { messages, local, answers: answers.collect() };
         member.reads.extend(engine.take_reads());
@@ -289,7 +296,7 @@ impl World {
             }
         }
         if let (Some(upto), Some(member)) = (too_early, self.machines[at].up_mut()) {
-            member.engine.step(self.now, Message::Member(0, Input::Durable { upto }));
+            member.engine.step_internal(self.now, Message::Member(0, Input::Durable { upto }));
         }
         Ok(())
     }
@@ -415,6 +422,7 @@ impl World {
             | ToLeader::Trim { .. }
             | ToLeader::Note(_)
             | ToLeader::TailAsk { .. }
+            | ToLeader::Offer(_)
             | ToLeader::Confirmed { .. }
             | ToLeader::Learning => {}
         }
@@ -477,7 +485,7 @@ mod tests {
         let Some(member) = world.machines[0].up_mut() else { unreachable!("it was opened") };
         member.engine.set_full(ConnId(7), true);
         member.engine.set_full(ConnId(7), false);
-        let last = member.engine.queued().back();
+        let last = member.engine.queued_internal().back();
         assert!(matches!(last, Some(Message::Member(0, Input::Taken(ConnId(7))))), "{last:?}");
     }
 }

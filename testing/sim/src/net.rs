@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_engine::standby;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
+use flexlog_protocol::internal::NodeMessage;
+use flexlog_protocol::peer::{FromParent, ToParent};
 use flexlog_protocol::{Incarnation, View};
 use flexlog_replica::ConnId;
 use flexlog_sequencer::ViewOutcome;

@@ -1,6 +1,8 @@
-//! Which processes of a run have the fast path, and which members anchor it.
+//! Which processes of a run have the fast path and which capabilities, and which members anchor it.
 
 use flexlog_protocol::ReplicaId;
+use flexlog_protocol::wire::Capabilities;
+use uuid::Uuid;
 
 use crate::Config;
 use crate::bug::Bug;
@@ -27,6 +29,13 @@ impl Versions {
             Some(Bug::DigestsDropped) => Self::New,
             _ => [Self::Old, Self::Mixed, Self::New, Self::New, Self::New][chooser.fork().below(5) as usize],
         }
+    }
+
+    /// The capabilities of a process. They follow from its random id, so each restart may add or remove some.
+    pub(crate) fn capabilities(self, process: Uuid) -> Capabilities {
+        let (high, low) = process.as_u64_pair();
+        // Three in four processes have each capability, and so about half of the links.
+        if self == Self::Old { Capabilities::NONE } else { Capabilities::from_bits(high | low) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! When an append is durable, and what the client must guarantee from then on.
 
 use flexlog_protocol::Condition;
-use flexlog_protocol::api::StagedQuery;
+use flexlog_protocol::api::{StagedQuery, StagedReport};
 
 use super::*;
 

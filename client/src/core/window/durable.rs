@@ -7,7 +7,8 @@
 //! - Its session is closed, by an entry that may have been in flight when the members reported. A leader closes only
 //!   sessions that have long been idle, so reports are accepted only in a session that the leader has seen recently.
 
-use flexlog_protocol::api::{Request, StagedQuery, StagedReport};
+use flexlog_protocol::api::{StagedQuery, StagedReport};
+use flexlog_protocol::internal::{AuxRequest, Request};
 use flexlog_protocol::limits::{SESSION_SPARE_MICROS, TOKEN_WINDOW};
 use flexlog_protocol::{Time, ViewNumber};
 
@@ -82,7 +83,7 @@ impl<A> Window<A> {
         for seqs in unasked.chunks(StagedQuery::MAX_SEQS) {
             if let Some(color) = seqs.iter().find_map(|seq| Some(self.open_mut(*seq)?.append.color())) {
                 let query = StagedQuery { shard: self.shard, session: self.session, seqs: seqs.to_vec() };
-                into.push(query.to_request(color));
+                into.push(AuxRequest::StagedQuery(query).about(0, color));
             }
         }
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::internal::Request;
 use flexlog_protocol::quota::{first_attempt, over_limit_text, retry_after_text};
 use flexlog_protocol::{Append, Condition, Note, Token};
 use flexlog_tree_config::access::{Limit, Subject};
@@ -87,10 +87,10 @@ impl Demand {
     }
 
     /// For any request other than an append.
-    pub fn of_request(principal: Arc<str>, color: Option<Arc<str>>, request: &DecodedRequest) -> Self {
+    pub fn of_request(principal: Arc<str>, color: Option<Arc<str>>, request: &Request) -> Self {
         let kind = match request {
-            DecodedRequest::Note { note: Note::TrimTag { .. }, .. } => Kind::Write,
-            DecodedRequest::Note { .. } | DecodedRequest::OpenSession { .. } => Kind::Step,
+            Request::Note { note: Note::TrimTag { .. }, .. } => Kind::Write,
+            Request::Note { .. } | Request::OpenSession { .. } => Kind::Step,
             _ => Kind::Request,
         };
         Self { principal, color, cost: Cost::REQUEST, kind }

@@ -1,6 +1,6 @@
 //! The right that each request needs.
 
-use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
+use flexlog_protocol::internal::{AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Color, Note};
@@ -27,33 +27,32 @@ pub enum Requirement<'a> {
 
 impl<'a> Requirement<'a> {
     /// The right that `request` needs. Besides, each append needs [`Action::Append`] on its own color.
-    pub fn of(request: &'a DecodedRequest) -> Self {
+    pub fn of(request: &'a Request) -> Self {
         match *request {
-            DecodedRequest::Ping { .. }
-            | DecodedRequest::Credit { .. }
-            | DecodedRequest::Unsubscribe { .. }
-            | DecodedRequest::CloseSession { .. }
-            | DecodedRequest::Append(_) => Self::Nothing,
-            DecodedRequest::Status { .. } => Self::AnyColor(Action::Describe, "status"),
-            DecodedRequest::Colors { .. } => Self::AnyColor(Action::Describe, "list"),
-            DecodedRequest::OpenSession { .. } => Self::AnyColor(Action::Append, "open-session"),
-            DecodedRequest::Lookup { ref name, retention, .. } => {
+            Request::Ping { .. }
+            | Request::Credit { .. }
+            | Request::Unsubscribe { .. }
+            | Request::Bind { .. }
+            | Request::CloseSession { .. }
+            | Request::Append(_) => Self::Nothing,
+            Request::Status { .. } => Self::AnyColor(Action::Describe, "status"),
+            Request::Colors { .. } => Self::AnyColor(Action::Describe, "list"),
+            Request::OpenSession { .. } => Self::AnyColor(Action::Append, "open-session"),
+            Request::Lookup { ref name, retention, .. } => {
                 Self::ByName(if retention.is_nothing() { Action::Describe } else { Action::Manage }, name)
             }
-            DecodedRequest::Tail { color, .. } | DecodedRequest::Since { color, .. } => {
-                Self::ById(Action::Describe, color)
-            }
-            DecodedRequest::Read { color, .. }
-            | DecodedRequest::ReadNext { color, .. }
-            | DecodedRequest::ReadPrev { color, .. }
-            | DecodedRequest::Subscribe { color, .. } => Self::ById(Action::Read, color),
-            DecodedRequest::Trim { color, .. } => Self::ById(Action::Trim, color),
-            DecodedRequest::Note { ref note, .. } => match *note {
+            Request::Tail { color, .. } | Request::Since { color, .. } => Self::ById(Action::Describe, color),
+            Request::Read { color, .. }
+            | Request::ReadNext { color, .. }
+            | Request::ReadPrev { color, .. }
+            | Request::Subscribe { color, .. } => Self::ById(Action::Read, color),
+            Request::Trim { color, .. } => Self::ById(Action::Trim, color),
+            Request::Note { ref note, .. } => match *note {
                 Note::Decide { .. } | Note::Forget { .. } => Self::AnyColor(Action::Resolve, "decide"),
                 Note::TrimTag { color, .. } => Self::ById(Action::TrimTag, color),
                 Note::Resolve { color, .. } => Self::ById(Action::Resolve, color),
             },
-            DecodedRequest::Aux { color, ref request, .. } => Self::of_aux(color, request),
+            Request::Aux { color, ref request, .. } => Self::of_aux(color, request),
         }
     }
 
@@ -101,6 +100,7 @@ mod tests {
         AppendRequest, BoundChange, DeleteColor, PayloadFilter, Placement, Request, RetentionChange, SpentTags,
         StagedQuery, StatsQuery,
     };
+    use flexlog_protocol::internal;
     use flexlog_protocol::transfer::{Ask, Locate, Operation, ShardRequest};
     use flexlog_protocol::{SeqNum, SessionId, ShardId, Tag, Token};
     use uuid::Uuid;
@@ -137,7 +137,8 @@ mod tests {
             (Request::Status { id }, AnyColor(Describe, "status")),
             (Request::Ping { id }, Nothing),
             (Request::OpenSession { id, shard, nonce: Uuid::from_u128(1) }, AnyColor(Append, "open-session")),
-            (Request::CloseSession { shard, session }, Nothing),
+            (Request::CloseSession { shard, session: SessionId { lsn: flexlog_protocol::Lsn(1), ..session } }, Nothing),
+            (Request::bind(shard), Nothing),
             (Request::Append(Arc::new(append)), Nothing),
             (Request::Read { id, color, number, wait_micros: 1 }, ById(Read, color)),
             (Request::ReadNext { id, color, tag: None, from: number, wait_micros: 1 }, ById(Read, color)),
@@ -186,15 +187,15 @@ mod tests {
         let mut variants = rustc_hash::FxHashSet::default();
         let mut aux_variants = rustc_hash::FxHashSet::default();
         for (request, right) in every_variant() {
-            let decoded = DecodedRequest::from(request.clone());
+            let decoded = internal::Request::from(request.clone());
             assert_eq!(Requirement::of(&decoded), right, "{request:?}");
             variants.insert(discriminant(&decoded));
-            if let DecodedRequest::Aux { request, .. } = &decoded {
+            if let internal::Request::Aux { request, .. } = &decoded {
                 aux_variants.insert(discriminant(request));
             }
             assert_eq!(Request::from(decoded), request);
         }
-        assert_eq!((variants.len(), aux_variants.len()), (18, 15));
+        assert_eq!((variants.len(), aux_variants.len()), (19, 15));
     }
 
     /// The rights of release 0.1.0, by the fields on the wire.
@@ -220,10 +221,10 @@ mod tests {
             for (id, color) in [(0, Color(0)), (0, COLOR), (5, Color(0)), (5, COLOR)] {
                 for set in [None, Some(""), Some("x"), Some("delete this color")] {
                     let request = aux(id, color, below_max, set);
-                    let decoded = DecodedRequest::from(request.clone());
+                    let decoded = internal::Request::from(request.clone());
                     let right = released_right(id, color, below_max, set.is_some());
                     assert_eq!(Requirement::of(&decoded), right, "{request:?}");
-                    let relayed = DecodedRequest::from(Request::from(decoded.clone()));
+                    let relayed = internal::Request::from(Request::from(decoded.clone()));
                     assert_eq!(relayed, decoded, "{request:?}");
                 }
             }

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, RequestId};
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Failure, RequestId};
+use flexlog_protocol::internal::{Answer, FailureCode, Request};
 use flexlog_protocol::{Assign, Token};
 
 use super::report::{Count, Report};
@@ -73,7 +73,7 @@ fn refusal_label(why: AppendRefusal) -> &'static str {
     }
 }
 
-fn failure_label(why: &Failure) -> &'static str {
+fn failure_label(code: FailureCode, why: &Failure) -> &'static str {
     match why {
         Failure::NoSuchColor(_) => "no_such_color",
         Failure::BadName { .. } | Failure::Placement(_) | Failure::TrimBeyondTail { .. } => "invalid",
@@ -82,7 +82,7 @@ fn failure_label(why: &Failure) -> &'static str {
         Failure::Unsupported(_) => "unsupported",
         Failure::Unreadable(_) => "unreadable",
         Failure::StorageFailed(_) => "storage_failed",
-        Failure::Metadata(_) => why.access_refusal().map_or("metadata", access_label),
+        Failure::Metadata(_) => code.access_refusal().map_or("metadata", access_label),
         Failure::NotReady(_) => "not_ready",
     }
 }
@@ -136,25 +136,23 @@ impl Meter {
     }
 
     /// Counts a request that the server is about to handle.
-    pub(crate) fn on_request(&mut self, request: &DecodedRequest) {
+    pub(crate) fn on_request(&mut self, request: &Request) {
         let counts = &self.report.counts;
         match request {
-            DecodedRequest::Append(request) => {
+            Request::Append(request) => {
                 if is_sampled(&counts.append_requests, &mut self.requests) {
                     self.time_append(request);
                 }
                 self.spans.iter_mut().for_each(|spans| spans.begin(request));
             }
-            DecodedRequest::Read { id, .. }
-            | DecodedRequest::ReadNext { id, .. }
-            | DecodedRequest::ReadPrev { id, .. } => {
+            Request::Read { id, .. } | Request::ReadNext { id, .. } | Request::ReadPrev { id, .. } => {
                 let is_timed = is_sampled(&counts.reads, &mut self.requests);
                 if is_timed && self.reads.len() < MAX_TIMED {
                     self.reads.push_back((*id, Instant::now()));
                 }
             }
-            DecodedRequest::Trim { color, upto, .. } => logging::info!(%color, %upto, "a client asks for a trim"),
-            DecodedRequest::Subscribe { color, from, .. } => logging::debug!(%color, %from, "a client subscribes"),
+            Request::Trim { color, upto, .. } => logging::info!(%color, %upto, "a client asks for a trim"),
+            Request::Subscribe { color, from, .. } => logging::debug!(%color, %from, "a client subscribes"),
             _ => {}
         }
     }
@@ -188,7 +186,7 @@ impl Meter {
                 self.appends.retain(|timed| timed.token != *token);
                 self.spans.iter_mut().for_each(|spans| spans.end(*token, Err(reason)));
             }
-            Answer::Aux { .. } => match AppendNotice::of(answer).and_then(|notice| notice.refusal()) {
+            Answer::AppendNotice(notice) => match notice.refusal() {
                 // Such appends are delayed, so no refusal follows.
                 Some(why @ AccessRefusal::OverLimit) => add_to(&REFUSALS, &counts.refusals, access_label(why), 1),
                 notice => self.notice = notice,
@@ -207,8 +205,8 @@ impl Meter {
             | Answer::NothingBefore { id }
             | Answer::Elsewhere { id }
             | Answer::Pending { id, .. } => self.read_ended(*id),
-            Answer::Failed { id, why } => {
-                let reason = failure_label(why);
+            Answer::Failed { id, code, why } => {
+                let reason = failure_label(*code, why);
                 logging::debug!(reason, why = why.to_string(), "a request fails");
                 add_to(&FAILURES, &counts.failures, reason, 1);
                 self.reads.retain(|(timed, _)| timed != id);

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::{Answer, Failure, Hello, Role, Status};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::api::{Failure, Hello, Role, Status};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::limits::MAX_CONNECTIONS;
-use flexlog_protocol::net::{self, NetError, NodeConnection, Shown};
+use flexlog_protocol::net::internal::NodeConnection;
+use flexlog_protocol::net::{self, NetError, Shown};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -108,27 +109,27 @@ impl Visitor<'_> {
                 () = sleep(IDLE_TIMEOUT) => break "the connection was idle",
             }
             for request in requests.drain(..) {
-                let mut answers = Vec::from_iter(self.answer(request.into()).await);
+                let mut answers = Vec::from_iter(self.answer(request).await);
                 sender.send(&mut answers).await?;
             }
         };
-        net::close(&mut *sender, &mut *receiver, reason.to_owned()).await;
+        net::internal::close(&mut *sender, &mut *receiver, reason.to_owned()).await;
         Ok(())
     }
 
-    async fn answer(&mut self, request: DecodedRequest) -> Option<Answer> {
+    async fn answer(&mut self, request: Request) -> Option<Answer> {
         Some(match request {
-            DecodedRequest::Ping { id } => Answer::Pong { id, holder: false },
-            DecodedRequest::Status { id } => Answer::Status { id, status: Box::new(self.status()) },
-            DecodedRequest::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(secret)), .. } => {
+            Request::Ping { id } => Answer::Pong { id, holder: false },
+            Request::Status { id } => Answer::Status { id, status: Box::new(self.status()) },
+            Request::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(secret)), .. } => {
                 self.is_proven |= self.node.connector.key.is(&secret);
                 Answer::Aux { id, value: None }
             }
-            DecodedRequest::Aux { id, request: AuxRequest::Operation(json), .. } => match self.operate(&json).await {
+            Request::Aux { id, request: AuxRequest::Operation(json), .. } => match self.operate(&json).await {
                 Ok(reply) => Answer::Aux { id, value: Some(reply) },
-                Err(why) => Answer::Failed { id, why },
+                Err(why) => Answer::failed(id, why),
             },
-            other => Answer::Failed { id: other.awaited()?, why: self.not_ready() },
+            other => Answer::failed(other.awaited()?, self.not_ready()),
         })
     }
 

@@ -13,7 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::{Answer, Request, Retention};
+use flexlog_protocol::api::Retention;
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::FxHashMap;
 
@@ -249,7 +250,7 @@ impl Enforcer {
     fn send(&mut self, engine: &mut Engine, color: Color, stable: SeqNum, request: Request) {
         if self.in_flight.len() < MAX_IN_FLIGHT && !self.in_flight.contains_key(&color) {
             self.in_flight.insert(color, stable);
-            engine.request(OWN, request);
+            engine.decoded_request(OWN, request);
         }
     }
 
@@ -266,7 +267,7 @@ impl Enforcer {
             Answer::Record { id, number, .. } => (id, Some(Some(number))),
             Answer::NothingBefore { id } | Answer::Trimmed { id, .. } => (id, Some(None)),
             // The color's next check repeats the request.
-            Answer::Failed { id, why } => {
+            Answer::Failed { id, why, .. } => {
                 logging::warn!(color = id, %why, "cannot read or trim the color now; retention will retry");
                 (id, None)
             }

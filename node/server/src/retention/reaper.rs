@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::{Answer, Request, RequestId, SpentTags};
+use flexlog_protocol::api::{RequestId, SpentTags};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange, ShardRequest};
 use flexlog_protocol::{Color, Note};
 use flexlog_replica::Replica;
@@ -70,7 +71,7 @@ impl Reaper {
         }
         done.iter().for_each(|color| _ = self.pending.remove(color));
         self.in_flight = requests.len();
-        requests.into_iter().for_each(|request| engine.request(OWN, request));
+        requests.into_iter().for_each(|request| engine.decoded_request(OWN, request));
     }
 
     /// Consumes an answer to one of the reaper's requests, and returns any other.
@@ -78,7 +79,7 @@ impl Reaper {
         match answer {
             Answer::TrimDone { id: ID, .. } | Answer::Noted { id: ID, .. } => {}
             // The color stays pending.
-            Answer::Failed { id: ID, why } => {
+            Answer::Failed { id: ID, why, .. } => {
                 logging::debug!(%why, "cannot reclaim a deleted color's space now; will retry")
             }
             other => return Some(other),
@@ -95,7 +96,7 @@ fn next_steps(member: &Replica, color: Color) -> Vec<Request> {
         Phase::Dropped if member.last_number(color) <= member.trim_point(color) => return Vec::new(),
         Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
             let ask = Ask::Command(Command::Enter(PhaseChange { color, attempt: 0, phase: Phase::Dropped }));
-            return vec![ShardRequest { shard: member.shard(), ask }.to_request(ID)];
+            return vec![AuxRequest::Shard(Box::new(ShardRequest { shard: member.shard(), ask })).with_id(ID)];
         }
     }
     if let Some(upto) = member.last_number(color).filter(|last| Some(*last) > member.trim_point(color)) {

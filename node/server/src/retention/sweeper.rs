@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::mem;
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::api::RequestId;
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum};
@@ -71,14 +72,14 @@ impl Sweeper {
             }
         }
         self.unanswered = notes.len();
-        notes.into_iter().for_each(|note| engine.request(OWN, Request::Note { id: ID, shard, note }));
+        notes.into_iter().for_each(|note| engine.decoded_request(OWN, Request::Note { id: ID, shard, note }));
     }
 
     /// Consumes an answer to one of the sweeper's requests, and returns any other.
     pub(super) fn answered(&mut self, answer: Answer) -> Option<Answer> {
         match answer {
             Answer::Noted { id: ID, .. } => {}
-            Answer::Failed { id: ID, why } => {
+            Answer::Failed { id: ID, why, .. } => {
                 logging::debug!(%why, "cannot free an idempotency key now; will retry");
                 self.planned.clear();
             }

@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::net::Shown;
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use flexlog_tree_config::{Metadata, operations};
@@ -292,13 +292,13 @@ impl Rights {
 
     /// Removes the token from a connection's first requests, and answers it.
     #[inline]
-    pub(super) fn authenticate(&self, client: &Client, requests: &mut Vec<DecodedRequest>) {
+    pub(super) fn authenticate(&self, client: &Client, requests: &mut Vec<Request>) {
         if client.auth.is_past_token.get() {
             return;
         }
         let Some(first) = requests.iter().position(|request| request.bound_shard().is_none()) else { return };
         client.auth.is_past_token.set(true);
-        let DecodedRequest::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(ref secret)), .. } =
+        let Request::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(ref secret)), .. } =
             requests[first]
         else {
             return;
@@ -312,7 +312,7 @@ impl Rights {
         requests.remove(first);
         let answer = match self.check_token(client) {
             Ok(()) => Answer::Aux { id, value: None },
-            Err(refusal) => Answer::Failed { id, why: refusal.into() },
+            Err(refusal) => Answer::failed(id, refusal.into()),
         };
         client.outbox.send([answer]);
     }

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
 use flexlog_protocol::ShardId;
-use flexlog_protocol::api::{Answer, Hello, Request, Role};
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::limits::MAX_CONNECTIONS;
-use flexlog_protocol::net::{self, Accepted, NodeConnection, Shown, in_process};
+use flexlog_protocol::net::internal::NodeConnection;
+use flexlog_protocol::net::{self, Accepted, Shown, in_process};
 use flexlog_replica::ConnId;
 use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
@@ -74,7 +75,7 @@ impl Connections {
     pub(super) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
         let clients = self.clients.borrow();
         let mut answered = Vec::new();
-        for (conn, answers) in engine.take_answers() {
+        for (conn, answers) in engine.take_answers_internal() {
             let outbox = clients.get(&conn).map(|client| &client.outbox);
             if conn == OWN {
                 answers.into_iter().for_each(&mut own);
@@ -125,7 +126,7 @@ impl Server {
 
     /// Accepts in-process clients until the server stops. Each has `credential` until it presents a token.
     pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener, credential: Credential) {
-        while let Some(Some(connection)) = self.lifecycle.until_stopped(listener.accept()).await {
+        while let Some(Some(connection)) = self.lifecycle.until_stopped(listener.accept_internal()).await {
             spawn_local(Rc::clone(&self).route_in_process_client(connection, credential.clone()));
         }
     }
@@ -281,7 +282,7 @@ impl Server {
         let Some(client) = self.connections.add(origin) else {
             let reason =
                 format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");
-            return net::close(&mut *sender, &mut *receiver, reason).await;
+            return net::internal::close(&mut *sender, &mut *receiver, reason).await;
         };
         let conn = client.conn;
         let outbox = &client.outbox;
@@ -291,19 +292,17 @@ impl Server {
 
         let read = async {
             let mut relays = Relays::of(&self.identity, &self.catalog, &self.mode, &self.rights, &client);
-            let mut decoded = Vec::new();
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
-                decoded.extend(requests.drain(..).map(DecodedRequest::from));
                 let handled = async {
-                    self.rights.authenticate(&client, &mut decoded);
+                    self.rights.authenticate(&client, &mut requests);
                     if let Some(relays) = &mut relays {
-                        relays.forward(&mut decoded).await?;
+                        relays.forward(&mut requests).await?;
                     }
                     if self.access().is_on() || client.auth.delayed.is_active() {
                         // Boxed, so that it does not enlarge the future of a connection without rights.
-                        Box::pin(self.filter.handle_checked(&client, &mut decoded)).await;
+                        Box::pin(self.filter.handle_checked(&client, &mut requests)).await;
                     } else {
-                        self.dispatcher.handle(&client, &mut decoded).await;
+                        self.dispatcher.handle(&client, &mut requests).await;
                     }
                     outbox.wait_for_space().await;
                     Ok::<(), net::NetError>(())
@@ -338,7 +337,7 @@ impl Server {
             && let Some(mut sender) = outbox.writer.take()
         {
             logging::info!(peer, reason, "a connection ends");
-            net::close(&mut *sender, &mut *receiver, reason).await;
+            net::internal::close(&mut *sender, &mut *receiver, reason).await;
         }
         self.connections.remove(conn);
     }

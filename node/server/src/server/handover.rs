@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Request, Status};
-use flexlog_protocol::net::{Accepted, ClientConnection, NodeConnection};
+use flexlog_protocol::api::{Hello, Status};
+use flexlog_protocol::internal::Request;
+use flexlog_protocol::net::Accepted;
+use flexlog_protocol::net::internal::{ClientConnection, NodeConnection};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

@@ -5,7 +5,8 @@
 
 use flexlog_protocol::Color;
 use flexlog_protocol::address;
-use flexlog_protocol::api::{Answer, ColorInfo, Retention, ShardInfo, Status};
+use flexlog_protocol::api::{ColorInfo, Retention, ShardInfo, Status};
+use flexlog_protocol::internal::Answer;
 
 use super::requests::Client;
 

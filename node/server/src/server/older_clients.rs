@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use flexlog_protocol::Record;
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
-use flexlog_protocol::net::{NetError, NodeConnection, Receiver, Sender};
+use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::net::internal::NodeConnection;
+use flexlog_protocol::net::{NetError, Receiver, Sender};
 use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
-use flexlog_protocol::transfer::ShardRequest;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
@@ -59,7 +60,7 @@ impl OlderSender {
             Answer::Delivered { id, records, .. } if records.iter().any(|(_, record)| record.is_extended()) => {
                 if self.shared.is_copying.load(Ordering::Relaxed) {
                     let what = "copying records with headers or more than 8 tags by an older program: use the new one";
-                    *answer = Answer::Failed { id: *id, why: Failure::Unsupported(what.to_owned()) };
+                    *answer = Answer::failed(*id, Failure::Unsupported(what.to_owned()));
                     return;
                 }
                 let refund: u64 = records.iter_mut().map(|(_, record)| self.reduce(record)).sum();
@@ -111,7 +112,7 @@ impl Receiver<Request> for OlderReceiver {
                     }
                 }
                 received = self.inner.recv(into) => {
-                    if into[before..].iter().any(|request| ShardRequest::of(request).is_some()) {
+                    if into[before..].iter().any(is_shard_request) {
                         self.shared.is_copying.store(true, Ordering::Relaxed);
                     }
                     return received;
@@ -127,4 +128,8 @@ impl Receiver<Request> for OlderReceiver {
     fn received_bytes(&self) -> u64 {
         self.inner.received_bytes()
     }
+}
+
+fn is_shard_request(request: &Request) -> bool {
+    matches!(request, Request::Aux { request: AuxRequest::Shard(_), .. })
 }

@@ -9,9 +9,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_engine::{FULL_BYTES, cost};
-use flexlog_protocol::api::Answer;
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_engine::FULL_BYTES;
+use flexlog_engine::internal::cost;
+use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::net::NetError;
 use tokio::sync::Notify;
 
@@ -41,7 +41,7 @@ impl Outbox {
     }
 
     /// Counts a request, and possibly starts timing it.
-    pub(super) fn on_request(&self, request: &DecodedRequest) {
+    pub(super) fn on_request(&self, request: &Request) {
         self.meter.borrow_mut().iter_mut().for_each(|meter| meter.on_request(request));
     }
 

@@ -17,7 +17,7 @@ use super::mode::Mode;
 use super::piggyback::{MAX_DELAY_MICROS, Piggyback};
 use super::position::PositionHolder;
 use crate::engine::Engine;
-use crate::links::{Event, Links, Peer};
+use crate::links::{InternalEvent as Event, Links, Peer};
 use crate::logging;
 
 /// The capacity that a peer's message buffer keeps between runs of the engine.
@@ -50,13 +50,13 @@ impl Peers {
     pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog) {
         let links = &self.links;
         let mut piggyback = self.piggyback.borrow_mut();
-        for (peer, messages) in engine.remote_messages() {
+        for (peer, messages) in engine.remote_messages_internal() {
             messages.iter().for_each(|message| _ = piggyback.observe(now, message));
             let sent = if piggyback.may_wait(now, messages) {
                 self.has_pending.notify_one();
-                links.send_later(peer, messages)
+                links.send_later_internal(peer, messages)
             } else {
-                links.send(peer, messages)
+                links.send_internal(peer, messages)
             };
             match (sent, peer) {
                 (Ok(()), _) => {}
@@ -139,11 +139,11 @@ impl LinkEvents {
         let Some(peers) = self.mode.peers() else { return };
         let now = self.driver.now();
         let mut readers_must_ask = false;
-        while let Some(event) = peers.links.next() {
+        while let Some(event) = peers.links.next_internal() {
             match event {
                 Event::Message(message) => {
                     readers_must_ask |= peers.piggyback.borrow_mut().observe(now, &message);
-                    self.driver.engine_mut().remote(message);
+                    self.driver.engine_mut().remote_internal(message);
                 }
                 Event::Restarted(peer) => {
                     logging::info!(%peer, "the peer restarted or lost messages");

@@ -6,8 +6,7 @@
 //! a tail query, which the leader and every member see. To the cores this is just network delay, so safety does not
 //! depend on it.
 
-use flexlog_protocol::fast_path::{Notice, Offer};
-use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
+use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Entry, Time};
 
 /// The longest that a message waits for another one, in microseconds.
@@ -32,8 +31,7 @@ impl Piggyback {
     pub(super) fn observe(&mut self, now: Time, message: &NodeMessage) -> bool {
         let is_plain = match message {
             NodeMessage::ToLeader { message, .. } => {
-                matches!(message.message, ToLeader::Persisted(_) | ToLeader::Acked(_))
-                    || Offer::of(&message.message).is_some()
+                matches!(message.message, ToLeader::Persisted(_) | ToLeader::Acked(_) | ToLeader::Offer(_))
             }
             NodeMessage::ToMember { message, .. } => match &message.message {
                 ToMember::Entries { entries, .. } if entries.is_empty() => true,
@@ -45,7 +43,7 @@ impl Piggyback {
                     }
                     return self.is_busy && self.prompt_until <= now.after(PROMPT_MICROS / 2);
                 }
-                other => Notice::is_in(other),
+                other => matches!(other, ToMember::Notice(_)),
             },
             NodeMessage::Peer { .. } | NodeMessage::Up { .. } | NodeMessage::Down { .. } => true,
         };

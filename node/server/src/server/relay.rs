@@ -14,9 +14,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Hello, Request};
-use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
-use flexlog_protocol::net::{ClientConnection, Connection, NetError};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Hello};
+use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
+use flexlog_protocol::net::internal::ClientConnection;
+use flexlog_protocol::net::{Connection, NetError};
 use flexlog_protocol::{Color, ReplicaId, ShardId, ViewNumber};
 use flexlog_tree_config::topology::Topology;
 use tokio::sync::Notify;
@@ -149,10 +150,10 @@ impl<'a> Relays<'a> {
     ///
     /// # Errors
     /// A relay has closed. The connection must close too, so that the client retries its unanswered requests.
-    pub(super) async fn forward(&mut self, requests: &mut Vec<DecodedRequest>) -> Result<(), NetError> {
+    pub(super) async fn forward(&mut self, requests: &mut Vec<Request>) -> Result<(), NetError> {
         if let Mode::UpShard { siblings, .. } = &**self.mode
             && let own = siblings.own()
-            && requests.iter().all(|request| matches!(request, DecodedRequest::Append(append) if append.shard == own))
+            && requests.iter().all(|request| matches!(request, Request::Append(append) if append.shard == own))
         {
             return Ok(());
         }
@@ -161,43 +162,44 @@ impl<'a> Relays<'a> {
                 self.bound = Some(shard);
                 continue;
             }
-            if matches!(request, DecodedRequest::Credit { .. } | DecodedRequest::Unsubscribe { .. }) {
+            if matches!(request, Request::Credit { .. } | Request::Unsubscribe { .. }) {
                 // Shards ignore unknown subscriptions.
-                self.open.values_mut().for_each(|relay| relay.batch.push(request.clone().into()));
+                self.open.values_mut().for_each(|relay| relay.batch.push(request.clone()));
             }
             match self.shard_of(&request).await {
                 Ok(Some(shard)) if self.mode.is_gateway() => requests.extend(self.send_to_replicas(shard, request)),
                 Ok(Some(shard)) if matches!(&**self.mode, Mode::UpShard { siblings, .. } if siblings.has(shard)) => {
-                    self.send(Target::Shard(shard), request.into());
+                    self.send(Target::Shard(shard), request);
                 }
                 Ok(_) => requests.push(request),
-                Err(why) => self.client.outbox.send(request.awaited().map(|id| Answer::Failed { id, why })),
+                Err(why) => self.client.outbox.send(request.awaited().map(|id| Answer::failed(id, why))),
             }
         }
         self.flush().await
     }
 
     /// The shard that must handle a request; `None` if any server can.
-    async fn shard_of(&self, request: &DecodedRequest) -> Result<Option<ShardId>, Failure> {
+    async fn shard_of(&self, request: &Request) -> Result<Option<ShardId>, Failure> {
         let color = match request {
-            DecodedRequest::Append(append) => return Ok(Some(append.shard)),
-            DecodedRequest::OpenSession { shard, .. }
-            | DecodedRequest::CloseSession { shard, .. }
-            | DecodedRequest::Note { shard, .. } => return Ok(Some(*shard)),
-            DecodedRequest::Lookup { .. }
-            | DecodedRequest::Colors { .. }
-            | DecodedRequest::Status { .. }
-            | DecodedRequest::Ping { .. }
-            | DecodedRequest::Credit { .. }
-            | DecodedRequest::Unsubscribe { .. } => return Ok(None),
-            DecodedRequest::Read { color, .. }
-            | DecodedRequest::ReadNext { color, .. }
-            | DecodedRequest::ReadPrev { color, .. }
-            | DecodedRequest::Tail { color, .. }
-            | DecodedRequest::Trim { color, .. }
-            | DecodedRequest::Since { color, .. }
-            | DecodedRequest::Subscribe { color, .. } => *color,
-            DecodedRequest::Aux { color, request, .. } => match request {
+            Request::Append(append) => return Ok(Some(append.shard)),
+            Request::OpenSession { shard, .. }
+            | Request::Bind { shard }
+            | Request::CloseSession { shard, .. }
+            | Request::Note { shard, .. } => return Ok(Some(*shard)),
+            Request::Lookup { .. }
+            | Request::Colors { .. }
+            | Request::Status { .. }
+            | Request::Ping { .. }
+            | Request::Credit { .. }
+            | Request::Unsubscribe { .. } => return Ok(None),
+            Request::Read { color, .. }
+            | Request::ReadNext { color, .. }
+            | Request::ReadPrev { color, .. }
+            | Request::Tail { color, .. }
+            | Request::Trim { color, .. }
+            | Request::Since { color, .. }
+            | Request::Subscribe { color, .. } => *color,
+            Request::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),
                 AuxRequest::Shard(request) => return Ok(Some(request.shard)),
                 AuxRequest::DeleteColor if self.mode.is_gateway() => return Ok(None),
@@ -221,7 +223,7 @@ impl<'a> Relays<'a> {
             return Ok(self.bound);
         }
         // Only the tail is the same at each shard. For other requests a wrong guess would return holes for records.
-        if color.is_wide() && !matches!(request, DecodedRequest::Tail { .. }) {
+        if color.is_wide() && !matches!(request, Request::Tail { .. }) {
             let what = "reading or trimming a color on several shards of one process: update the client";
             return Err(Failure::Unsupported(what.to_owned()));
         }
@@ -254,22 +256,22 @@ impl<'a> Relays<'a> {
     }
 
     /// Sends a request to the node's replicas of a shard. Returns the part that none of them can take.
-    fn send_to_replicas(&mut self, shard: ShardId, request: DecodedRequest) -> Option<DecodedRequest> {
-        let rest = if let DecodedRequest::Append(append) = &request {
+    fn send_to_replicas(&mut self, shard: ShardId, request: Request) -> Option<Request> {
+        let rest = if let Request::Append(append) = &request {
             let part = |members| Arc::new(AppendRequest { members, ..AppendRequest::clone(append) });
             let (local, absent): (Vec<_>, Vec<_>) = append.members.iter().copied().partition(|id| self.is_local(*id));
             for member in local {
                 self.send(Target::Replica(member), Request::Append(part(vec![member])));
             }
-            (!absent.is_empty()).then(|| DecodedRequest::Append(part(absent)))
+            (!absent.is_empty()).then(|| Request::Append(part(absent)))
         } else {
             let mut replicas = self.local_replicas(shard);
             // Each member reports its own staged appends; any one can answer the other requests.
-            if !matches!(request, DecodedRequest::Aux { request: AuxRequest::StagedQuery(_), .. }) {
+            if !matches!(request, Request::Aux { request: AuxRequest::StagedQuery(_), .. }) {
                 replicas.truncate(1);
             }
             for replica in &replicas {
-                self.send(Target::Replica(*replica), request.clone().into());
+                self.send(Target::Replica(*replica), request.clone());
             }
             replicas.is_empty().then_some(request)
         };
@@ -334,7 +336,7 @@ fn refuse(request: &Request, target: Target, answers: &mut Vec<Answer>) -> bool 
         return true;
     }
     let Some(id) = request.awaited() else { return false };
-    answers.push(Answer::Failed { id, why: Failure::NotReady(format!("{} is busy: try again", target.name())) });
+    answers.push(Answer::failed(id, Failure::NotReady(format!("{} is busy: try again", target.name()))));
     true
 }
 
@@ -400,6 +402,6 @@ mod tests {
         assert!(!refuse(&Request::Credit { id: 1, bytes: 9 }, target, &mut answers));
         assert!(refuse(&Request::Tail { id: 2, color: Color(1) }, target, &mut answers));
         let why = Failure::NotReady("replica-4 is busy: try again".to_owned());
-        assert_eq!(answers, [Answer::Failed { id: 2, why }]);
+        assert_eq!(answers, [Answer::failed(2, why)]);
     }
 }

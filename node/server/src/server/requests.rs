@@ -7,10 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
-use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status,
-};
-use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Placement, RequestId, RetentionChange, Status};
+use flexlog_protocol::internal::{Answer, AuxKind, AuxRequest, Request};
 use flexlog_protocol::labels::{LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Labels};
@@ -115,13 +113,13 @@ impl Dispatcher {
     }
 
     /// Handles a batch of requests in order.
-    pub(super) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<DecodedRequest>) {
+    pub(super) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<Request>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.on_request(&request);
             let is_ping = match &request {
-                DecodedRequest::Aux { request: AuxRequest::Operation(json), .. } => NodeOperation::is_poll(json),
-                other => matches!(other, DecodedRequest::Ping { .. }),
+                Request::Aux { request: AuxRequest::Operation(json), .. } => NodeOperation::is_poll(json),
+                other => matches!(other, Request::Ping { .. }),
             };
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {
@@ -129,37 +127,38 @@ impl Dispatcher {
                 outbox.wait_for_space().await;
             }
             match request {
-                DecodedRequest::Append(request) if self.knows_all(&request) => {
-                    self.dispatch(client, DecodedRequest::Append(request));
+                Request::Append(request) if self.knows_all(&request) => {
+                    self.dispatch(client, Request::Append(request));
                 }
-                DecodedRequest::Append(request) => {
+                Request::Append(request) => {
                     self.driver.run();
                     self.append_to_checked_colors(client, &request).await;
                 }
-                DecodedRequest::Lookup { id, name, create, retention } => {
+                Request::Lookup { id, name, create, retention } => {
                     self.spawn_metadata_request(client, id, MetadataRequest::Lookup { name, create, retention }).await;
                 }
-                DecodedRequest::Colors { id, after } => {
+                Request::Colors { id, after } => {
                     self.spawn_metadata_request(client, id, MetadataRequest::Colors { after }).await;
                 }
-                DecodedRequest::Status { id } => self.spawn_metadata_request(client, id, MetadataRequest::Status).await,
-                DecodedRequest::Ping { id } => {
+                Request::Status { id } => self.spawn_metadata_request(client, id, MetadataRequest::Status).await,
+                Request::Ping { id } => {
                     let holder = self.holder.as_deref().is_some_and(PositionHolder::asserts_hold);
                     outbox.send([Answer::Pong { id, holder }]);
                 }
-                DecodedRequest::Aux { id, color, request } => self.handle_aux(client, id, color, request).await,
-                DecodedRequest::OpenSession { .. }
-                | DecodedRequest::CloseSession { .. }
-                | DecodedRequest::Read { .. }
-                | DecodedRequest::ReadNext { .. }
-                | DecodedRequest::ReadPrev { .. }
-                | DecodedRequest::Tail { .. }
-                | DecodedRequest::Trim { .. }
-                | DecodedRequest::Note { .. }
-                | DecodedRequest::Since { .. }
-                | DecodedRequest::Subscribe { .. }
-                | DecodedRequest::Credit { .. }
-                | DecodedRequest::Unsubscribe { .. } => {
+                Request::Aux { id, color, request } => self.handle_aux(client, id, color, request).await,
+                Request::OpenSession { .. }
+                | Request::Bind { .. }
+                | Request::CloseSession { .. }
+                | Request::Read { .. }
+                | Request::ReadNext { .. }
+                | Request::ReadPrev { .. }
+                | Request::Tail { .. }
+                | Request::Trim { .. }
+                | Request::Note { .. }
+                | Request::Since { .. }
+                | Request::Subscribe { .. }
+                | Request::Credit { .. }
+                | Request::Unsubscribe { .. } => {
                     if let Some((id, color)) = request.awaited().zip(request.color())
                         && !self.require_color(client, id, color).await
                     {
@@ -202,8 +201,8 @@ impl Dispatcher {
             AuxRequest::Shard(_) | AuxRequest::Malformed(AuxKind::Shard) => {
                 self.driver.run();
                 match self.versions.check_prepared().await {
-                    Ok(()) => self.dispatch(client, DecodedRequest::Aux { id, color, request }),
-                    Err(why) => client.outbox.send([Answer::Failed { id, why }]),
+                    Ok(()) => self.dispatch(client, Request::Aux { id, color, request }),
+                    Err(why) => client.outbox.send([Answer::failed(id, why)]),
                 }
             }
             AuxRequest::Value { .. }
@@ -214,7 +213,7 @@ impl Dispatcher {
             | AuxRequest::Stats { .. }
             | AuxRequest::Malformed(AuxKind::PayloadFilter | AuxKind::StagedQuery | AuxKind::Stats) => {
                 if self.require_color(client, id, color).await {
-                    self.dispatch(client, DecodedRequest::Aux { id, color, request });
+                    self.dispatch(client, Request::Aux { id, color, request });
                 }
             }
         }
@@ -230,20 +229,20 @@ impl Dispatcher {
         let client = Rc::clone(client);
         spawn_local(async move {
             let answer = rights.ask_metadata_for(&requests, &client, id, request).await;
-            client.send_with_addresses(answer.unwrap_or_else(|why| Answer::Failed { id, why }));
+            client.send_with_addresses(answer.unwrap_or_else(|why| Answer::failed(id, why)));
             drop(permit);
         });
     }
 
     /// Answers a request from this server's memory, or passes it to the engine.
-    fn dispatch(&self, client: &Client, mut request: DecodedRequest) {
+    fn dispatch(&self, client: &Client, mut request: Request) {
         if self.rights.access().is_on() {
             let Some(checked) = self.rights.check_session(client, request) else { return };
             request = checked;
         }
         let mut engine = self.driver.engine_mut();
         let answer = match request {
-            DecodedRequest::Aux {
+            Request::Aux {
                 id,
                 color,
                 request: AuxRequest::Value { number, set } | AuxRequest::Unknown { number, set },
@@ -251,22 +250,22 @@ impl Dispatcher {
                 // The wire format enforces this limit, but clients in this process do not use it.
                 if set.as_ref().is_some_and(|value| value.len() > MAX_AUX_BYTES) {
                     let why = Failure::Unsupported(format!("more than {MAX_AUX_BYTES} bytes beside a record"));
-                    Answer::Failed { id, why }
+                    Answer::failed(id, why)
                 } else {
                     let trimmed = engine.trim_point(color);
                     Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
             }
-            DecodedRequest::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => {
-                Answer::Aux { id, value: engine.spent_tags(color).map(|spent| spent.to_bytes()) }
-            }
-            DecodedRequest::Since { id, color, unix_secs } if engine.has_members() => {
+            Request::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => engine
+                .spent_tags(color)
+                .map_or(Answer::Aux { id, value: None }, |spent| Answer::SpentTags { id, spent }),
+            Request::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
-            DecodedRequest::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
+            Request::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
                 match engine.tail_while_blocked(color) {
                     Some(tail) => Answer::Tail { id, tail },
-                    None => return engine.decoded_request(client.conn, DecodedRequest::Tail { id, color }),
+                    None => return engine.decoded_request(client.conn, Request::Tail { id, color }),
                 }
             }
             request => return engine.decoded_request(client.conn, request),
@@ -297,7 +296,7 @@ impl Dispatcher {
             }
         }
         client.outbox.send(answers);
-        self.dispatch(client, DecodedRequest::Append(Arc::new(AppendRequest { appends, ..request.clone() })));
+        self.dispatch(client, Request::Append(Arc::new(AppendRequest { appends, ..request.clone() })));
     }
 
     /// Whether `color` is served here. If not, fails the request `id`.
@@ -307,7 +306,7 @@ impl Dispatcher {
         }
         self.driver.run();
         let Err(why) = self.check_color(color).await else { return true };
-        client.outbox.send([Answer::Failed { id, why: why.failure(color) }]);
+        client.outbox.send([Answer::failed(id, why.failure(color))]);
         false
     }
 
@@ -384,7 +383,9 @@ impl MetadataRequests {
                 Answer::Noted { id, commit: true }
             }
             MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operations.operate(&json).await?) },
-            MetadataRequest::Labels(request) => self.answer_labels(request, |_| true).await?.to_answer(id),
+            MetadataRequest::Labels(request) => {
+                Answer::Labels { id, reply: self.answer_labels(request, |_| true).await? }
+            }
             MetadataRequest::CheckExtensions => {
                 self.versions.require_extensions("headers and more than 8 tags").await?;
                 Answer::Noted { id, commit: true }

@@ -1,7 +1,7 @@
 //! The other shards of a single-process cluster, each with a server on its own thread.
 //!
 //! The first shard's thread accepts all connections. If a connection's first request binds it to another shard
-//! ([`Request::bind`]), its socket moves to that shard's thread, so that no other thread is involved in its appends. On
+//! ([`Request::Bind`]), its socket moves to that shard's thread, so that no other thread is involved in its appends. On
 //! any other connection, requests for other shards are relayed (`relay.rs`). The threads share only the metadata;
 //! everything else passes through each thread's queue (`handover.rs`).
 
@@ -11,8 +11,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Request, Role, Status};
-use flexlog_protocol::net::{ClientConnection, ConnectError};
+use flexlog_protocol::api::{Hello, Role, Status};
+use flexlog_protocol::internal::Request;
+use flexlog_protocol::net::ConnectError;
+use flexlog_protocol::net::internal::ClientConnection;
 use flexlog_protocol::{ClusterId, Position, ShardId};
 use flexlog_tree_config::Revision;
 use flexlog_tree_config::operations::Tree;
@@ -108,7 +110,7 @@ impl Siblings {
 
     /// Opens a client connection to another shard's server.
     pub(super) async fn connect(&self, shard: ShardId, origin: Origin) -> Option<ClientConnection> {
-        self.directory.connect(&thread_name(shard), vec![Request::bind(shard)], origin, &self.hello).await
+        self.directory.connect(&thread_name(shard), vec![Request::Bind { shard }], origin, &self.hello).await
     }
 
     /// Hands an item to a shard's thread. Returns `false` if that thread has ended, which means that the process is

@@ -119,12 +119,13 @@ layouts! {
     ColorEnd: Self { color, end, closed, stable, own }
         = [color: Color, end: SeqNum, closed: bool, stable: SeqNum, own: Vec<Range>], check: check_color_end;
     (Color, SeqNum): (color, number) = [color: Color, number: SeqNum];
+    (Lsn, u64): (lsn, digest) = [lsn: Lsn, digest: u64];
     LogEnd: (epoch, lsn) = [epoch: Epoch, lsn: Lsn];
     Order: Self { batch, color, count } = [batch: u64, color: Color, count: u32], check: check_order;
     Grant: Self { batch, color, range, ends } = [batch: u64, color: Color, range: Range, ends: Option<SeqNum>];
 }
 
-lists!(Assign, Staged, ColorEnd, SessionId, (Color, SeqNum), LogEnd, Tail);
+lists!(Assign, Staged, ColorEnd, SessionId, (Color, SeqNum), (Lsn, u64), LogEnd, Tail);
 
 pub(super) fn check_range(range: &Range) -> Result<(), WireError> {
     let fits = range.count > 0 && range.first.plus(range.count).is_some();

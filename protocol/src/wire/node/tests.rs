@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::*;
 use crate::entry::Assign;
 use crate::ids::{Color, Epoch, Position, ReplicaId, ShardId, View, ViewNumber};
-use crate::peer::{ColorEnd, Range, Staged};
+use crate::peer::{ColorEnd, NodeMessage, PeerMessage, Range, Staged, ToLeader, ToMember};
 use crate::record::{Condition, Tag};
 use crate::wire::convert::MAX_ITEMS;
 use crate::wire::tests::{in_full, record};

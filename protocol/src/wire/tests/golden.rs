@@ -10,9 +10,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
 
+use crate::access::{AccessRefusal, AppendNotice};
 use crate::api::*;
+use crate::fast_path::{Notice, Offer, Reporting};
+use crate::internal::FailureCode;
 use crate::peer::*;
-use crate::wire::{LinkFrame, Message, Parcel, decode_node_messages, encode_node_messages, split_frame};
+use crate::wire::{
+    Capabilities, LinkFrame, Message, Parcel, decode_node_messages, decode_runs, encode_node_messages, encode_run,
+    split_frame,
+};
 use crate::*;
 
 const COLOR: Color = Color(1 << 40 | 11);
@@ -381,12 +387,14 @@ fn check<T: PartialEq + Debug>(
 
 fn check_frames<M: Message + PartialEq + Debug>(golden: &str, messages: &[M]) {
     let encode = |message: &M, out: &mut BytesMut| M::encode(std::slice::from_ref(message), out).unwrap();
-    check(golden, messages, encode, |mut bytes| {
-        let mut messages = Vec::new();
-        M::decode(split_frame(&mut bytes, limits::MAX_FRAME_BYTES).unwrap().unwrap(), &mut messages).unwrap();
-        assert_eq!((messages.len(), bytes.len()), (1, 0));
-        messages.remove(0)
-    });
+    check(golden, messages, encode, only_message);
+}
+
+fn only_message<M: Message>(mut bytes: BytesMut) -> M {
+    let mut messages = Vec::new();
+    M::decode(split_frame(&mut bytes, limits::MAX_FRAME_BYTES).unwrap().unwrap(), &mut messages).unwrap();
+    assert_eq!((messages.len(), bytes.len()), (1, 0));
+    messages.remove(0)
 }
 
 #[test]
@@ -412,4 +420,65 @@ fn requests_keep_their_bytes() {
 #[test]
 fn answers_keep_their_bytes() {
     check_frames(include_str!("golden/answers.hex"), &answers());
+}
+
+#[test]
+fn offers_and_notices_keep_their_bytes_with_and_without_their_capability() {
+    let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
+    let mut messages = Vec::new();
+    for message in [Offer::Open, Offer::Closed].map(internal::ToLeader::Offer) {
+        messages.push(internal::NodeMessage::ToLeader {
+            shard,
+            from: member,
+            message: LeaderEnvelope { leader, message },
+        });
+    }
+    let quiet = Reporting::Quiet { anchor: ReplicaId(5) };
+    let notices = [Notice::Report(Reporting::Eager), Notice::Report(quiet), Notice::Digests(vec![(Lsn(6), u64::MAX)])];
+    for message in notices.map(internal::ToMember::Notice) {
+        messages.push(internal::NodeMessage::ToMember {
+            shard,
+            to: member,
+            message: LeaderEnvelope { leader, message },
+        });
+    }
+    for (golden, agreed) in [
+        (include_str!("golden/fast_path.hex"), Capabilities::FAST_PATH_MESSAGES),
+        (include_str!("golden/fast_path_legacy.hex"), Capabilities::NONE),
+    ] {
+        let encode = |message: &_, out: &mut _| assert_eq!(encode_run(std::slice::from_ref(message), agreed, out), 1);
+        check(golden, &messages, encode, |bytes| {
+            let (bytes, mut run) = (bytes.freeze(), Vec::new());
+            decode_runs(&bytes, agreed, &mut run).unwrap();
+            assert_eq!(decode_runs(&bytes, Capabilities::NONE, &mut Vec::new()).is_ok(), agreed == Capabilities::NONE);
+            run.remove(0)
+        });
+    }
+}
+
+#[test]
+fn failure_codes_keep_their_bytes_and_override_the_text() {
+    let why = Failure::NotReady("a".into());
+    let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };
+    let answers = [
+        failed(FailureCode::NotReady),
+        failed(FailureCode::NoReplica),
+        internal::Answer::Closing { reason: "b".into() },
+        internal::Answer::AppendNotice(AppendNotice { color: COLOR, why: AccessRefusal::OverLimit.text("c") }),
+    ];
+    let encode = |answer: &internal::Answer, out: &mut BytesMut| {
+        Message::encode_for(std::slice::from_ref(answer), Capabilities::FAILURE_CODES, out).unwrap();
+    };
+    check(include_str!("golden/failure_codes.hex"), &answers, encode, only_message);
+
+    let mut unknown_code = BytesMut::new();
+    encode(&answers[1], &mut unknown_code);
+    *unknown_code.last_mut().unwrap() = 127;
+    assert_eq!(only_message::<internal::Answer>(unknown_code), answers[0]);
+}
+
+#[test]
+fn internal_requests_have_the_released_bytes() {
+    let requests: Vec<_> = requests().into_iter().map(internal::Request::from).collect();
+    check_frames(include_str!("golden/requests.hex"), &requests);
 }

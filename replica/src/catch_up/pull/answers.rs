@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
-use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, Token};
 
 use super::{Puller, Unavailable};

@@ -4,7 +4,8 @@
 use std::cmp::Reverse;
 
 use flexlog_protocol::fast_path::PROBE_ROUND;
-use flexlog_protocol::peer::{SealReport, ToMember};
+use flexlog_protocol::internal::ToMember;
+use flexlog_protocol::peer::SealReport;
 use flexlog_protocol::{Assign, Body, Lsn, ReplicaId};
 
 use super::{Leading, Stage};

@@ -1,6 +1,6 @@
 //! The leader's rules for the fast path, and for failures that it detects before the timeout.
 
-use flexlog_protocol::fast_path::{Notice, PROBE_ROUND, Reporting, entry_digest};
+use flexlog_protocol::fast_path::{Notice, Offer, PROBE_ROUND, Reporting, entry_digest};
 
 use super::*;
 
@@ -11,7 +11,7 @@ impl Rig {
     fn fast() -> Self {
         let mut rig = Self::serving(&[A, B, C], 2);
         rig.leader = rig.leader.with_fast_path(Some(A));
-        [A, B, C].iter().for_each(|member| _ = rig.receive(*member, Offer::Open.into()));
+        [A, B, C].iter().for_each(|member| _ = rig.receive(*member, ToLeader::Offer(Offer::Open)));
         let quiet = Reporting::Quiet { anchor: A };
         assert_eq!(rig.flush(), [told(A, Reporting::Eager), told(B, quiet), told(C, quiet)]);
         rig
@@ -34,7 +34,7 @@ impl Rig {
 }
 
 fn told(member: ReplicaId, reporting: Reporting) -> Output {
-    to(member, Notice::Report(reporting).into())
+    to(member, ToMember::Notice(Notice::Report(reporting)))
 }
 
 fn order(batch: u64) -> Output {
@@ -52,7 +52,8 @@ fn the_anchors_report_is_enough_for_a_number_but_not_for_a_commit() {
     assert_eq!(rig.flush(), [order(1)]);
     rig.grant(1, 0);
     let digests = Notice::Digests(vec![(Lsn(12), entry_digest([Some(staged(1).digest)].into_iter()).unwrap())]);
-    let sent = |id| [vec![to(id, digests.clone().into())], entries(&[id], 12, vec![assign(1, 0)], 11)].concat();
+    let sent =
+        |id| [vec![to(id, ToMember::Notice(digests.clone()))], entries(&[id], 12, vec![assign(1, 0)], 11)].concat();
     assert_eq!(rig.flush(), [A, B, C].map(sent).concat());
     for (member, commit) in [(A, 11), (B, 11), (C, 12)] {
         rig.receive(member, ToLeader::Acked(Lsn(12)));
@@ -63,7 +64,7 @@ fn the_anchors_report_is_enough_for_a_number_but_not_for_a_commit() {
 #[test]
 fn a_closed_offer_makes_the_leader_wait_for_every_member() {
     let mut rig = Rig::fast();
-    rig.receive(C, Offer::Closed.into());
+    rig.receive(C, ToLeader::Offer(Offer::Closed));
     assert_eq!(rig.flush(), [told(B, Reporting::Eager), told(C, Reporting::Eager)]);
     rig.stage_on(1, &[A, B]);
     assert_eq!(rig.flush(), []);
@@ -75,7 +76,7 @@ fn a_closed_offer_makes_the_leader_wait_for_every_member() {
 fn a_member_of_an_earlier_release_gets_no_notice_and_is_waited_for() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.leader = rig.leader.with_fast_path(Some(A));
-    rig.receive(A, Offer::Open.into());
+    rig.receive(A, ToLeader::Offer(Offer::Open));
     rig.stage_on(1, &[A]);
     assert_eq!(rig.flush(), [told(A, Reporting::Eager)]);
     rig.stage_on(1, &[B]);
@@ -95,7 +96,7 @@ fn an_append_after_a_gap_at_the_anchor_needs_every_member() {
 fn a_late_append_is_pulled_after_those_that_only_the_anchor_has() {
     let mut rig = Rig::fast();
     rig.stage_on(1, &[A]);
-    rig.receive(C, Offer::Closed.into());
+    rig.receive(C, ToLeader::Offer(Offer::Closed));
     rig.flush();
     rig.stage_on(2, &[A, B]);
     rig.now = rig.now.after(100 * MILLISECOND);
@@ -108,7 +109,7 @@ fn a_leader_gives_way_if_every_member_has_lost_a_numbered_append() {
     let mut rig = Rig::fast();
     rig.number_first(&[]);
     rig.input(Input::Lost(A));
-    rig.receive(A, Offer::Open.into());
+    rig.receive(A, ToLeader::Offer(Offer::Open));
     let restarted = SealReport { last: (Epoch(3), Lsn(11)), ..report(11) };
     assert!(rig.receive(A, ToLeader::Sealed(Box::new(restarted))).contains(&Output::ClaimAgain));
 }

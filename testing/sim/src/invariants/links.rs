@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 
+use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::Welcomed;
-use flexlog_protocol::peer::NodeMessage;
 use uuid::Uuid;
 
 use super::{Invariant, Violation, check};

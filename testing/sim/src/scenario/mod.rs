@@ -19,8 +19,8 @@ mod tree;
 
 use std::fmt;
 
+use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
-use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
 use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::device::Fences;

@@ -29,6 +29,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended, I::Recovery],
         Bug::ReachNotTold | Bug::HolderNotFollowed | Bug::ClaimAgainDropped => &[I::Liveness],
+        Bug::CapabilitiesAssumed => &[I::Links],
         Bug::AckedWhenWritten | Bug::ResentParcelPassedOver | Bug::ResentParcelTakenTwice => &[I::Links],
         // It gives numbers again, or those who know the epoch pass it by.
         Bug::LeadsAgainInTheSameEpoch => &[I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::internal::Request;
 use rustc_hash::FxHashMap;
 
 use super::delayed::Authorized;
@@ -70,7 +70,7 @@ impl Backlog {
 fn purge(lanes: &mut Lanes<Authorized>) {
     let mut low_marks = FxHashMap::default();
     lanes.retain_newest_first(|waiting| {
-        let DecodedRequest::Append(request) = &waiting.request else { return true };
+        let Request::Append(request) = &waiting.request else { return true };
         let low = low_marks.entry((request.shard, request.session)).or_insert(request.low);
         request.appends.iter().any(|append| append.token().seq >= *low)
     });
@@ -98,8 +98,7 @@ mod tests {
             let append = Append::new(Token { shard, session, seq }, Color(1), None, vec![Record::new("x").unwrap()]);
             let appends = vec![Arc::new(append.unwrap())];
             let low = seq.saturating_sub(window) + 1;
-            let request =
-                DecodedRequest::Append(Arc::new(AppendRequest { shard, session, low, members: vec![], appends }));
+            let request = Request::Append(Arc::new(AppendRequest { shard, session, low, members: vec![], appends }));
             lanes.push(&mut Buckets::default(), Duration::ZERO, &demand, Authorized { request, audit_key: None });
             let may_read = backlog.update(&mut lanes, all, &demand.principal);
             assert!(lanes.bytes() >> 20 >= seq.min(window), "an open append was dropped");

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{Answer, Failure, RequestId};
+use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::internal::Answer;
 use flexlog_tree_config::CommitError;
 use flexlog_tree_config::access::{self, Change, ChangeError};
 use flexlog_tree_config::operations::OperationError;
@@ -52,8 +53,7 @@ impl Rights {
                 Err(_) => Err(Failure::Unsupported("this command: update the node".to_owned())),
             },
         };
-        let answer =
-            replied.map_or_else(|why| Answer::Failed { id, why }, |value| Answer::Aux { id, value: Some(value) });
+        let answer = replied.map_or_else(|why| Answer::failed(id, why), |value| Answer::Aux { id, value: Some(value) });
         client.outbox.send([answer]);
         client.auth.is_changing_policy.set(false);
         if let Some(reason) = client.auth.close_reason() {

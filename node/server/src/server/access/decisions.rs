@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::net::{ClientConnection, NodeConnection};
+use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::net::internal::{NodeConnection, released};
 use flexlog_protocol::{Note, ShardId, Token};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations;
@@ -88,12 +89,12 @@ impl Decisions {
     async fn connect_to_shard(&self, shard: ShardId, address: Option<String>) -> Option<ClientConnection> {
         let origin = Origin::new(&self.access.policy(), Credential::Node, &self.identity.name);
         match (&*self.mode, self.mode.dialer().zip(address)) {
-            (Mode::UpShard { siblings, .. }, _) => siblings.connect(shard, origin).await,
+            (Mode::UpShard { siblings, .. }, _) => siblings.connect(shard, origin).await.map(released),
             (_, Some((dialer, address))) => dialer.dial(&address).await.ok(),
             (_, None) => {
                 let (near, far) = pipe::pair(&self.identity.name, &self.identity.hello());
                 (self.serve)(far, origin);
-                Some(near)
+                Some(released(near))
             }
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flexlog_protocol::Append;
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{AppendRequest, RequestId};
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::internal::{Answer, Request};
 use rustc_hash::FxHashMap;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinHandle, spawn_local};
@@ -26,7 +26,7 @@ const NOTICE_EVERY: Duration = Duration::from_millis(500);
 
 /// An authorized request. An append request has exactly one append.
 pub(super) struct Authorized {
-    pub(super) request: DecodedRequest,
+    pub(super) request: Request,
     /// `None` for a request that is not audited.
     pub(super) audit_key: Option<AuditKey>,
 }
@@ -45,7 +45,7 @@ impl Queue {
     /// Whether this append already waits at the head of a lane. Clients resend their oldest append as a probe.
     pub(super) fn is_probe(&self, request: &AppendRequest, append: &Append) -> bool {
         self.lanes.heads().any(|(head, _)| {
-            matches!(&head.request, DecodedRequest::Append(waiting)
+            matches!(&head.request, Request::Append(waiting)
                 if waiting.members == request.members && waiting.appends.iter().any(|it| **it == *append))
         })
     }
@@ -117,9 +117,9 @@ impl RequestFilter {
             return;
         }
         for (head, delay) in queue.lanes.heads() {
-            let (DecodedRequest::Append(request), Some(audit_key)) = (&head.request, &head.audit_key) else { continue };
+            let (Request::Append(request), Some(audit_key)) = (&head.request, &head.audit_key) else { continue };
             queue.next_notice = now + NOTICE_EVERY;
-            let notice = |color| AppendNotice { color, why: delay.refusal().to_string() }.to_answer();
+            let notice = |color| Answer::AppendNotice(AppendNotice { color, why: delay.refusal().to_string() });
             client.outbox.send(request.appends.iter().map(|append| notice(append.color())));
             let audit_key = AuditKey { outcome: Outcome::OverLimit, ..audit_key.clone() };
             self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, Some(format!("delayed for {}", delay.subject)));

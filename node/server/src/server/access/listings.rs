@@ -1,6 +1,7 @@
 //! Filters lookups, the list of colors and the status by what a principal may see.
 
-use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
+use flexlog_protocol::api::{Failure, RequestId, Status};
+use flexlog_protocol::internal::Answer;
 use flexlog_tree_config::access::composed;
 
 use super::Rights;
@@ -65,7 +66,7 @@ impl Rights {
             },
             MetadataRequest::Labels(request) => {
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
-                Ok(requests.answer_labels(request, is_visible).await?.to_answer(id))
+                Ok(Answer::Labels { id, reply: requests.answer_labels(request, is_visible).await? })
             }
             MetadataRequest::Status if !caller.is_admin() => {
                 let mut status = requests.status().await;

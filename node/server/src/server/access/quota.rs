@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Answer, Failure, RequestId};
+use flexlog_protocol::api::{Failure, RequestId};
+use flexlog_protocol::internal::Answer;
 use flexlog_protocol::limits::MAX_TAG_TAILS;
 use flexlog_protocol::quota::QuotaRequest;
 use flexlog_protocol::{Append, Color, Record};
@@ -134,7 +135,7 @@ impl Rights {
             QuotaRequest::Tags => self.count_tags(color),
             _ => self.announce(client, color, request).await.map(|()| 0),
         };
-        client.outbox.send([count.map_or_else(|why| Answer::Failed { id, why }, |it| QuotaRequest::answer(id, it))]);
+        client.outbox.send([count.map_or_else(|why| Answer::failed(id, why), |count| Answer::Quota { id, count })]);
     }
 
     fn count_tags(&self, color: Color) -> Result<u64, Failure> {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::access::AppendNotice;
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note, Record};
 use flexlog_tree_config::access::composed;
@@ -36,7 +36,7 @@ struct Admission<'a> {
     decisions: &'a Decisions,
     client: &'a Rc<Client>,
     /// Requests that are allowed but not handled yet.
-    admitted: Vec<DecodedRequest>,
+    admitted: Vec<Request>,
     queue: &'a mut Queue,
 }
 
@@ -52,9 +52,9 @@ fn cost_of(appends: &[Arc<Append>]) -> Cost {
     Cost { records: records.sum(), bytes: bytes.sum::<usize>() as u64 }
 }
 
-fn with_appends(request: &AppendRequest, appends: Vec<Arc<Append>>) -> DecodedRequest {
+fn with_appends(request: &AppendRequest, appends: Vec<Arc<Append>>) -> Request {
     let AppendRequest { shard, session, low, ref members, .. } = *request;
-    DecodedRequest::Append(Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends }))
+    Request::Append(Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends }))
 }
 
 /// The appends that `keep` accepts, which sees each once and in order. Allocates only if it rejects one.
@@ -72,24 +72,20 @@ fn detached(append: &Arc<Append>) -> Arc<Append> {
 }
 
 /// The detail of a request for the audit log.
-fn detail_of(request: &DecodedRequest) -> Option<String> {
+fn detail_of(request: &Request) -> Option<String> {
     match request {
-        DecodedRequest::Trim { upto, .. } | DecodedRequest::Note { note: Note::TrimTag { upto, .. }, .. } => {
+        Request::Trim { upto, .. } | Request::Note { note: Note::TrimTag { upto, .. }, .. } => {
             Some(format!("up to {upto}"))
         }
-        DecodedRequest::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
-        DecodedRequest::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
+        Request::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
+        Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
         _ => None,
     }
 }
 
 impl RequestFilter {
     /// Like [`Dispatcher::handle`], but handles only the allowed requests and refuses the others.
-    pub(in crate::server) async fn handle_checked(
-        self: &Rc<Self>,
-        client: &Rc<Client>,
-        requests: &mut Vec<DecodedRequest>,
-    ) {
+    pub(in crate::server) async fn handle_checked(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<Request>) {
         let mut queue = client.auth.delayed.queue.lock().await;
         let mut admission = self.admission(client, &mut queue);
         for request in mem::take(requests) {
@@ -98,11 +94,11 @@ impl RequestFilter {
                 client.outbox.wait_for_space().await;
             }
             match request {
-                DecodedRequest::Append(request) => admission.appends(request).await,
+                Request::Append(request) => admission.appends(request).await,
                 request => {
                     let id = request.awaited();
                     if let Err(why) = admission.request(request).await {
-                        client.outbox.send(id.map(|id| Answer::Failed { id, why }));
+                        client.outbox.send(id.map(|id| Answer::failed(id, why)));
                     }
                 }
             }
@@ -126,7 +122,7 @@ impl RequestFilter {
         let mut admission = self.admission(client, queue);
         for verdict in verdicts {
             let (Verdict::Admitted(authorized) | Verdict::Refused(authorized, _)) = &verdict;
-            if let DecodedRequest::Subscribe { id, .. } = authorized.request {
+            if let Request::Subscribe { id, .. } = authorized.request {
                 admission.queue.subscriptions.remove(&id);
             }
             let id = authorized.request.awaited();
@@ -135,7 +131,7 @@ impl RequestFilter {
                 Verdict::Refused(authorized, delay) => Err(admission.refuse(authorized, delay.refusal())),
             };
             if let Err(why) = admitted {
-                client.outbox.send(id.map(|id| Answer::Failed { id, why }));
+                client.outbox.send(id.map(|id| Answer::failed(id, why)));
             }
         }
         admission.flush().await;
@@ -173,7 +169,7 @@ impl Admission<'_> {
     }
 
     fn delay(&mut self, demand: &Demand, authorized: Authorized) {
-        if let DecodedRequest::Subscribe { id, .. } = authorized.request {
+        if let Request::Subscribe { id, .. } = authorized.request {
             self.queue.subscriptions.insert(id, demand.color.clone());
         }
         let access = &self.rights.access;
@@ -181,7 +177,7 @@ impl Admission<'_> {
     }
 
     /// Admits a request free of charge, but after the waiting requests of its color.
-    fn accompany(&mut self, caller: &Caller, color: Option<Arc<str>>, request: DecodedRequest) {
+    fn accompany(&mut self, caller: &Caller, color: Option<Arc<str>>, request: Request) {
         let demand = Demand { principal: Arc::clone(&caller.principal), color, cost: Cost::NOTHING, kind: Kind::Write };
         if self.try_pass(caller, &demand) {
             self.admitted.push(request);
@@ -191,12 +187,12 @@ impl Admission<'_> {
     }
 
     /// Admits or queues a request other than an append, or returns the refusal.
-    async fn request(&mut self, request: DecodedRequest) -> Result<(), Failure> {
+    async fn request(&mut self, request: Request) -> Result<(), Failure> {
         let rights = self.rights;
         let caller = self.rights.caller(self.client);
         let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
             Requirement::Nothing => {
-                if let DecodedRequest::Credit { id, .. } | DecodedRequest::Unsubscribe { id } = request
+                if let Request::Credit { id, .. } | Request::Unsubscribe { id } = request
                     && let Some(name) = self.queue.subscriptions.get(&id).cloned()
                 {
                     self.accompany(&caller, name, request);
@@ -209,7 +205,7 @@ impl Admission<'_> {
                 let Authorization { name, refusal } = authorize(rights, &caller, action, color).await?;
                 refusal.map_or(Ok(()), Err)?;
                 match request {
-                    DecodedRequest::Aux { request: AuxRequest::Quota(_), .. } => self.admitted.push(request),
+                    Request::Aux { request: AuxRequest::Quota(_), .. } => self.admitted.push(request),
                     _ => self.accompany(&caller, name, request),
                 }
                 return Ok(());
@@ -255,13 +251,13 @@ impl Admission<'_> {
             return Ok(());
         };
         let caller = self.rights.caller(self.client);
-        if let DecodedRequest::Append(request) = &request {
+        if let Request::Append(request) = &request {
             self.admit_appends(request, &request.appends, &caller, &audit_key);
             return Ok(());
         }
         let name = audit_key.color.clone();
         self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request));
-        if let DecodedRequest::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
+        if let Request::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
             // A reader may forward a decision, but is not trusted on its outcome.
@@ -294,7 +290,7 @@ impl Admission<'_> {
             };
             let refused = AuditKey { outcome: Outcome::of(&refusal), ..audit_key };
             self.rights.access.audit.count(refused, run.len() as u64, cost_of(run), None);
-            self.client.outbox.send([AppendNotice { color, why: refusal.to_string() }.to_answer()]);
+            self.client.outbox.send([Answer::AppendNotice(AppendNotice { color, why: refusal.to_string() })]);
             self.client.outbox.send(refusals(&request, run, AppendRefusal::NoSuchColor));
         }
     }
@@ -345,7 +341,7 @@ impl Admission<'_> {
         if !appends.is_empty() {
             audit.count(audit_key.clone(), appends.len() as u64, cost_of(&appends), None);
             self.admitted.push(if appends.len() == request.appends.len() {
-                DecodedRequest::Append(Arc::clone(request))
+                Request::Append(Arc::clone(request))
             } else {
                 with_appends(request, appends.into_owned())
             });

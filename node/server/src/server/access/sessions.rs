@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure};
-use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
+use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::{Append, Note, SessionId};
 use uuid::Uuid;
 
@@ -46,30 +46,26 @@ pub(super) fn refusals(
 impl Rights {
     /// Refuses a request that names another principal's session, and marks a new session as its caller's. The request
     /// must go to the engine next: a session that does not exist yet may belong to another principal a moment later.
-    pub(in crate::server) fn check_session(
-        &self,
-        client: &Client,
-        mut request: DecodedRequest,
-    ) -> Option<DecodedRequest> {
+    pub(in crate::server) fn check_session(&self, client: &Client, mut request: Request) -> Option<Request> {
         let engine = self.driver.engine();
         let (session, must_exist) = match &mut request {
-            DecodedRequest::OpenSession { id, nonce, .. } => {
+            Request::OpenSession { id, nonce, .. } => {
                 let caller = self.caller(client);
                 *nonce = caller.nonce(*nonce, fingerprint);
                 if let Err(why) = self.sessions.count_session(&engine, &caller, *nonce) {
                     self.audit(client, &caller, "open-session", None, Outcome::OverLimit, None);
-                    client.outbox.send([Answer::Failed { id: *id, why }]);
+                    client.outbox.send([Answer::failed(*id, why)]);
                     return None;
                 }
                 return Some(request);
             }
-            DecodedRequest::Append(append) => (append.session, false),
-            DecodedRequest::CloseSession { session, .. } => (*session, false),
+            Request::Append(append) => (append.session, false),
+            Request::CloseSession { session, .. } => (*session, false),
             // Any reader may propose an abort.
-            DecodedRequest::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
+            Request::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
             // Readers still need the decision of a client that has disappeared.
-            DecodedRequest::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
-            DecodedRequest::Aux { request: AuxRequest::StagedQuery(query), .. } => (query.session, false),
+            Request::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
+            Request::Aux { request: AuxRequest::StagedQuery(query), .. } => (query.session, false),
             _ => return Some(request),
         };
         let caller = self.caller(client);
@@ -82,12 +78,12 @@ impl Rights {
             _ => {}
         }
         self.audit(client, &caller, "use-session", None, Outcome::Denied, None);
-        if let DecodedRequest::Append(append) = &request {
+        if let Request::Append(append) = &request {
             // On this refusal the client opens a new session.
             client.outbox.send(refusals(append, &append.appends, AppendRefusal::SessionExpired));
         } else {
             let why = AccessRefusal::Denied.failure(format!("the session is not one of '{}'", caller.principal));
-            client.outbox.send(request.awaited().map(|id| Answer::Failed { id, why }));
+            client.outbox.send(request.awaited().map(|id| Answer::failed(id, why)));
         }
         None
     }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::proto::{self, stats_report::Kind};
 use crate::api::{Answer, DeleteColor, Request, RequestId, StatsQuery, StatsReport, Tally};
 use crate::ids::SeqNum;
 use crate::record::UnixNanos;
+use crate::wire::proto::{self, stats_report::Kind};
 
 impl StatsQuery {
     /// The reserved number that identifies this request.

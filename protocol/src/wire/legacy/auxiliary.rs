@@ -1,14 +1,14 @@
 //! Messages that travel as the auxiliary value of a reserved number: [`SpentTags`], [`PayloadFilter`], [`StagedQuery`]
-//! and [`StagedReport`]. The request and answer enums are exhaustive, so they cannot gain variants.
+//! and [`StagedReport`].
 
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::convert::Wire;
-use super::{WireError, proto};
 use crate::api::{Answer, PayloadFilter, Request, RequestId, SpentTags, StagedQuery, StagedReport};
 use crate::ids::{Color, SeqNum};
 use crate::record::Tag;
+use crate::wire::convert::Wire;
+use crate::wire::{WireError, proto};
 
 wire! { SpentTags { point, tags } }
 

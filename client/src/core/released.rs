@@ -1,0 +1,46 @@
+//! The core's interface in the released message types. It converts them from and to the internal ones.
+
+use flexlog_protocol::Time;
+use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::internal::{Extends, with_released};
+
+use super::{Completed, Core, NodeId, To};
+
+/// Completed operations and subscription deliveries.
+pub type Outcomes<A, C, S> = Completed<A, C, S, Answer>;
+
+impl<A, C, S: Clone> Core<A, C, S> {
+    /// Closes the sessions that have no pending appends and a member at `node`, and appends the requests for that to
+    /// `into`. Does nothing if `node` is disconnected; the shard then expires the idle sessions.
+    pub fn close_sessions(&mut self, node: NodeId, into: &mut Vec<Request>) {
+        with_released(into, |into| self.close_sessions_internal(node, into));
+    }
+
+    /// Starts a call. `request` builds the request from its allocated id.
+    pub fn call(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
+        self.call_internal(deadline, to, waiter, |id| request(id).into());
+    }
+
+    /// Handles a response on the current connection to `node`.
+    pub fn answer(&mut self, now: Time, node: NodeId, answer: Answer) {
+        self.answer_internal(now, node, answer.into());
+    }
+
+    /// Appends to `into` the requests to send to `node`, in order. Appends nothing while `node` is disconnected.
+    pub fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
+        with_released(into, |into| self.take_requests_internal(now, node, into));
+    }
+
+    /// Moves the outcomes and deliveries since the last call to `into`.
+    pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
+        let mut completed = Completed::default();
+        self.take_outcomes_internal(&mut completed);
+        into.appends.append(&mut completed.appends);
+        into.deliveries.append(&mut completed.deliveries);
+        for (waiter, outcome) in completed.calls {
+            // A released request has a released answer.
+            let outcome = outcome.map(Extends::<Answer>::into_released).transpose();
+            into.calls.extend(outcome.map(|outcome| (waiter, outcome)));
+        }
+    }
+}

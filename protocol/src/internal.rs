@@ -1,0 +1,16 @@
+//! The messages that cores, the engine and the shells handle. Any release may add variants to them.
+//!
+//! The enums of [`crate::api`] and [`crate::peer`] are released and exhaustive. Each enum here [`Extends`] the one of
+//! the same name, which documents the variants that they share. `docs/internals/compatibility.md` says how to add one.
+
+mod answer;
+mod extend;
+mod peer;
+mod request;
+
+pub use answer::Answer;
+pub use extend::{Extends, with_released};
+pub use peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
+pub use request::{AuxKind, AuxRequest, Request};
+
+pub use crate::wire::proto::FailureCode;

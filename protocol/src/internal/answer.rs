@@ -1,0 +1,96 @@
+//! Answers from a node to a client.
+
+use bytes::Bytes;
+
+use super::FailureCode;
+use crate::access::{AccessRefusal, AppendNotice};
+use crate::api::{
+    self, AppendRefusal, Appended, ColorInfo, Failure, RequestId, SpentTags, StagedReport, StatsReport, Status,
+};
+use crate::labels::LabelReply;
+use crate::quota::QuotaRequest;
+use crate::wire::legacy;
+use crate::{Record, ReplicaId, SeqNum, SessionId, Token, extend_enum};
+
+extend_enum! {
+    /// From a node to a client.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub enum Answer extends api::Answer {
+        Appended(appended: Appended),
+        AppendRefused { token: Token, member: ReplicaId, why: AppendRefusal },
+        Color { id: RequestId, info: ColorInfo },
+        Colors { id: RequestId, colors: Vec<ColorInfo> },
+        Status { id: RequestId, status: Box<Status> },
+        Pong { id: RequestId, holder: bool },
+        SessionOpened { id: RequestId, session: SessionId },
+        Record { id: RequestId, number: SeqNum, record: Record },
+        Hole { id: RequestId },
+        Trimmed { id: RequestId, point: SeqNum },
+        NotYet { id: RequestId, tail: SeqNum },
+        NothingBefore { id: RequestId },
+        Elsewhere { id: RequestId },
+        Tail { id: RequestId, tail: SeqNum },
+        TrimDone { id: RequestId, point: SeqNum },
+        Noted { id: RequestId, commit: bool },
+        Aux { id: RequestId, value: Option<Bytes> },
+        Since { id: RequestId, number: SeqNum },
+        Pending { id: RequestId, number: SeqNum, decision: Token },
+        Delivered { id: RequestId, records: Vec<(SeqNum, Record)>, upto: SeqNum },
+        Closing { reason: String },
+    }
+    added {
+        /// The request failed. `why` has the text, in the variant that has the same consequence for a released client.
+        Failed { id: RequestId, code: FailureCode, why: Failure },
+        Staged(StagedReport),
+        AppendNotice(AppendNotice),
+        Stats { id: RequestId, report: StatsReport },
+        SpentTags { id: RequestId, spent: SpentTags },
+        Labels { id: RequestId, reply: LabelReply },
+        /// `count` is 0 except for [`QuotaRequest::Tags`].
+        Quota { id: RequestId, count: u64 },
+    }
+    into_released {
+        Self::Failed { id, why, .. } => Some(Released::Failed { id, why }),
+        Self::Staged(report) => Some(report.to_answer()),
+        Self::AppendNotice(notice) => Some(notice.to_answer()),
+        Self::Stats { id, report } => Some(report.to_answer(id)),
+        Self::SpentTags { id, spent } => Some(spent.to_answer(id)),
+        Self::Labels { id, reply } => Some(reply.to_answer(id)),
+        Self::Quota { id, count } => Some(QuotaRequest::answer(id, count)),
+    }
+    decode { legacy::answers::unsolicited }
+    from_released {
+        Released::Failed { id, why } => Self::failed(id, why),
+    }
+}
+
+impl Answer {
+    /// A failure whose code follows from `why`.
+    #[must_use]
+    pub fn failed(id: RequestId, why: Failure) -> Self {
+        Self::Failed { id, code: why.code(), why }
+    }
+}
+
+impl FailureCode {
+    /// The kind of refusal, if this is a code of access control.
+    #[must_use]
+    pub fn access_refusal(self) -> Option<AccessRefusal> {
+        match self {
+            Self::Unauthenticated => Some(AccessRefusal::Unauthenticated),
+            Self::Denied => Some(AccessRefusal::Denied),
+            Self::OverLimit => Some(AccessRefusal::OverLimit),
+            _ => None,
+        }
+    }
+}
+
+impl From<AccessRefusal> for FailureCode {
+    fn from(refusal: AccessRefusal) -> Self {
+        match refusal {
+            AccessRefusal::Unauthenticated => Self::Unauthenticated,
+            AccessRefusal::Denied => Self::Denied,
+            AccessRefusal::OverLimit => Self::OverLimit,
+        }
+    }
+}

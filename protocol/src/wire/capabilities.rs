@@ -1,0 +1,39 @@
+//! The optional parts of the protocol, on which two sides agree in their handshake.
+
+/// A set of capabilities. Each is one bit of the hello's field `capabilities`, and keeps that bit for good.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Capabilities(u64);
+
+impl Capabilities {
+    /// Those of a peer that names none.
+    pub const NONE: Self = Self(0);
+    /// The fast path's offers and notices have their own messages.
+    pub const FAST_PATH_MESSAGES: Self = Self(1 << 0);
+    /// Answers that report a failure have a code.
+    pub const FAILURE_CODES: Self = Self(1 << 1);
+    /// Those of this program.
+    pub const ALL: Self = Self(Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0);
+
+    /// The capabilities among a peer's `bits` that this program has too.
+    #[must_use]
+    pub fn from_bits(bits: u64) -> Self {
+        Self::ALL.common(Self(bits))
+    }
+
+    pub(super) fn bits(self) -> u64 {
+        self.0
+    }
+
+    /// The capabilities that are in both sets.
+    #[must_use]
+    pub fn common(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
+    /// Whether the set has all of `needed`.
+    #[must_use]
+    #[inline]
+    pub fn has(self, needed: Self) -> bool {
+        self.0 & needed.0 == needed.0
+    }
+}

@@ -1,0 +1,62 @@
+//! A replica's inputs and outputs with the messages of [`flexlog_protocol::internal`]. They may gain variants.
+
+use std::sync::Arc;
+
+use flexlog_protocol::api::{AppendRequest, StagedReport};
+use flexlog_protocol::internal::{Answer, PeerMessage, Request, ToLeader, ToMember};
+use flexlog_protocol::media::Room;
+use flexlog_protocol::peer::LeaderEnvelope;
+use flexlog_protocol::{Color, Position, Record, ReplicaId, SeqNum, Tag, Token, extend_enum};
+
+use crate::message::{ConnId, Damage, Fetch, FetchId, Persist};
+
+extend_enum! {
+    /// An event that a replica handles.
+    #[derive(Clone, Debug)]
+    pub enum Input extends crate::Input {
+        Request { from: ConnId, request: Request },
+        Append { from: ConnId, request: Arc<AppendRequest> },
+        Disconnected(conn: ConnId),
+        Full(conn: ConnId),
+        Taken(conn: ConnId),
+        Leader(message: LeaderEnvelope<ToMember>),
+        LeaderReplaced(position: Position),
+        Peer { from: ReplicaId, message: PeerMessage },
+        Durable { upto: u64 },
+        PeerReplaced(replica: ReplicaId),
+        Room(room: Room),
+        StageRefused(token: Token),
+        CopyRefused,
+        CheckpointRefused,
+        CommitsDelayed,
+        CheckpointWanted,
+        StoreFailed(why: String),
+        LeftOut,
+        ColorDeleted(color: Color),
+        Fetched { fetch: FetchId, result: Result<Vec<(SeqNum, Record)>, Damage> },
+        Unavailable { fetch: FetchId, why: String },
+        Damaged { damage: Damage, since: FetchId },
+        Tick,
+    }
+}
+
+extend_enum! {
+    /// An action that the engine performs for a replica.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub enum Output extends crate::Output {
+        Persist(persist: Persist),
+        Fetch(fetch: Fetch),
+        FetchStaged { token: Token, to: ReplicaId },
+        Trim { color: Color, upto: SeqNum },
+        TrimTag { color: Color, tag: Tag, upto: SeqNum },
+        Void { color: Color, first: SeqNum, count: u32 },
+        DropStaged(tokens: Vec<Token>),
+        Staged { to: ConnId, report: StagedReport },
+        ToLeader(message: LeaderEnvelope<ToLeader>),
+        ToPeer { to: ReplicaId, message: PeerMessage },
+        Answer { to: ConnId, answer: Answer },
+        Damaged(damage: Damage),
+        Lost(damage: Damage),
+        Stopped(why: String),
+    }
+}
