@@ -5,8 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use flexlog_testkit::process::Guard;
-use flexlog_testkit::release::latest_program;
-use flexlog_testkit::{json_lines, outcome};
+use flexlog_testkit::{json_lines, outcome, release};
 
 use super::*;
 
@@ -25,11 +24,6 @@ fn assert_refused(program: &Path, address: &str, words: &[&str], why: &str) {
     assert!(said.contains(why), "{words:?}: {said}");
 }
 
-/// The first release has neither backups nor statistics nor rights.
-fn is_first_release(program: &Path) -> bool {
-    !Command::new(program).args(["backup", "--help"]).output().unwrap().status.success()
-}
-
 /// Each object of a backup, with its bytes.
 fn objects(backups: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = ["backups", "packs"].into_iter().flat_map(|kind| fs::read_dir(backups.join(kind))).flatten();
@@ -40,7 +34,7 @@ fn objects(backups: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn an_older_client_reads_and_follows_records_without_their_headers() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let Some(old) = latest_program(folder.path()) else { return };
+    let Some(old) = release::flexlog("776c075", folder.path()) else { return };
     let data = folder.path().join("data");
     let server = Server::start(&data);
     let header = format!("--header=k={}", "v".repeat(100_000));
@@ -73,14 +67,11 @@ fn an_older_client_reads_and_follows_records_without_their_headers() {
 fn an_older_program_neither_takes_nor_restores_a_backup_with_headers() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let Some(old) = latest_program(folder.path()) else { return };
+    let Some(old) = release::flexlog("776c075", folder.path()) else { return };
     let backups = folder.path().join("backups");
     let destination = backups.to_str().unwrap();
     let server = Server::start(&folder.path().join("data"));
     server.run_with(&WITH_HEADER, b"line\n");
-    if is_first_release(&old) {
-        return assert_refused(&old, &server.address, &["backup", destination], "unrecognized subcommand");
-    }
     assert_refused(&old, &server.address, &["backup", destination], "use the new one");
     assert_eq!(objects(&backups), [].into());
 
@@ -97,7 +88,7 @@ fn an_older_program_neither_takes_nor_restores_a_backup_with_headers() {
 fn an_older_server_refuses_headers_and_labels_and_serves_all_else() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let Some(old) = latest_program(folder.path()) else { return };
+    let Some(old) = release::flexlog("776c075", folder.path()) else { return };
     let server = up(&old, &folder.path().join("data"));
     let new = Path::new(binary());
     let backups = folder.path().join("backups");
@@ -110,27 +101,23 @@ fn an_older_server_refuses_headers_and_labels_and_serves_all_else() {
         assert_eq!(run(&["read", "a"]), "line\n");
         assert_eq!(run(&["color", "labels", "a"]), "");
         let mut listed = run(&["colors", "--json"]) + &run(&["color", "create", "a", "--json"]);
-        if !is_first_release(&old) {
-            listed += &run(&["info", "a", "--json"]);
-        }
+        listed += &run(&["info", "a", "--json"]);
         assert!(listed.contains(r#""name":"a""#) && !listed.contains("label"), "{listed}");
     };
     check(&[]);
-    if !is_first_release(&old) {
-        let admin = server.run(&["rights", "enable"]);
-        let as_admin = |words: &[&str]| server.run(&[words, &["--token", admin.trim()]].concat());
-        as_admin(&["backup", backups.to_str().unwrap()]);
-        as_admin(&["role", "grant", "user", "read,append", "*"]);
-        // The server denies requests that it does not know to anyone but an admin.
-        check(&["--token", as_admin(&["token", "create", "user"]).trim()]);
-    }
+    let admin = server.run(&["rights", "enable"]);
+    let as_admin = |words: &[&str]| server.run(&[words, &["--token", admin.trim()]].concat());
+    as_admin(&["backup", backups.to_str().unwrap()]);
+    as_admin(&["role", "grant", "user", "read,append", "*"]);
+    // The server denies requests that it does not know to anyone but an admin.
+    check(&["--token", as_admin(&["token", "create", "user"]).trim()]);
 }
 
 #[test]
 fn a_cluster_refuses_headers_and_labels_until_its_last_process_is_upgraded() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let Some(old) = latest_program(folder.path()) else { return };
+    let Some(old) = release::flexlog("776c075", folder.path()) else { return };
     let (file, root) = topology(folder.path());
     let new = Path::new(binary());
     let start = |program: &Path, words: &str| {

@@ -288,7 +288,7 @@ impl<'a> Chaos<'a> {
 fn nodes_fail_join_and_leave() {
     let _turn = exclusive_turn();
     let Some(programs) = folder(On::Disk) else { return };
-    let release = release::latest_program(programs.path());
+    let release = release::flexlog("776c075", programs.path());
     // Some outages outlast `--replace-after`, so nodes also return in the middle of their replacement.
     let nodes = Plan::new(FEWEST_NODES).partitionable().start(&["--shards", "2", "--replace-after", "2s"]);
     let mut chaos = Chaos::start(&nodes, release.as_deref());
@@ -310,8 +310,9 @@ fn nodes_fail_join_and_leave() {
 fn zones_are_lost_after_an_update() {
     let _turn = exclusive_turn();
     let Some(programs) = folder(On::Disk) else { return };
-    let release = release::latest_program(programs.path());
-    let previous = std::env::var_os("FLEXLOG_PREVIOUS_BINARY").map_or_else(|| binary().into(), PathBuf::from);
+    let release = release::flexlog("776c075", programs.path());
+    let previous = std::env::var_os("FLEXLOG_PREVIOUS_BINARY").map(PathBuf::from);
+    let previous = previous.or_else(|| release::flexlog("fdda944", programs.path())).unwrap_or_else(|| binary().into());
     let nodes = Plan::new(5).zones(&ZONES).program(&previous).partitionable().start(&["--shards", "2"]);
     let status = nodes.wait_until("a status", || nodes.status());
     let positions = status["positions"].as_array().unwrap();
