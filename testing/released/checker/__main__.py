@@ -8,53 +8,41 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
-from . import clients, options, rust, stored_cache, stored_edge, stored_functions, stored_log
 from .context import Context
 from .expect import Broken, Missing
+from .parts import PARTS, Part
+from .release_776c075 import rust
 from .sandbox import Sandbox, clean_up_on_signals
 
-# The slowest come first.
-PARTS = {
-    part.__name__.replace("_", "-"): part
-    for part in (
-        stored_log.cluster,
-        stored_cache.cache,
-        stored_log.up,
-        stored_log.up_killed,
-        stored_log.up_shards,
-        stored_log.backup,
-        stored_log.cluster_etcd,
-        stored_functions.functions,
-        stored_functions.functions_postgres,
-        stored_functions.functions_valkey,
-        stored_functions.functions_keys,
-        stored_functions.functions_promises,
-        stored_edge.edge,
-        stored_edge.edge_keys,
-        clients.programs,
-        clients.python,
-        options.flags,
-    )
-}
+# Parts mostly wait for timers of the servers.
+PARALLEL_PARTS = 4
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ci/released",
-        description="Checks that data stored by the release 776c075 opens, and that programs written against it work.",
-        epilog="FLEXLOG_RELEASED_BINARIES names a folder with that release's flexlog or flexlog.xz. A check that lacks "
-        "its tool is skipped; with FLEXLOG_REQUIRE_ALL=1 it fails.",
+        description="Checks that data stored by the releases opens, and that programs written against them work.",
+        epilog="ci/released-programs provides the programs of the releases. A check that lacks its tool is skipped; "
+        f"with FLEXLOG_REQUIRE_ALL=1 it fails. The parts: {', '.join(sorted(map(str, PARTS)))}.",
     )
     parser.add_argument("folder", type=Path, nargs="?", help="the folder of the four programs, such as target/debug")
-    parser.add_argument("parts", nargs="*", metavar="part", help=f"run only these: {', '.join(PARTS)}")
-    rust_mode = parser.add_mutually_exclusive_group()
-    rust_mode.add_argument("--no-rust", action="store_true", help="skip the Rust programs, which take minutes to build")
-    rust_mode.add_argument("--only-build", action="store_true", help="build the Rust programs and run nothing")
-    arguments = parser.parse_args()
-    if unknown := set(arguments.parts) - set(PARTS):
-        parser.error(f"unknown part '{min(unknown)}': expected one of {', '.join(PARTS)}")
+    parser.add_argument("parts", nargs="*", metavar="part", help="run only these, each as COMMIT/NAME, COMMIT or NAME")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--no-rust", action="store_true", help="skip the Rust programs, which take minutes to build")
+    mode.add_argument("--only-build", action="store_true", help="build the Rust programs and run nothing")
+    mode.add_argument(
+        "--stored",
+        action="store_true",
+        help="check only the stored data and interfaces that need no old program, Rust, C, Go, browser or other server",
+    )
+    arguments = parser.parse_intermixed_args()
+    parts = [part for part in PARTS if part.in_stored or not arguments.stored]
+    if unknown := set(arguments.parts).difference(*(part.selectors for part in parts)):
+        parser.error(f"unknown part '{min(unknown)}': expected one of {', '.join(sorted(map(str, parts)))}")
+    arguments.chosen = [part for part in parts if not arguments.parts or part.selectors & set(arguments.parts)]
     if not arguments.only_build:
         if arguments.folder is None:
             parser.error("name the folder of the four programs, such as target/debug")
@@ -76,55 +64,65 @@ def attempt(context: Context, name: str, check: Callable[[], None]) -> bool:
     except Exception as error:
         verdict = f"BROKEN: {error if isinstance(error, Broken) else repr(error)}"
     # One write, because parts run in several threads.
-    print(f"{name:<20}{time.monotonic() - start:4.0f} s  {verdict}\n", end="", flush=True)
+    print(f"{context.commit}/{name:<20}{time.monotonic() - start:4.0f} s  {verdict}\n", end="", flush=True)
     return verdict.startswith("BROKEN")
 
 
-def run(context: Context, chosen: list[str]) -> list[str]:
+def run(contexts: dict[str, Context], chosen: list[Part], selectors: list[str]) -> list[str]:
     """Returns the names of the broken parts."""
 
-    def is_broken(name: str) -> bool:
+    def is_broken(part: Part) -> bool:
+        context = contexts[part.commit]
         with Sandbox() as sandbox:
-            return attempt(context, name, lambda: PARTS[name](context, sandbox))
+            return attempt(context, part.name, lambda: part.check(context, sandbox))
 
-    names = [name for name in PARTS if name in chosen or not chosen]
-    with ThreadPoolExecutor(3) as pool:
-        broken = [name for name, failed in zip(names, pool.map(is_broken, names), strict=True) if failed]
-    if chosen or broken:
-        return broken
-    only_in_part = {"cache": "flexlog-cache-site", "cluster-etcd": "flexlog cert"}
-    unseen = tuple(command for part, command in only_in_part.items() if part in context.skipped)
-    return ["names"] if attempt(context, "names", lambda: context.names.check(unseen)) else []
+    with ThreadPoolExecutor(PARALLEL_PARTS) as pool:
+        broken = [str(part) for part, failed in zip(chosen, pool.map(is_broken, chosen), strict=True) if failed]
+    # Only all parts of a release together see all its metrics and fields.
+    for commit, context in contexts.items():
+        is_whole = (not selectors or commit in selectors) and not any(name.startswith(commit) for name in broken)
+        if is_whole and context.surface.is_dir():
+            parts = [part for part in PARTS if part.commit == commit]
+            left_out = [part for part in parts if part not in chosen or part.name in context.skipped]
+            unseen = tuple(prefix for part in left_out for prefix in part.own_names)
+            if attempt(context, "names", partial(context.names.check, unseen)):
+                broken.append(f"{commit}/names")
+    return broken
 
 
 def main() -> int:
     arguments = parse_arguments()
+    commits = sorted({part.commit for part in arguments.chosen})
+    uses_rust = "776c075" in commits and not arguments.stored
     try:
-        rust_programs = None if arguments.no_rust else rust.build()
+        rust_programs = rust.build() if uses_rust and not arguments.no_rust else None
     except Broken as error:
-        sys.exit(f"776c075: {error}")
+        sys.exit(f"released: {error}")
     except Missing as tool:
-        sys.exit(f"776c075: {tool} is missing: install it, or pass --no-rust")
+        sys.exit(f"released: {tool} is missing: install it, or pass --no-rust")
     if arguments.only_build:
         return 0
-    context = Context(arguments.folder.absolute(), rust_programs)
-    if arguments.no_rust:
-        context.skipped["the Rust programs"] = "--no-rust"
     clean_up_on_signals()
     # Some fixtures have their ports stored in them, so only one run at a time is possible on a machine.
-    lock = os.open(Path(tempfile.gettempdir()) / "flexlog-released-776c075.lock", os.O_CREAT | os.O_RDONLY, 0o644)
+    lock = os.open(Path(tempfile.gettempdir()) / "flexlog-released.lock", os.O_CREAT | os.O_RDONLY, 0o644)
     fcntl.flock(lock, fcntl.LOCK_EX)
-    broken = run(context, arguments.parts)
+    with Sandbox() as shared:
+        programs = arguments.folder.absolute()
+        contexts = {commit: Context(commit, arguments.stored, shared, programs, rust_programs) for commit in commits}
+        if uses_rust and arguments.no_rust:
+            contexts["776c075"].skipped["the Rust programs"] = "--no-rust"
+        broken = run(contexts, arguments.chosen, arguments.parts)
 
-    for name, reason in sorted(context.skipped.items()):
-        print(f"776c075: SKIPPED {name}: {reason}")
+    for commit, context in contexts.items():
+        for name, reason in sorted(context.skipped.items()):
+            print(f"{commit}: SKIPPED {name}: {reason}")
     if broken:
-        print(f"776c075: BROKEN: {', '.join(broken)}")
+        print(f"released: BROKEN: {', '.join(broken)}")
         return 1
-    if context.skipped and os.environ.get("FLEXLOG_REQUIRE_ALL"):
-        print("776c075: FAILED: checks were skipped, and FLEXLOG_REQUIRE_ALL is set")
+    if any(context.skipped for context in contexts.values()) and os.environ.get("FLEXLOG_REQUIRE_ALL"):
+        print("released: FAILED: checks were skipped, and FLEXLOG_REQUIRE_ALL is set")
         return 1
-    print("776c075: all checks that ran have passed")
+    print("released: all checks that ran have passed")
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Runs `programs/page.html` in Chromium."""
+"""Runs the cache's npm package in Chromium."""
 
 import json
 import os
@@ -7,10 +7,12 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from . import PROGRAMS
-from .expect import Broken, Json, need, until
+from . import PROJECT, RELEASES
+from .context import Context
+from .expect import Broken, Json, Missing, need, same, until
 from .sandbox import Sandbox
 
+PAGE = RELEASES / "776c075/programs/page.html"
 CONTENT_TYPES = {".html": "text/html", ".js": "text/javascript", ".wasm": "application/wasm"}
 FLAGS = (
     "--headless",
@@ -32,7 +34,7 @@ def run_page(sandbox: Sandbox, package: Path, task: Json) -> Json:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            file = PROGRAMS / "page.html" if self.path == "/" else package / self.path.replace("..", "").lstrip("/")
+            file = PAGE if self.path == "/" else package / self.path.replace("..", "").lstrip("/")
             body = json.dumps(task).encode() if self.path == "/task" else file.read_bytes() if file.is_file() else b""
             self.send_response(200 if body else 404)
             self.send_header("Content-Type", CONTENT_TYPES.get(file.suffix, "text/plain"))
@@ -63,3 +65,17 @@ def run_page(sandbox: Sandbox, package: Path, task: Json) -> Json:
     if "error" in report:
         raise Broken(f"page.html: {report['error']}")
     return report
+
+
+def send_indexeddb(context: Context, sandbox: Sandbox, site: str, token: str) -> bool:
+    """Sends the writes in the fixture's `indexeddb.json` with the checkout's package. Returns whether that was done."""
+    if context.only_stored:
+        return False
+    database = json.loads((sandbox.dir / "indexeddb.json").read_text())
+    try:
+        report = run_page(sandbox, PROJECT / "cache/web", {"site": site, "token": token, "database": database})
+    except Missing as tool:
+        context.skipped["IndexedDB"] = f"needs {tool}"
+        return False
+    same("a disk in IndexedDB", {"counter": 11}, report)
+    return True

@@ -1,15 +1,17 @@
 """Assertions, and the two ways in which a check does not pass."""
 
+import json
 import os
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
 Json = Any
 T = TypeVar("T")
 TIMEOUT_SECONDS = 90
+BUILD_SECONDS = 600
 
 
 class Broken(Exception):
@@ -40,6 +42,15 @@ def same(what: str, expected: Json, actual: Json) -> None:
             same(f"{what} [{index}]", element, actual[index])
     elif expected != actual:
         raise Broken(f"{what}: expected {expected!r:.200}, got {actual!r:.200}")
+
+
+def kept(what: str, released: Iterable[str], current: Iterable[str]) -> None:
+    if lost := sorted(set(released) - set(current)):
+        raise Broken(f"{what}: {len(lost)} gone or changed: {'; '.join(lost)[:400]}")
+
+
+def json_lines(text: str) -> list[Json]:
+    return [json.loads(line) for line in text.splitlines()]
 
 
 def until(what: str, poll: Callable[[], T | None]) -> T:

@@ -1,4 +1,4 @@
-"""Starts `flexlog up`, and runs the command against a cluster."""
+"""Starts `flexlog up` and clusters of processes, and runs the command against them."""
 
 import hashlib
 import json
@@ -7,11 +7,16 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from .expect import Json
+from .expect import Json, json_lines, same, until
 from .sandbox import ANY_PORT, Env, Sandbox, Server, Word
 
 COLOR_FIELDS = "id owner shards max_age_secs max_bytes count bytes first last first_time last_time"
 RECORD_FIELDS = "number", "payload", "tags", "time", "traceparent"
+SIZES = "--area-limit", "32MiB", "--segment", "8MiB"
+
+
+def sha256(value: Json) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()
 
 
 @dataclass(frozen=True)
@@ -35,15 +40,14 @@ class Client:
         return self.sandbox.try_run(self.program, *words, env=env).returncode == 0
 
     def json(self, *words: Word, stdin: str = "", code: int = 0) -> list[Json]:
-        return [json.loads(line) for line in self.run(*words, "--json", stdin=stdin, code=code).splitlines()]
+        return json_lines(self.run(*words, "--json", stdin=stdin, code=code))
 
     def digest(self, color: str, *flags: str) -> dict[str, Json]:
         """The count and hash of a color's records, and its trim point."""
         lines = self.json("read", color, "--times", *flags)
         records = [[line.get(name) for name in RECORD_FIELDS] for line in lines if "number" in line]
         trimmed = next((line["trimmed"] for line in lines if "trimmed" in line), None)
-        sha256 = hashlib.sha256(json.dumps(records).encode()).hexdigest()
-        return {"records": len(records), "trimmed": trimmed, "sha256": sha256}
+        return {"records": len(records), "trimmed": trimmed, "sha256": sha256(records)}
 
     def describe(self, tags: dict[str, list[str]], omit: Iterable[str] = ()) -> Json:
         """All colors and their records, in the form of the fixtures' expected values. `tags` are read as well."""
@@ -55,12 +59,15 @@ class Client:
             colors[name] |= {f"tag {tag}": self.digest(name, "--tag", tag) for tag in tags.get(name, ())}
         return {"names": names, "colors": colors, "tags": tags}
 
+    def wait_until_healthy(self) -> None:
+        until("the cluster is healthy", lambda: self.succeeds("status", "--check", "--interval", 0))
+
     def rights(self) -> Json:
         return {kind: self.json(kind, "list") for kind in ("token", "role", "limit")}
 
 
 class Log(NamedTuple):
-    """A running `flexlog up`."""
+    """A running log of one process."""
 
     server: Server
     client: Client
@@ -69,7 +76,21 @@ class Log(NamedTuple):
 
 
 def start_log(sandbox: Sandbox, program: Path, folder: str, *flags: Word, listen: str = ANY_PORT) -> Log:
-    sizes = "--area-limit", "32MiB", "--segment", "8MiB"
-    server = sandbox.start(program, "up", "--dir", folder, "--listen", listen, "--http", ANY_PORT, *sizes, *flags)
+    server = sandbox.start(program, "up", "--dir", folder, "--listen", listen, "--http", ANY_PORT, *SIZES, *flags)
     address = server.wait_for()
     return Log(server, Client(sandbox, program, address), address, server.http_url())
+
+
+def start_cluster(sandbox: Sandbox, program: Path, processes: list[str]) -> list[Server]:
+    flags = "--config", "cluster.toml", "--http", ANY_PORT
+    servers = [sandbox.start(program, "run", name, *flags) for name in processes]
+    for server in servers:
+        server.wait_for()
+        server.http_url()
+    return servers
+
+
+def check_appends(client: Client, colors: Iterable[str]) -> None:
+    for color in colors:
+        client.run("append", color, stdin="new\n")
+        same(f"a new record of {color}", "new\n", client.run("tail", color, "--last", 1))

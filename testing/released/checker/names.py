@@ -1,22 +1,23 @@
-"""Collects the metrics and JSON fields that the parts see, and compares them with those of the release."""
+"""Collects the metrics and JSON fields that the parts see, and compares them with those of a release."""
 
+import contextlib
 import re
+from pathlib import Path
 
-from . import SURFACE
-from .expect import Broken, Json
+from .expect import Broken, Json, kept, until
 from .web import ok
 
 
-def released(file: str) -> set[str]:
-    return set((SURFACE / file).read_text().splitlines())
-
-
 class Names:
-    def __init__(self) -> None:
+    def __init__(self, surface: Path) -> None:
+        self.surface = surface
         # `FAMILY TYPE`, and `FAMILY TYPE LABEL` for each label.
         self.metrics: set[str] = set()
         # `COMMAND: .FIELD`, and `COMMAND: .FIELD TYPE` for a value that is not null.
         self.fields: set[str] = set()
+
+    def released(self, file: str) -> set[str]:
+        return set((self.surface / file).read_text().splitlines())
 
     def scrape(self, url: str, **headers: str) -> None:
         text = ok("GET", f"{url}/metrics", **headers)
@@ -25,6 +26,19 @@ class Names:
             family = name if name in types else re.sub(r"_(bucket|sum|count)$", "", name)
             for label in ["", *re.findall(r'(\w+)="', labels)]:
                 self.metrics.add(f"{family} {types.get(family)} {label}".strip())
+
+    def wait_for_metrics(self, pattern: str, *urls: str, **headers: str) -> None:
+        """Some metrics appear only after a timer. Waits for those that match; `check` reports any that never do."""
+        awaited = {line for line in self.released("metrics.txt") if re.match(f"flexlog_{pattern}", line)}
+
+        def is_complete() -> bool:
+            for url in urls:
+                self.scrape(url, **headers)
+            return awaited <= self.metrics
+
+        if not is_complete():
+            with contextlib.suppress(Broken):
+                until("all metrics appear", is_complete)
 
     def record(self, prefix: str, value: Json) -> Json:
         """Records the fields of a command's JSON with their types, and returns the JSON."""
@@ -40,13 +54,14 @@ class Names:
             self.fields.add(f"{prefix} {kind}")
         return value
 
-    def check(self, unseen_commands: tuple[str, ...]) -> None:
-        """`unseen_commands` are those that only a skipped part would have run."""
+    def check(self, unseen: tuple[str, ...]) -> None:
+        """`unseen` has the prefixes of the names that only a part which did not run would have seen."""
         typed = {line.rpartition(" ")[0] for line in self.fields if line.endswith((" number", " string", " boolean"))}
         # A field that was only seen as null may have any type.
         untyped = self.fields - typed
-        fields = {line for line in released("json-fields.txt") if not line.startswith(unseen_commands)}
-        lost_fields = {line for line in fields - self.fields if line.rpartition(" ")[0] not in untyped}
-        for file, lost in ("metrics.txt", released("metrics.txt") - self.metrics), ("json-fields.txt", lost_fields):
-            if lost:
-                raise Broken(f"{file}: {len(lost)} gone: {'; '.join(sorted(lost))[:400]}")
+        metrics, fields = (
+            {line for line in self.released(file) if not line.startswith(unseen)}
+            for file in ("metrics.txt", "json-fields.txt")
+        )
+        kept("metrics.txt", metrics, self.metrics)
+        kept("json-fields.txt", {line for line in fields if line.rpartition(" ")[0] not in untyped}, self.fields)

@@ -2,8 +2,8 @@
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
-from . import SURFACE
 from .expect import Broken, Json
 
 PROSE = "description", "summary", "example", "examples", "title", "tags"
@@ -40,9 +40,9 @@ def is_request_requirement(fact: str) -> bool:
     return " requires " in fact and " responses " not in fact
 
 
-def check_routes(file: str, current: Json) -> None:
+def check_routes(file: Path, current: Json) -> None:
     """Every released fact still holds, and no released request needs more than it did."""
-    released = json.loads((SURFACE / file).read_text())
+    released = json.loads(file.read_text())
     old, new = (set(facts(document, document["paths"], "")) for document in (released, current))
     breaks = {fact for fact in old - new if not is_request_requirement(fact)}
     for fact in filter(is_request_requirement, new - old):
@@ -51,4 +51,4 @@ def check_routes(file: str, current: Json) -> None:
         if owner in old or is_new_parameter:
             breaks.add(f"{fact}, which is new")
     if breaks:
-        raise Broken(f"{file}: {len(breaks)} changes, such as{min(breaks, key=len)}")
+        raise Broken(f"{file.name}: {len(breaks)} changes, such as{min(breaks, key=len)}")

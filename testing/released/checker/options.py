@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from . import SURFACE
 from .context import Context
 from .expect import Broken
 from .sandbox import Sandbox
@@ -56,7 +55,7 @@ def flags(context: Context, sandbox: Sandbox) -> None:
     for program in context.flexlog, context.functions, context.site, context.edge:
         current = set(facts(help_pages(sandbox, program)))
         listed = {(fact.command, fact.flag) for fact in current}
-        for fact in set(facts((SURFACE / f"{program.name}.help").read_text())) - current:
+        for fact in set(facts((context.surface / f"{program.name}.help").read_text())) - current:
             # A command or option may leave the help if it is still accepted.
             if (fact.command, fact.flag) in listed or not is_accepted(sandbox, program, fact):
                 lost.append(str(fact))

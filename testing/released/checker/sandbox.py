@@ -1,19 +1,18 @@
 """A temporary folder and the processes that run in it."""
 
 import contextlib
-import json
 import os
 import re
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar, Self
 
-from . import DATA
-from .expect import TIMEOUT_SECONDS, Broken, Json, need, until
+from .expect import TIMEOUT_SECONDS, Broken, Missing, need, until
 
 Word = str | int | Path
 Env = Mapping[str, str]
@@ -88,9 +87,7 @@ class Sandbox:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for server in self.servers:
-            with contextlib.suppress(OSError):
-                server.kill()
+        self.kill_servers()
         shutil.rmtree(self.dir, ignore_errors=True)
 
     def start(self, *words: Word, env: Env | None = None, user: str | None = None) -> Server:
@@ -99,7 +96,12 @@ class Sandbox:
         return server
 
     def try_run(
-        self, *words: Word, stdin: str = "", env: Env | None = None, user: str | None = None
+        self,
+        *words: Word,
+        stdin: str = "",
+        env: Env | None = None,
+        user: str | None = None,
+        timeout: int = TIMEOUT_SECONDS,
     ) -> subprocess.CompletedProcess[str]:
         """Runs a command, whatever its exit code."""
         command = [str(word) for word in words]
@@ -109,16 +111,24 @@ class Sandbox:
             env={**ENV, **(env or {})},
             input=stdin.encode(),
             capture_output=True,
-            timeout=TIMEOUT_SECONDS,
+            timeout=timeout,
             user=user,
         )
         # Decoded here, because text mode would change line endings.
         stdout, stderr = (output.decode(errors="replace") for output in (done.stdout, done.stderr))
         return subprocess.CompletedProcess(command, done.returncode, stdout, stderr)
 
-    def run(self, *words: Word, stdin: str = "", code: int = 0, env: Env | None = None, user: str | None = None) -> str:
+    def run(
+        self,
+        *words: Word,
+        stdin: str = "",
+        code: int = 0,
+        env: Env | None = None,
+        user: str | None = None,
+        timeout: int = TIMEOUT_SECONDS,
+    ) -> str:
         """Runs a command that must exit with `code`, and returns its standard output."""
-        done = self.try_run(*words, stdin=stdin, env=env, user=user)
+        done = self.try_run(*words, stdin=stdin, env=env, user=user, timeout=timeout)
         if done.returncode != code:
             message = (done.stderr or done.stdout).strip()[-400:]
             raise Broken(f"{short_name(words[:4])}: exit code {done.returncode}, not {code}: {message}")
@@ -130,11 +140,34 @@ class Sandbox:
         self.run("tar", "--zstd", "--touch", "--no-same-owner", "-C", folder, "-xf", archive)
         return self.dir / folder
 
-    def unpack(self, fixture: str) -> Json:
-        """Extracts a fixture in place of any earlier one, and returns its expected values."""
-        shutil.rmtree(self.dir / "data", ignore_errors=True)
-        self.extract(DATA / f"{fixture}.tar.zst")
-        return json.loads((DATA / f"{fixture}.json").read_text())
+    def token(self, file: str) -> str:
+        return (self.dir / file).read_text().strip()
+
+    def bearer(self, file: str) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self.token(file)}"}
+
+    def npm_install(self, folder: Path, *packages: str) -> None:
+        flags = "--no-audit --no-fund --prefer-offline --ignore-scripts --fetch-retries=0 --fetch-timeout=15000"
+        if self.try_run(
+            need("npm"), "install", "--prefix", folder, *flags.split(), *packages, env=os.environ
+        ).returncode:
+            raise Missing(f"{', '.join(packages)} from npm")
+
+    def pip_install(self, module: str, versions: str) -> None:
+        """Makes a module available with `python_env`, unless Python has it."""
+        if self.try_run(sys.executable, "-c", f"import {module}").returncode:
+            pip = "-m", "pip", "install", "--retries=0", "--timeout=15", "--target", "pip", module + versions
+            if self.try_run(sys.executable, *pip, env=os.environ).returncode:
+                raise Missing(f"{module} from pip")
+
+    def python_env(self, *folders: Path) -> dict[str, str]:
+        path = [*map(str, folders), str(self.dir / "pip"), os.environ.get("PYTHONPATH", "")]
+        return {"PYTHONPATH": os.pathsep.join(filter(None, path))}
+
+    def kill_servers(self) -> None:
+        for server in self.servers:
+            with contextlib.suppress(OSError):
+                server.kill()
 
 
 def clean_up_on_signals() -> None:

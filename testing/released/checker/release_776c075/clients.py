@@ -1,15 +1,15 @@
 """Runs the released client programs, and the commands whose JSON scripts read, against a new log."""
 
-import os
 import sys
 
-from . import BUILT, PROGRAMS, PROJECT
-from .context import Context
-from .expect import Missing, need, same
-from .log import start_log
-from .openapi import check_routes
-from .sandbox import Sandbox
-from .web import ok
+from .. import PROJECT
+from ..context import Context
+from ..expect import need, same
+from ..log import start_log
+from ..openapi import check_routes
+from ..sandbox import Sandbox
+from ..web import ok
+from . import BUILT, PROGRAMS
 
 COMMANDS = (
     "append a --tag t",
@@ -29,7 +29,7 @@ COLOR_COMMANDS = "create b --max-age 1d --max-bytes 1GiB", "set b --max-age 2d",
 
 def programs(context: Context, sandbox: Sandbox) -> None:
     log = start_log(sandbox, context.flexlog, "data", "--shards", 1, "--replicas", 1)
-    check_routes("openapi.json", ok("GET", f"{log.url}/v1/openapi.json"))
+    check_routes(context.surface / "openapi.json", ok("GET", f"{log.url}/v1/openapi.json"))
     for words in map(str.split, COMMANDS):
         context.names.record(f"flexlog {words[0]}: ", log.client.json(*words, stdin="line\n"))
     for words in map(str.split, COLOR_COMMANDS):
@@ -47,12 +47,7 @@ def programs(context: Context, sandbox: Sandbox) -> None:
 def python(context: Context, sandbox: Sandbox) -> None:
     """Runs `programs/client.py` with the current Python package and with the released one."""
     log = start_log(sandbox, context.flexlog, "data", "--shards", 1, "--replicas", 1)
-    path = [os.environ.get("PYTHONPATH", "")]
-    if sandbox.try_run(sys.executable, "-c", "import httpx").returncode:
-        path.append(str(sandbox.dir / "httpx"))
-        pip = "-m", "pip", "install", "--retries=0", "--timeout=15", "--target", path[-1], "httpx>=0.28,<1"
-        if sandbox.try_run(sys.executable, *pip, env=os.environ).returncode:
-            raise Missing("httpx")
+    sandbox.pip_install("httpx", ">=0.28,<1")
     for package in PROJECT / "python/src", sandbox.extract(BUILT / "python.tar.zst", "python"):
-        env = {"PYTHONPATH": os.pathsep.join(filter(None, [str(package), *path]))}
+        env = sandbox.python_env(package)
         same("client.py", "ok\n", sandbox.run(sys.executable, PROGRAMS / "client.py", log.url, env=env))

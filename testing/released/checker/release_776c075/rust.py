@@ -6,8 +6,9 @@ import subprocess
 import tomllib
 from pathlib import Path
 
-from . import PROGRAMS, PROJECT, RELEASE
-from .expect import Broken, need
+from .. import PROJECT, RELEASES
+from ..expect import Broken, need
+from . import PROGRAMS
 
 
 def third_party_profiles() -> list[str]:
@@ -28,7 +29,7 @@ def build() -> Path:
     manifest = (crate / "Cargo.toml.in").read_text()
     (crate / "Cargo.toml").write_text(manifest.replace('"PROJECT/', f'"{PROJECT}/'))
     shutil.copy(PROJECT / "Cargo.lock", crate)
-    shutil.copy2(RELEASE.parent / "ae97ad9/client.rs", crate / "first.rs")
+    shutil.copy2(RELEASES / "ae97ad9/client.rs", crate / "first.rs")
     cargo = os.environ.get("CARGO") or need("cargo")
     command = [cargo, "build", "--quiet", f"--manifest-path={crate}/Cargo.toml", f"--target-dir={target}"]
     if subprocess.run([*command, *third_party_profiles()]).returncode:

@@ -1,18 +1,18 @@
 """The cache's fixture: the logs of two sites, and clients' disks with unsent writes."""
 
 import json
-import os
 import shutil
 import tempfile
 from pathlib import Path
 
-from . import BUILT, PROGRAMS, PROJECT
-from .browser import run_page
-from .context import Context
-from .expect import Json, Missing, need, same, until
-from .log import start_log
-from .sandbox import ANY_PORT, Sandbox
-from .web import http
+from .. import PROJECT
+from ..browser import send_indexeddb
+from ..context import Context
+from ..expect import Json, Missing, same
+from ..layers import YJS, cache_command, wait_for_site
+from ..log import start_log
+from ..sandbox import ANY_PORT, Sandbox
+from . import BUILT, PROGRAMS
 
 PACKAGE = PROJECT / "cache/web"
 
@@ -21,10 +21,12 @@ def install(sandbox: Sandbox, package: Path) -> tuple[list[str], bool]:
     """Puts `programs/cache.mjs` beside an npm package. Returns its command, and whether Yjs could be installed."""
     folder = Path(tempfile.mkdtemp(dir=sandbox.dir))
     shutil.copy(PROGRAMS / "cache.mjs", folder)
-    command = [need("node"), "--experimental-websocket", "--no-warnings", str(folder / "cache.mjs")]
-    npm = ["npm", "install", "--prefix", str(folder), "--no-audit", "--no-fund", "--prefer-offline", "--ignore-scripts"]
-    npm += ["--fetch-retries=0", "--fetch-timeout=15000", "yjs@13.6.33"]
-    has_yjs = bool(shutil.which("npm")) and sandbox.try_run(*npm, env=os.environ).returncode == 0
+    command = cache_command(folder)
+    try:
+        sandbox.npm_install(folder, YJS)
+        has_yjs = True
+    except Missing:
+        has_yjs = False
     shutil.copytree(package, folder / "node_modules/flexlog-cache", ignore=shutil.ignore_patterns("node_modules"))
     return command, has_yjs
 
@@ -36,13 +38,8 @@ def with_offline_writes(objects: Json, register: Json) -> Json:
     return objects | written | text | {"register": register}
 
 
-def wait_until_healthy(url: str) -> None:
-    health = url.replace("ws:", "http:").replace("/cache", "/health")
-    until("the site serves", lambda: http("GET", health).status == 200)
-
-
 def cache(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("cache")
+    expected = context.unpack(sandbox, "cache")
     token = expected["token"]
     objects = expected["objects"]
     node, has_yjs = install(sandbox, PACKAGE)
@@ -58,20 +55,15 @@ def cache(context: Context, sandbox: Sandbox) -> None:
     urls = [site.wait_for() for site in sites]
     group = {"sites": [{"site": site} for site in expected["sites"]], "removed": expected["removed"]}
     for url, log, site in zip(urls, logs, expected["sites"], strict=True):
-        wait_until_healthy(url)
+        wait_for_site(url)
         same("the objects", objects, json.loads(sandbox.run(*node, "show", url, token)))
         status = json.loads(sandbox.try_run(context.site, "status", "--log", log.address, "--json").stdout)
         same("the sites", {"site": site} | group, context.names.record("flexlog-cache-site status: ", status))
 
     objects["node"] = with_offline_writes(objects["node"], objects["node"]["register"] | {"word": "offline"})
     same("a disk in Node", objects, json.loads(sandbox.run(*node, "send", urls[1], token, "node.disk")))
-    try:
-        database = json.loads((sandbox.dir / "indexeddb.json").read_text())
-        report = run_page(sandbox, PACKAGE, {"site": urls[0], "token": token, "database": database})
-        same("a disk in IndexedDB", {"counter": 11}, report)
+    if send_indexeddb(context, sandbox, urls[0], token):
         objects["page"] = with_offline_writes(objects["page"], "offline")
-    except Missing as tool:
-        context.skipped["IndexedDB"] = f"needs {tool}"
     rust = context.rust / "released-cache" if context.rust else None
     if rust:
         objects["rust"] = with_offline_writes(objects["rust"], "offline")

@@ -1,39 +1,25 @@
 """The fixtures of functions: unfinished calls, their stores, idempotency keys and promises."""
 
-import json
 import sys
 
+from ..context import Context
+from ..expect import Broken, Json, Missing, same, until
+from ..layers import Worker
+from ..log import start_log
+from ..openapi import check_routes
+from ..sandbox import ANY_PORT, Sandbox
+from ..servers import restore_postgres, restore_valkey
+from ..web import http, ok
 from . import PROGRAMS
-from .context import Context
-from .expect import Broken, Json, Missing, same, until
-from .log import start_log
-from .openapi import check_routes
-from .sandbox import ANY_PORT, Sandbox, Word
-from .servers import restore_postgres, restore_valkey
-from .web import http, ok
 
 
-class Worker:
-    """`flexlog-functions serve` with the functions of `programs/handler.py`."""
-
-    def __init__(self, context: Context, sandbox: Sandbox, *storage: str) -> None:
-        handler = sandbox.start(sys.executable, PROGRAMS / "handler.py").wait_for()
-        plain = "transfer", "tour", "nap", "peek", "poke", "fickle"
-        flags = [f"--function={name}={handler}/{name}" for name in plain]
-        flags += [f"--keyed=account.{name}={handler}/{name}" for name in ("add", "hold")]
-        self.program = context.functions
-        self.sandbox = sandbox
-        self.address = sandbox.start(self.program, "serve", "--listen", ANY_PORT, *storage, *flags).wait_for()
-        self.url = f"http://{self.address}"
-
-    def call(self, path: str, value: Json, **headers: str) -> Json:
-        return ok("POST", f"{self.url}/{path}", json.dumps(value).encode(), **headers)
-
-    def result(self, call: str) -> tuple[int, Json]:
-        return http("GET", f"{self.url}/calls/{call}")[:2]
-
-    def admin(self, *words: Word) -> Json:
-        return json.loads(self.sandbox.run(self.program, "--worker", self.address, "--json", *words) or "null")
+def start_worker(context: Context, sandbox: Sandbox, *storage: str) -> Worker:
+    """A worker with the functions of `programs/handler.py`."""
+    handler = sandbox.start(sys.executable, PROGRAMS / "handler.py").wait_for()
+    plain = "transfer", "tour", "nap", "peek", "poke", "fickle"
+    flags = [f"--function={name}={handler}/{name}" for name in plain]
+    flags += [f"--keyed=account.{name}={handler}/{name}" for name in ("add", "hold")]
+    return Worker(context, sandbox, *storage, *flags)
 
 
 def check_calls_resume(context: Context, worker: Worker, expected: Json) -> None:
@@ -60,21 +46,21 @@ def check_calls_resume(context: Context, worker: Worker, expected: Json) -> None
 
 
 def functions(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("functions")
-    worker = Worker(context, sandbox, "--data", "data")
+    expected = context.unpack(sandbox, "functions")
+    worker = start_worker(context, sandbox, "--data", "data")
     check_calls_resume(context, worker, expected)
     worker.admin("check", 1)
     worker.admin("switch", "seen", "log-writes")
     same("a table after a switch", {"of": "mïa"}, worker.call("peek", {"table": "seen", "key": "mïa"}))
     ok("GET", f"{worker.url}/_/")
-    check_routes("openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
+    check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
     context.names.scrape(worker.url)
 
 
 def worker_with_store(context: Context, sandbox: Sandbox, store: str) -> Worker:
     log = start_log(sandbox, context.flexlog, "data")
     try:
-        return Worker(context, sandbox, "--cluster", log.address, "--store", store, "--application", "bank")
+        return start_worker(context, sandbox, "--cluster", log.address, "--store", store, "--application", "bank")
     except Broken as error:
         if "no such store" in str(error):
             raise Missing("flexlog-functions with the features postgres and valkey") from None
@@ -82,18 +68,18 @@ def worker_with_store(context: Context, sandbox: Sandbox, store: str) -> Worker:
 
 
 def functions_postgres(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("functions-postgres")
+    expected = context.unpack(sandbox, "functions-postgres")
     check_calls_resume(context, worker_with_store(context, sandbox, restore_postgres(sandbox, "store.sql")), expected)
 
 
 def functions_valkey(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("functions-valkey")
+    expected = context.unpack(sandbox, "functions-valkey")
     check_calls_resume(context, worker_with_store(context, sandbox, restore_valkey(sandbox)), expected)
 
 
 def functions_keys(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("functions-keys")
-    worker = Worker(context, sandbox, "--data", "data")
+    expected = context.unpack(sandbox, "functions-keys")
+    worker = start_worker(context, sandbox, "--data", "data")
     same("a retry", 5, worker.call("account.add/ann", 5, Idempotency_Key="one"))
     failed = http("POST", f"{worker.url}/account.add/ann", -6, Idempotency_Key="two")
     same("a retry of a failure", (422, {"error": "too little money"}), (failed.status, failed.body))
@@ -103,7 +89,7 @@ def functions_keys(context: Context, sandbox: Sandbox) -> None:
 
 
 def functions_promises(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("functions-promises")
+    expected = context.unpack(sandbox, "functions-promises")
     if context.rust:
         url = "http://" + sandbox.start(context.rust / "released-functions", "data", ANY_PORT).wait_for()
         for who, stored in expected.items():
@@ -112,7 +98,7 @@ def functions_promises(context: Context, sandbox: Sandbox) -> None:
             same("a call that waited for a promise", f"{who} agrees with 7, same draws: true", result)
         return
     # Only Rust functions make promises. Without that program the calls exist but cannot finish.
-    worker = Worker(context, sandbox, "--data", "data")
+    worker = start_worker(context, sandbox, "--data", "data")
     for who, stored in expected.items():
         same("a call", {"input": f'"{who}"', "result": None}, worker.admin("show", stored["call"]))
         same("its promise", stored["promise"], worker.call("peek", {"table": "promises", "key": who}))

@@ -1,29 +1,21 @@
 """The log's fixtures: folders of `flexlog up`, backups, and clusters of several processes."""
 
-import lzma
-import os
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
-from .context import Context
-from .expect import Json, same, until
-from .log import Client, start_log
-from .sandbox import ANY_PORT, Sandbox, Server
-from .servers import restore_etcd
-from .web import http
+from ..context import Context
+from ..expect import Json, same, until
+from ..log import Client, check_appends, start_cluster, start_log
+from ..sandbox import Sandbox, Server
+from ..servers import restore_etcd
+from ..web import http
 
 CLUSTER_PROCESSES = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
 
 
 def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
     same(what, expected, client.describe(expected["tags"], omit))
-
-
-def check_appends(client: Client, colors: Iterable[str]) -> None:
-    for color in colors:
-        client.run("append", color, stdin="new\n")
-        same(f"a new record of {color}", "new\n", client.run("tail", color, "--last", 1))
 
 
 def check_resumes(context: Context, client: Client, url: str, expected: Json, **bearer: str) -> None:
@@ -40,13 +32,9 @@ def check_resumes(context: Context, client: Client, url: str, expected: Json, **
     check_appends(client, ["orders", "wide", "moved", "unused"])
 
 
-def admin_bearer(sandbox: Sandbox) -> dict[str, str]:
-    return {"Authorization": f"Bearer {(sandbox.dir / 'admin.token').read_text().strip()}"}
-
-
 def check_with_rights(context: Context, sandbox: Sandbox, fixture: str) -> None:
     record = context.names.record
-    expected = sandbox.unpack(fixture)
+    expected = context.unpack(sandbox, fixture)
     archive = "--archive", sandbox.dir / "archive"
     offline = Client(sandbox, context.flexlog)
     same("verify", [{"sound": True}], record("flexlog verify: ", offline.json("verify", "data", *archive)))
@@ -68,8 +56,8 @@ def check_with_rights(context: Context, sandbox: Sandbox, fixture: str) -> None:
     log.client.run("read", "kept")
     log.client.run("read", "orders", code=1)
     record("flexlog rights: ", admin.json("rights", "show"))
-    check_resumes(context, admin, log.url, expected, **admin_bearer(sandbox))
-    context.names.scrape(log.url, **admin_bearer(sandbox))
+    check_resumes(context, admin, log.url, expected, **sandbox.bearer("admin.token"))
+    context.names.scrape(log.url, **sandbox.bearer("admin.token"))
 
 
 def up(context: Context, sandbox: Sandbox) -> None:
@@ -80,26 +68,11 @@ def up_killed(context: Context, sandbox: Sandbox) -> None:
     check_with_rights(context, sandbox, "up-killed")
 
 
-def released_flexlog(sandbox: Sandbox) -> Path | None:
-    """`flexlog` or `flexlog.xz` from the folder that FLEXLOG_RELEASED_BINARIES names."""
-    if not (folder := os.environ.get("FLEXLOG_RELEASED_BINARIES")):
-        return None
-    program = Path(folder).absolute() / "flexlog"
-    if program.is_file():
-        return program
-    if not program.with_suffix(".xz").is_file():
-        return None
-    unpacked = sandbox.dir / "flexlog"
-    unpacked.write_bytes(lzma.decompress(program.with_suffix(".xz").read_bytes()))
-    unpacked.chmod(0o755)
-    return unpacked
-
-
 def up_shards(context: Context, sandbox: Sandbox) -> None:
     """Also runs the released command against the current server, and the current command against the released one."""
 
     def check(server: Path, commands: list[Path]) -> None:
-        expected = sandbox.unpack("up-shards")
+        expected = context.unpack(sandbox, "up-shards")
         log = start_log(sandbox, server, "data")
         clients = [replace(log.client, program=command) for command in commands]
         for client in clients:
@@ -107,17 +80,16 @@ def up_shards(context: Context, sandbox: Sandbox) -> None:
         check_resumes(context, clients[-1], log.url, expected)
         log.server.stop()
 
-    if released := released_flexlog(sandbox):
+    if released := context.released_flexlog(sandbox):
         check(context.flexlog, [context.flexlog, released])
         check(released, [context.flexlog])
     else:
-        context.skipped["the released binary"] = "FLEXLOG_RELEASED_BINARIES names no folder with flexlog or flexlog.xz"
         check(context.flexlog, [context.flexlog])
 
 
 def backup(context: Context, sandbox: Sandbox) -> None:
     record = context.names.record
-    expected = sandbox.unpack("backup")
+    expected = context.unpack(sandbox, "backup")
     offline = Client(sandbox, context.flexlog)
     same("the list", expected["list"], record("flexlog backup: ", offline.json("backup", "backup", "--list")))
     for number, colors in expected["backups"].items():
@@ -132,17 +104,8 @@ def backup(context: Context, sandbox: Sandbox) -> None:
     same("--verify", [{"faults": []}], offline.json("backup", "backup", "--verify"))
 
 
-def start_cluster(context: Context, sandbox: Sandbox, processes: list[str]) -> list[Server]:
-    flags = "--config", "cluster.toml", "--http", ANY_PORT
-    servers = [sandbox.start(context.flexlog, "run", name, *flags) for name in processes]
-    for server in servers:
-        server.wait_for()
-        server.http_url()
-    return servers
-
-
 def check_cluster_resumes(fixture: str, client: Client, expected: Json) -> None:
-    until("the cluster is healthy", lambda: client.succeeds("status", "--check", "--interval", 0))
+    client.wait_until_healthy()
     check_colors(fixture, client, expected["log"])
     same("rights", expected["rights"], client.rights())
     check_appends(client, [*expected["log"]["names"], "created now"])
@@ -152,8 +115,8 @@ def cluster(context: Context, sandbox: Sandbox) -> None:
     record = context.names.record
     client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
     for fixture in "cluster", "cluster-killed":
-        expected = sandbox.unpack(fixture)
-        servers = start_cluster(context, sandbox, CLUSTER_PROCESSES)
+        expected = context.unpack(sandbox, fixture)
+        servers = start_cluster(sandbox, context.flexlog, CLUSTER_PROCESSES)
         check_cluster_resumes(fixture, client, expected)
         same("balance", expected["balance"], record("flexlog cluster balance: ", client.json("cluster", "balance")))
         until("all voters vote", lambda: client.succeeds("metadata", "status"))
@@ -161,22 +124,20 @@ def cluster(context: Context, sandbox: Sandbox) -> None:
         record("flexlog status of a cluster: ", client.json("status"))
         record("flexlog config: ", client.json("config", "check", "cluster.toml"))
         for server in servers:
-            context.names.scrape(server.http_url(), **admin_bearer(sandbox))
-        for server in servers:
-            server.kill()
+            context.names.scrape(server.http_url(), **sandbox.bearer("admin.token"))
+        sandbox.kill_servers()
     check_rolling_upgrade(context, sandbox)
 
 
 def check_rolling_upgrade(context: Context, sandbox: Sandbox) -> None:
     """Upgrades the voters one at a time, and rolls them back. While one is down, the other two need each other."""
-    if not (released := released_flexlog(sandbox)):
-        context.skipped["a rolling upgrade"] = "FLEXLOG_RELEASED_BINARIES names no folder with flexlog or flexlog.xz"
+    if not (released := context.released_flexlog(sandbox)):
         return
 
     def start(program: Path, name: str) -> Server:
         return sandbox.start(program, "run", name, "--config", "cluster.toml", "--http", "none")
 
-    expected = sandbox.unpack("cluster")
+    expected = context.unpack(sandbox, "cluster")
     client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
     servers = {name: start(released, name) for name in CLUSTER_PROCESSES}
     for server in servers.values():
@@ -194,9 +155,9 @@ def check_rolling_upgrade(context: Context, sandbox: Sandbox) -> None:
 
 
 def cluster_etcd(context: Context, sandbox: Sandbox) -> None:
-    expected = sandbox.unpack("cluster-etcd")
+    expected = context.unpack(sandbox, "cluster-etcd")
     restore_etcd(sandbox, "etcd.snapshot")
-    start_cluster(context, sandbox, ["root", "replica-1", "replica-2"])
+    start_cluster(sandbox, context.flexlog, ["root", "replica-1", "replica-2"])
     anonymous = Client(sandbox, context.flexlog, "127.0.0.1:27130")
     client = anonymous.with_env(FLEXLOG_CERTS="certs", FLEXLOG_AS="ann")
     check_cluster_resumes("cluster-etcd", client, expected)

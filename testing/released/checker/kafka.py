@@ -1,0 +1,171 @@
+"""A Kafka client with fixed request versions. Unlike a library, it can resume a stored producer and group member."""
+
+import io
+import socket
+import struct
+import time
+from collections.abc import Iterator, Sequence
+from typing import IO, Any
+
+from .expect import TIMEOUT_SECONDS, Json
+
+# A letter of `struct`, `s` for a string, `y` for bytes, a tuple of fields, or a list with the fields of an element.
+Schema = str | tuple[Any, ...] | list[Any]
+# The errors after which a client looks up the leader or coordinator again.
+RETRYABLE = {3, 5, 6, 7, 14, 15, 16, 19, 20, 56}
+
+
+class Refused(Exception):
+    """A response has this error code."""
+
+
+def encode(schema: Schema, value: Json) -> bytes:
+
+    if isinstance(schema, tuple):
+        return b"".join(encode(*field) for field in zip(schema, value, strict=True))
+    if isinstance(schema, list):
+        return encode("i", len(value)) + b"".join(encode(tuple(schema), element) for element in value)
+    if schema in "sy":
+        data, size = value.encode() if isinstance(value, str) else value, "h" if schema == "s" else "i"
+        return encode(size, -1) if data is None else encode(size, len(data)) + data
+    return struct.pack(f">{schema}", value)
+
+
+def decode(schema: Schema, stream: IO[bytes]) -> Json:
+    """Also knows `e`, an error code, which it raises."""
+    if isinstance(schema, tuple):
+        return [decode(field, stream) for field in schema]
+    if isinstance(schema, list):
+        return [decode(tuple(schema), stream) for _ in range(decode("i", stream))]
+    if schema == "s":
+        return stream.read(max(decode("h", stream), 0)).decode()
+    if schema == "y":
+        return stream.read(max(decode("i", stream), 0))
+    if schema == "e":
+        if code := decode("h", stream):
+            raise Refused(code)
+        return 0
+    return struct.unpack(f">{schema}", stream.read(struct.calcsize(f">{schema}")))[0]
+
+
+def varint(number: int) -> bytes:
+    number, out = (number << 1) ^ (number >> 63), b""
+    while number > 127:
+        number, out = number >> 7, out + bytes([number & 127 | 128])
+    return out + bytes([number])
+
+
+def read_varint(stream: IO[bytes]) -> int:
+    number = 0
+    for shift in range(0, 70, 7):
+        byte = stream.read(1)[0]
+        number |= (byte & 127) << shift
+        if byte < 128:
+            break
+    return (number >> 1) ^ -(number & 1)
+
+
+def text(value: str | None) -> bytes:
+    return varint(-1) if value is None else varint(len(value.encode())) + value.encode()
+
+
+def read_text(stream: IO[bytes]) -> str | None:
+    return None if (size := read_varint(stream)) < 0 else stream.read(size).decode()
+
+
+def crc32c(data: bytes) -> int:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return crc ^ 0xFFFFFFFF
+
+
+def batch(records: Json, timestamp: int, producer: Sequence[int], sequence: int) -> bytes:
+    body = encode((*"hiqqqhii",), (0, len(records) - 1, timestamp, timestamp, *producer, sequence, len(records)))
+    for index, (key, value, headers) in enumerate(records):
+        record = b"\0\0" + varint(index) + text(key) + text(value) + varint(len(headers))
+        record += b"".join(text(name) + text(content) for name, content in headers)
+        body += varint(len(record)) + record
+    return encode((*"qiibI",), (0, len(body) + 9, -1, 2, crc32c(body))) + body
+
+
+def unbatch(data: bytes) -> Iterator[Json]:
+    stream = io.BytesIO(data)
+    while stream.tell() < len(data):
+        offset, *_, timestamp, _, _, _, _, count = decode((*"qiibIhiqqqhii",), stream)
+        for _ in range(count):
+            _, _, later, delta = (read_varint(stream) for _ in range(4))
+            key, value = read_text(stream), read_text(stream)
+            headers = [[read_text(stream), read_text(stream)] for _ in range(read_varint(stream))]
+            yield [offset + delta, timestamp + later, key, value, headers]
+
+
+class Kafka:
+    def __init__(self, brokers: list[str], token: str | None = None) -> None:
+        self.brokers, self.token = list(brokers), token
+
+    def ask(self, *request: Json) -> Json:
+        """Tries the brokers in turn until one leads the partition or coordinates the group."""
+        login = [(17, 1, "s", "PLAIN", "e"), (36, 0, "y", f"\0user\0{self.token}", "e")] if self.token else []
+        end = time.monotonic() + TIMEOUT_SECONDS
+        while True:
+            host, port = self.brokers[0].split(":")
+            try:
+                with socket.create_connection((host, int(port)), 30) as link, link.makefile("rb") as stream:
+                    for key, version, schema, value, response in *login, request:
+                        link.sendall(encode("y", encode((*"hhis", schema), (key, version, 1, "released", value))))
+                        answer = decode(response, io.BytesIO(decode("y", stream)[4:]))
+                    return answer
+            except (OSError, struct.error, Refused) as error:
+                if time.monotonic() > end or (isinstance(error, Refused) and error.args[0] not in RETRYABLE):
+                    raise
+            self.brokers.append(self.brokers.pop(0))
+            time.sleep(0.1)
+
+    def versions(self) -> Json:
+        return self.ask(18, 0, (), (), ("e", [*"hhh"]))[1]
+
+    def partitions(self, topic: str) -> int:
+        response = ("i", [*"isis"], "s", "i", [*"esb", [*"eii", ["i"], ["i"]]])
+        return len(self.ask(3, 4, (["s"], "b"), ([(topic,)], 0), response)[4][0][3])
+
+    def settings(self, topic: str) -> dict[str, str]:
+        entries = self.ask(32, 0, [*"bsi"], [(2, topic, -1)], ("i", [*"esbs", [*"ssbbb"]]))[1][0][4]
+        return {name: value for name, value, *_ in entries}
+
+    def produce(self, topic: str, partition: int, stored: Json) -> Json:
+        """Sends a batch, given as the arguments of `batch`, and returns its offset."""
+        request = (None, -1, 30000, [(topic, [(partition, batch(**stored))])])
+        return self.ask(0, 3, (*"shi", ["s", [*"iy"]]), request, ["s", [*"ieqq"]])[0][1][0][2]
+
+    def offset(self, topic: str, partition: int, timestamp: int) -> Json:
+        """The timestamp -2 stands for the start, and -1 for the end."""
+        request = (-1, [(topic, [(partition, timestamp)])])
+        return self.ask(2, 1, ("i", ["s", [*"iq"]]), request, ["s", [*"ieqq"]])[0][1][0][3]
+
+    def read(self, topic: str, partition: int) -> list[Json]:
+        """All records, each as offset, timestamp, key, value and headers."""
+        records: list[Json] = []
+        start, end = self.offset(topic, partition, -2), self.offset(topic, partition, -1)
+        for _ in range(100):
+            if (offset := records[-1][0] + 1 if records else start) >= end:
+                break
+            request = (-1, 500, 1, 1 << 20, 0, [(topic, [(partition, offset, 1 << 20)])])
+            response = ("i", ["s", [*"ieqq", [*"qq"], "y"]])
+            data = self.ask(1, 4, (*"iiiib", ["s", [*"iqi"]]), request, response)[1][0][1][0][5]
+            records += [record for record in unbatch(data) if record[0] >= offset]
+        return records
+
+    def members(self, group: str) -> list[list[str]]:
+        members = self.ask(15, 0, ["s"], [(group,)], [*"essss", [*"sssyy"]])[0][5]
+        return [[member, assignment.hex()] for member, *_, assignment in members]
+
+    def commit(self, group: str, topic: str, partition: int, offset: int, member: Json = (-1, "")) -> None:
+        request = (group, *member, -1, [(topic, [(partition, offset, "")])])
+        self.ask(8, 2, (*"sisq", ["s", [*"iqs"]]), request, ["s", [*"ie"]])
+
+    def committed(self, group: str, topic: str, partition: int) -> Json:
+        request = (group, [(topic, [(partition,)])])
+        return self.ask(9, 1, ("s", ["s", ["i"]]), request, ["s", [*"iqse"]])[0][1][0][1:3]

@@ -1,0 +1,6 @@
+"""The checks of what was new in the release fdda944."""
+
+from .. import RELEASES
+
+PROGRAMS = RELEASES / "fdda944/programs"
+BUILT = RELEASES / "fdda944/built"

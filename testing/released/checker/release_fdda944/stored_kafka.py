@@ -1,0 +1,64 @@
+"""The fixture of the Kafka API: topics, a producer and groups, in a cluster and in its backup."""
+
+from collections.abc import Callable
+
+from ..context import Context
+from ..expect import Broken, Json, kept, need, same
+from ..kafka import Kafka, Refused
+from ..log import start_log
+from ..sandbox import ANY_PORT, Sandbox
+from .nodes import Cluster
+
+GROUP_AUTHORIZATION_FAILED = 30
+OUT_OF_ORDER_SEQUENCE_NUMBER = 45
+
+
+def check_refused(what: str, code: int, request: Callable[[], object]) -> None:
+    try:
+        answer = request()
+    except Refused as error:
+        same(what, code, error.args[0])
+    else:
+        raise Broken(f"{what}: expected the error {code}, got the answer {answer}")
+
+
+def check_topics_resume(client: Kafka, expected: Json) -> None:
+    for topic, partitions in expected["topics"].items():
+        same(topic, partitions, [client.read(topic, index) for index in range(client.partitions(topic))])
+        same(f"the settings of {topic}", expected["settings"][topic], client.settings(topic))
+    for *place, offset, text in expected["commits"]:
+        same(f"the commit of {place}", [offset, text], client.committed(*place))
+    # The producer's offsets equal its sequence numbers.
+    for batch in expected["batches"]:
+        same("a producer's retry", batch["sequence"], client.produce("shop.orders", 0, batch))
+        same("an offset by time", batch["sequence"], client.offset("shop.orders", 0, batch["timestamp"]))
+    last = expected["batches"][-1]
+    end = last["sequence"] + len(last["records"])
+    late = last | {"sequence": end + 1}
+    check_refused("a gap in its sequence", OUT_OF_ORDER_SEQUENCE_NUMBER, lambda: client.produce("shop.orders", 0, late))
+    same("its next batch", end, client.produce("shop.orders", 0, last | {"sequence": end}))
+
+
+def kafka(context: Context, sandbox: Sandbox) -> None:
+    expected = context.unpack(sandbox, "kafka")
+    cluster = Cluster(context, sandbox, [context.flexlog] * 3, 27220, kafka=True)
+    client, other = (Kafka(cluster.brokers, sandbox.token(f"{name}.token")) for name in ("shop", "other"))
+    check_topics_resume(client, expected)
+    same("a group's members", expected["members"], client.members("billing"))
+    client.commit("billing", "shop.orders", 0, 9, member=expected["member"])
+    check_refused("another's group", GROUP_AUTHORIZATION_FAILED, lambda: other.commit("idle", "shop.events", 0, 5))
+    versions = [f"request {key} version {it}" for key, low, high in client.versions() for it in range(low, high + 1)]
+    kept("kafka-versions.txt", context.names.released("kafka-versions.txt"), versions)
+    # The part `serve` waits for the metrics of placement.
+    context.names.wait_for_metrics("(?!functions|cache|edge|placement)", *cluster.urls, **sandbox.bearer("secret"))
+
+
+def kafka_backup(context: Context, sandbox: Sandbox) -> None:
+    expected = context.unpack(sandbox, "kafka")
+    log = start_log(sandbox, context.flexlog, "restored", "--shards", 1, "--replicas", 1, "--kafka", ANY_PORT)
+    log.client.run("restore", "backup")
+    broker = log.server.wait_for(r"^kafka (\S+)")
+    check_topics_resume(Kafka([broker]), expected)
+    if not context.only_stored:
+        offsets = sandbox.run(need("kcat"), "-b", broker, "-G", "idle", "-eqf", "%o ", "shop.events")
+        same("a group in librdkafka", "4 5 ", offsets)

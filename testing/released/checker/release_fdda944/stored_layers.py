@@ -1,0 +1,158 @@
+"""The fixtures of functions, the cache and the edge."""
+
+import json
+import sys
+import time
+from pathlib import Path
+
+from ..browser import send_indexeddb
+from ..context import Context
+from ..expect import Json, json_lines, need, same, until
+from ..layers import Dev, Worker, cache_command, wait_for_site
+from ..log import start_log
+from ..openapi import check_routes
+from ..release_776c075.stored_functions import start_worker
+from ..sandbox import ANY_PORT, Sandbox
+from ..web import http, ok
+from . import PROGRAMS
+from .packages import packages
+
+SIGNING = {"FLEXLOG_SIGNING_KEY": "a key that protects nothing"}
+PROGRESS_FIELDS = "last_tick next_tick calls skipped in_flight lag_records lag_seconds problem unfinished"
+DAY_SECONDS = 86400
+
+
+def package_folders(context: Context) -> list[Path]:
+    both = packages(context)
+    return [both.current] if context.only_stored else list(both)
+
+
+def without_progress(value: Json) -> Json:
+    if isinstance(value, dict):
+        return {key: without_progress(inner) for key, inner in value.items() if key not in PROGRESS_FIELDS.split()}
+    return list(map(without_progress, value)) if isinstance(value, list) else value
+
+
+def check_calls_resume(worker: Worker, expected: Json) -> None:
+    def notes() -> Json:
+        return worker.call("python.notes", None)
+
+    def resolve(name: str, value: str) -> None:
+        promise = until(f"{name} has a promise", lambda: notes().get(f"promise/{name}"))
+        ok("POST", f"{worker.url}/promises/{promise}", {"done": value})
+
+    same("the table", expected["notes"], notes())
+    for kind, settings in expected["settings"].items():
+        same(kind, without_progress(settings), ok("GET", f"{worker.url}/_/{kind}"))
+    for call, key in expected["keys"].items():
+        same("the idempotency key of a retried effect", (200, key), worker.result(call))
+    for name, call in expected["calls"].items():
+        resolve(name, "yes")
+        same(name, (200, ["yes", notes()[f"seen/{name}"], 6]), worker.result(call))
+    charges = (worker.sandbox.dir / "charges").read_text().split()
+    same("the effects that ran", ["python-queued", "typescript-queued"], sorted(charges))
+
+    ok("POST", f"{worker.url}/promises/{expected['notes']['promise/consumer']}", {"done": "go"})
+    worker.call("typescript.pay", ["7"])
+    until("the consumers continue", lambda: "7" in (seen := notes())["till"] and seen["sum/orders"] >= 6)
+    earlier_tick = max(expected["tick"], (time.time() - DAY_SECONDS) * 1000)
+    until("the latest missed tick", lambda: notes()["tick/daily"] > earlier_tick)
+    same("the consumed records", {"till": "1 2 3 wait 4 5 6 7 ", "sum/orders": 6}, notes())
+
+
+def functions(context: Context, sandbox: Sandbox) -> None:
+    """The stored calls end once with the checkout's SDKs, and once with the released ones."""
+    sandbox.pip_install("uvicorn", ">=0.30,<1")
+    # The stored effects are retried until this file exists.
+    (sandbox.dir / "open").touch()
+    for folder in package_folders(context):
+        (sandbox.dir / "charges").write_text("")
+        expected = context.unpack(sandbox, "functions")
+        env = sandbox.python_env(folder / "python", PROGRAMS)
+        uvicorn = "-m", "uvicorn", "shop:app", "--host", "127.0.0.1", "--port", 27241, "--timeout-keep-alive", 30
+        sandbox.start(need("node"), folder / "shop.mjs", "serve", 27240, env=SIGNING).wait_for()
+        sandbox.start(sys.executable, *uvicorn, env=SIGNING | env).wait_for("(Uvicorn running)")
+        worker = Worker(context, sandbox, "--data", "data", env=SIGNING)
+        check_calls_resume(worker, expected)
+        same("shop.mts", "ok\n", sandbox.run(need("node"), folder / "shop.mjs", "tour", worker.url))
+        same("shop.py", "ok\n", sandbox.run(sys.executable, PROGRAMS / "shop.py", worker.url, env=env))
+        for words in ["schedule", "ls"], ["consumer", "ls"], ["limit", "ls"], ["deployments"]:
+            context.names.record(f"flexlog-functions {words[0]}: ", worker.admin(*words))
+        check_routes(context.surface / "openapi-functions.json", ok("GET", f"{worker.url}/openapi.json"))
+        context.names.wait_for_metrics("functions", worker.url)
+        sandbox.kill_servers()
+
+
+def functions_history(context: Context, sandbox: Sandbox) -> None:
+    expected = context.unpack(sandbox, "functions-history")
+    worker = start_worker(context, sandbox, "--data", "data")
+    same("ended calls", expected["ended"], ok("GET", f"{worker.url}/_/ended?until=2100-01-01T00:00:00Z")["calls"])
+    same("a retry", 5, worker.call("account.add/ann", 5, Idempotency_Key="one"))
+
+
+def without_texts(export: str) -> list[Json]:
+    """A site may merge a text's updates."""
+    return [line | {"text": "text" in line} for line in json_lines(export)]
+
+
+def cache(context: Context, sandbox: Sandbox) -> None:
+    expected = context.unpack(sandbox, "cache")
+    folders = package_folders(context)
+    cluster = "--cluster", start_log(sandbox, context.flexlog, "data", listen="127.0.0.1:27250").address
+    export = sandbox.run(context.site, "export", "/", *cluster)
+    same("the export", without_texts((sandbox.dir / "export.jsonl").read_text()), without_texts(export))
+    listed = sandbox.run(context.site, "list", "/", "--json", *cluster)
+    context.names.record("flexlog-cache-site list: ", json_lines(listed))
+    metrics = "127.0.0.1:27251"
+    site = sandbox.start(context.site, "up", *cluster, "--key", "key", "--listen", ANY_PORT, "--metrics", metrics)
+    url = site.wait_for()
+    wait_for_site(url)
+
+    def run(folder: Path, step: str, *words: str) -> str:
+        return sandbox.run(*cache_command(folder), step, url, expected["token"], *words)
+
+    for folder in folders:
+        same("the objects", expected["objects"], json.loads(run(folder, "show")))
+        same("cache.mjs", "ok\n", run(folder, "tour", f"{folder.name}/"))
+    run(folders[0], "send")
+    d, a, between, b = expected["objects"]["snapshot/"]["list"]
+    sent = {
+        "snapshot/": {"names": ["snapshot/list", "snapshot/text"], "list": [a, between, {"value": "offline"}, b, d]},
+        "created/": {"list": [{"value": "new"}]},
+    }
+    same("a disk's writes", sent, json.loads(run(folders[0], "show")))
+    context.names.wait_for_metrics("cache", f"http://{metrics}")
+    send_indexeddb(context, sandbox, url, expected["token"])
+
+
+def edge(context: Context, sandbox: Sandbox) -> None:
+    expected = context.unpack(sandbox, "edge")
+    dev = Dev(context, sandbox, PROGRAMS / "board.wasm", 27260)
+    due = until("an alarm fires", lambda: ok("GET", f"{dev.url}/board/notes/due")["notes"])
+    same("an expired key and a due alarm", [["note/due/fired", "once"]], due)
+    ok("DELETE", f"{dev.url}/board/pin/due/fired")
+    dev.admin("import", "again", "export.jsonl")
+    entries = json_lines((sandbox.dir / "export.jsonl").read_text())[1:-1]
+    for domain in "board", "imported", "again":
+        same(f"a listing of {domain}", expected["notes"], ok("GET", f"{dev.url}/{domain}/notes/lobby"))
+        same(f"the alarms of {domain}", expected["alarms"], json_lines(dev.admin("alarms", domain, "--json")))
+        same(f"the export of {domain}", entries, json_lines(dev.admin("export", domain))[1:-1])
+    seen = {"path": "/fresh/inspect/a%2Fb", "query": "tag=1&tag=2", "tags": ["1", "2"], "client": "127.0.0.1"}
+    same("a request", seen, ok("GET", f"{dev.url}/fresh/inspect/a%2Fb?tag=1&tag=2"))
+    alarm = f"{dev.url}/board/schedule/lobby/checkpoint-alarm"
+    same("an alarm, and its cancellation", [{"text": "in a century"}, None], [ok("GET", alarm), ok("DELETE", alarm)])
+    for words in ["status"], ["list", "board"]:
+        context.names.record(f"flexlog-edge {words[0]}: ", json_lines(dev.admin(*words, "--json")))
+    dev.admin("rollback", "board")
+    dev.admin("put", "board", "a", "stored")
+    same("the earlier module", "stored", ok("POST", f"{dev.url}/board/swap"))
+    context.names.wait_for_metrics("edge", dev.metrics_url)
+
+
+def edge_keys(context: Context, sandbox: Sandbox) -> None:
+    receipt = context.unpack(sandbox, "edge-keys")["receipt"]
+    dev = Dev(context, sandbox, PROGRAMS / "board.wasm", 27261)
+    url = f"{dev.url}/board/pin/lobby/1?b=2&a=1"
+    key = "a key of sixteen bytes"
+    same("a retry", receipt, ok("POST", url, b"hello", Idempotency_Key=key, Cookie="ann", X_Request_Id="2"))
+    same("another caller", 422, http("POST", url, b"hello", Idempotency_Key=key, Cookie="bob").status)
