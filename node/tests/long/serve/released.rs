@@ -1,5 +1,7 @@
 //! Clients from before `flexlog serve` use a cluster of nodes, also while its replicas move.
 
+mod upgrade;
+
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
