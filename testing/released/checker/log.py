@@ -43,21 +43,23 @@ class Client:
         return json_lines(self.run(*words, "--json", stdin=stdin, code=code))
 
     def digest(self, color: str, *flags: str) -> dict[str, Json]:
-        """The count and hash of a color's records, and its trim point."""
+        """The count and hash of a color's records, the hash of their headers, and its trim point."""
         lines = self.json("read", color, "--times", *flags)
         records = [[line.get(name) for name in RECORD_FIELDS] for line in lines if "number" in line]
         trimmed = next((line["trimmed"] for line in lines if "trimmed" in line), None)
-        return {"records": len(records), "trimmed": trimmed, "sha256": sha256(records)}
+        headers = [[[it["name"], it["value"]] for it in line.get("headers", [])] for line in lines if "number" in line]
+        return {"records": len(records), "trimmed": trimmed, "sha256": sha256(records), "headers": sha256(headers)}
 
     def describe(self, tags: dict[str, list[str]], omit: Iterable[str] = ()) -> Json:
         """All colors and their records, in the form of the fixtures' expected values. `tags` are read as well."""
-        names = [color["name"] for color in self.json("colors")]
+        labels = {color["name"]: color.get("labels", {}) for color in self.json("colors")}
         colors = {}
-        for name in names:
+        for name in labels:
             info = self.json("info", name)[0]
             colors[name] = {key: info.get(key) for key in COLOR_FIELDS.split() if key not in omit} | self.digest(name)
             colors[name] |= {f"tag {tag}": self.digest(name, "--tag", tag) for tag in tags.get(name, ())}
-        return {"names": names, "colors": colors, "tags": tags}
+            colors[name]["labels"] = labels[name]
+        return {"names": list(labels), "colors": colors, "tags": tags}
 
     def wait_until_healthy(self) -> None:
         until("the cluster is healthy", lambda: self.succeeds("status", "--check", "--interval", 0))
@@ -94,3 +96,7 @@ def check_appends(client: Client, colors: Iterable[str]) -> None:
     for color in colors:
         client.run("append", color, stdin="new\n")
         same(f"a new record of {color}", "new\n", client.run("tail", color, "--last", 1))
+
+
+def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
+    same(what, expected, client.describe(expected["tags"], omit))

@@ -1,21 +1,16 @@
 """The log's fixtures: folders of `flexlog up`, backups, and clusters of several processes."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
 from ..context import Context
 from ..expect import Json, same, until
-from ..log import Client, check_appends, start_cluster, start_log
+from ..log import Client, check_appends, check_colors, start_cluster, start_log
 from ..sandbox import Sandbox, Server
 from ..servers import restore_etcd
 from ..web import http
 
 CLUSTER_PROCESSES = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
-
-
-def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
-    same(what, expected, client.describe(expected["tags"], omit))
 
 
 def check_resumes(context: Context, client: Client, url: str, expected: Json, **bearer: str) -> None:

@@ -4,22 +4,12 @@ from dataclasses import replace
 
 from ..context import Context
 from ..expect import Json, same
-from ..log import Client, Log, sha256, start_log
+from ..log import Client, Log, check_colors, start_log
 from ..sandbox import Sandbox
 from ..web import http, ok
 from .nodes import Cluster, start_with_tls
 
 KEYED_RECORDS = [{"data": f"part {count}", "headers": [{"name": "of", "value": "3"}]} for count in range(3)]
-
-
-def check_colors(what: str, client: Client, expected: Json) -> None:
-    """Also compares headers and labels, but not the placement, which a cluster may change."""
-    actual = client.describe(expected["tags"], omit=("id", "owner", "shards"))
-    for color in client.json("colors"):
-        records = [line for line in client.json("read", color["name"]) if "number" in line]
-        headers = [[[header["name"], header["value"]] for header in record.get("headers", [])] for record in records]
-        actual["colors"][color["name"]] |= {"labels": color.get("labels", {}), "headers": sha256(headers)}
-    same(what, expected, actual)
 
 
 def check_resumes(context: Context, client: Client, url: str, expected: Json) -> None:
