@@ -285,12 +285,7 @@ impl Host {
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
         lock(&self.tasks).spawn(async move {
-            _ = tokio::join!(
-                working.compact(),
-                working.reconcile_members(&name),
-                working.pause_while_unwritable(),
-                working.watch_leaders()
-            );
+            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.watch_leaders());
         });
         Ok(member)
     }

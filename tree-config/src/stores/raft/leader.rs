@@ -54,7 +54,7 @@ impl Leader {
                 let now = metrics.borrow_and_update();
                 leadership(&now) != Some(self.vote) || since_quorum(&now) > Some(self.lease)
             };
-            // Metrics come with each tick, unless the member is stuck on its disk.
+            // Metrics come with each heartbeat, unless the member is stuck on its disk.
             if is_over || !matches!(tokio::time::timeout(self.lease, metrics.changed()).await, Ok(Ok(()))) {
                 return;
             }
@@ -63,13 +63,7 @@ impl Leader {
 
     /// Waits until everything committed before this call is applied. Never completes once another member leads.
     pub(super) async fn confirm(&self) {
-        loop {
-            // openraft compares only indexes, so another leader's entry can end its wait.
-            if let Ok(read) = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await
-                && self.storage.applied() >= Some(*read.log_id())
-            {
-                return;
-            }
+        while self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err() {
             tokio::time::sleep(CONFIRM_AGAIN).await;
         }
     }

@@ -40,8 +40,6 @@ pub(super) struct Member {
     last_heartbeat: Mutex<Option<Instant>>,
     /// The vote of the leader that it follows, while that does not answer.
     pub(super) lost_leader: Mutex<Option<Vote>>,
-    /// Held while it handles entries or a snapshot. openraft can apply out of order if a snapshot overlaps with either.
-    receiving: tokio::sync::Mutex<()>,
     /// Each proposal holds a read lock, and a handover the write lock.
     proposals: Arc<tokio::sync::RwLock<()>>,
 }
@@ -54,12 +52,12 @@ impl Member {
     pub(super) async fn start(storage: Storage, locator: Arc<Locator>) -> Result<Self, String> {
         let detect = u64::try_from(locator.detect().as_millis()).unwrap_or(u64::MAX);
         let config = Config {
-            // Also the response timeout. A follower stands for election after the maximum timeout plus its own.
+            // A follower stands for election after the maximum timeout plus its own.
             heartbeat_interval: detect / 3,
             election_timeout_min: detect / 3 * 2,
             election_timeout_max: detect,
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected again: it does not know its commit index, and would serve stale reads.
+            // A restarted leader would campaign without a pre-vote, whose marks refuse an earlier copy.
             enable_leader_restore: Some(false),
             // Marks stop a member with an earlier copy. One of release `776c075` ignores them, and must catch up.
             allow_log_reversion: Some(true),
@@ -83,7 +81,6 @@ impl Member {
             absent: Mutex::default(),
             last_heartbeat: Mutex::default(),
             lost_leader: Mutex::default(),
-            receiving: tokio::sync::Mutex::default(),
             proposals: Arc::default(),
         };
         member.locator.learn(member.wanted());
@@ -154,7 +151,6 @@ impl Member {
                 self.storage.merge_marks(marks)?;
                 let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-                let _receiving = self.receiving.lock().await;
                 let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
                 let reply = AppendReply::new(response, last);
                 if !matches!(reply, AppendReply::HigherVote(_)) {
@@ -189,14 +185,6 @@ impl Member {
                 let text = std::mem::take(received);
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));
-                }
-                let _receiving = self.receiving.lock().await;
-                // openraft loses its place if a snapshot ends inside the log. It skips one that is committed already.
-                let last = meta.last_log_id;
-                if last.is_some_and(|last| self.storage.has_entry(last)) {
-                    let commit =
-                        AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
-                    _ = self.raft.append_entries(commit).await.map_err(|error| stopped(&error))?;
                 }
                 let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: text.into() }).await;
                 json(InstallReply { vote: response.map_err(|error| stopped(&error))?.vote })
@@ -276,16 +264,6 @@ impl Member {
         let membership = self.storage.progress().borrow().membership.membership().clone();
         let has_to_wait = membership.get_node(&self.id).is_some() && membership.nodes().count() < MIN_VOTERS;
         membership.get_joint_config().len() == 1 && (has_to_wait || membership.voter_ids().any(|id| id == self.id))
-    }
-
-    /// Stops openraft's timer while a write waits for disk space. Its ticks would fill a queue, and deadlock it.
-    pub(super) async fn pause_while_unwritable(&self) {
-        let mut progress = self.storage.progress();
-        let mut is_writable = true;
-        while progress.wait_for(|progress| progress.is_log_blocked == is_writable).await.is_ok() {
-            is_writable = !is_writable;
-            self.raft.runtime_config().tick(is_writable);
-        }
     }
 
     /// Triggers a snapshot whenever the log has outgrown the last one.

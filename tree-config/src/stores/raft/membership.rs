@@ -108,9 +108,6 @@ impl Member {
         }
         let call = Call::Join { group: self.group, name: voter.name.clone(), cluster: self.cluster() };
         let id = self.peers.get(&voter).call(&call, within).await;
-        if let Ok(id) = id {
-            self.peers.locate(id, &voter);
-        }
         (voter, id)
     }
 

@@ -104,8 +104,6 @@ pub(super) struct Peers {
     locator: Arc<Locator>,
     storage: Storage,
     known: Arc<Mutex<BTreeMap<Voter, Arc<Peer>>>>,
-    /// Where each member last answered. openraft keeps its clients when an address changes.
-    located: Arc<Mutex<BTreeMap<Id, Voter>>>,
     /// Each pre-vote request in flight holds a read lock.
     pre_votes: Arc<tokio::sync::RwLock<()>>,
 }
@@ -119,21 +117,14 @@ pub(super) struct Peer {
 #[derive(Default)]
 struct Dialed {
     link: Option<Arc<Link>>,
-    /// A task of its own, since a handshake may take longer than openraft waits for an answer.
+    /// A task of its own, since a handshake may take longer than a caller waits for an answer.
     dialing: JoinSet<Result<Link, String>>,
     failed: Option<(Instant, String)>,
 }
 
 impl Peers {
     pub(super) fn new(locator: Arc<Locator>, storage: Storage) -> Self {
-        Self { locator, storage, known: Arc::default(), located: Arc::default(), pre_votes: Arc::default() }
-    }
-
-    /// Directs the existing clients of the member `id` to this address.
-    pub(super) fn locate(&self, id: Id, voter: &Voter) {
-        let mut located = lock(&self.located);
-        located.retain(|_, known| known.name != voter.name);
-        located.insert(id, voter.clone());
+        Self { locator, storage, known: Arc::default(), pre_votes: Arc::default() }
     }
 
     pub(super) fn get(&self, voter: &Voter) -> Arc<Peer> {
@@ -192,8 +183,7 @@ impl Client {
 
     async fn exchange(&self, call: &Call, within: Duration) -> Result<Reply, Unreachable<Types>> {
         self.check_intact()?;
-        let peer = self.peers.get(lock(&self.peers.located).get(&self.id).unwrap_or(&self.voter));
-        peer.exchange(call, within).await.map_err(unreachable)
+        self.peers.get(&self.voter).exchange(call, within).await.map_err(unreachable)
     }
 
     async fn call<T: DeserializeOwned>(&self, rpc: Rpc, within: Duration) -> Result<T, Unreachable<Types>> {
@@ -220,8 +210,6 @@ impl RaftNetworkFactory<Types> for Peers {
     type Network = Client;
 
     async fn new_client(&mut self, id: Id, voter: &Voter) -> Client {
-        // The membership may have changed since this member last led.
-        lock(&self.located).entry(id).and_modify(|known| known.clone_from(voter));
         Client { peers: self.clone(), id, voter: voter.clone() }
     }
 }
@@ -233,8 +221,6 @@ impl RaftNetworkV2<Types> for Client {
 
     async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, _: RPCOption) -> Answered<AppendResponse> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
-        // A stream of an earlier term can pick up a later term's commit, which says nothing about its own entries.
-        let leader_commit = leader_commit.filter(|commit| commit.leader_id <= vote.leader_id);
         let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
         let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.peers.storage.marks() };
         let reply: AppendReply = self.call(rpc, PATIENCE).await?;
@@ -261,9 +247,7 @@ impl RaftNetworkV2<Types> for Client {
         // A new vote would hide a rollback, so the marks of slower voters get one round trip to arrive.
         drop(timeout_at(deadline, self.peers.pre_votes.write()).await);
         self.check_intact()?;
-        // openraft would take the committed form of its own vote for a higher one, and abandon the round.
-        let vote = Vote { committed: false, ..reply.vote };
-        Ok(VoteResponse::new(vote, reply.last_log_id, reply.vote_granted))
+        Ok(VoteResponse::new(reply.vote, reply.last_log_id, reply.vote_granted))
     }
 
     async fn full_snapshot(

@@ -72,8 +72,6 @@ pub(super) struct Progress {
     pub(super) last_sync: Duration,
     /// Whether another member has proved that the journal is an earlier copy. Never reset.
     pub(super) is_stale: bool,
-    /// Whether openraft waits for a change to the log that has failed at least once.
-    pub(super) is_log_blocked: bool,
 }
 
 /// A failed append or journal rewrite.
@@ -122,7 +120,6 @@ impl Storage {
             trouble: None,
             last_sync: Duration::ZERO,
             is_stale: false,
-            is_log_blocked: false,
         });
         let revision = contents.replay(&file, u64::MAX)?.revision();
         let recovered = Recovered { last_log_id: contents.last_log_id(), revision, is_voter: contents.is_voter() };
@@ -166,10 +163,6 @@ impl Storage {
     pub(super) fn last_log_id(&self) -> Option<LogId> {
         let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
         last.max(self.0.progress.borrow().purged)
-    }
-
-    pub(super) fn has_entry(&self, id: LogId) -> bool {
-        lock(&self.0.contents).log.get(&id.index).is_some_and(|entry| entry.log_id == id)
     }
 
     /// All known marks, including this member's own.
@@ -268,9 +261,7 @@ impl Storage {
             let begun = Instant::now();
             let line =
                 change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
-            let appended = journal.append(&line.unwrap_or_default());
-            parts.progress.send_modify(|progress| progress.is_log_blocked = appended.is_err());
-            appended.map_err(|error| match error {
+            journal.append(&line.unwrap_or_default()).map_err(|error| match error {
                 AppendError::Undone(error) => Failure::Again(error),
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
@@ -313,7 +304,7 @@ impl RaftLogReader<Types> for Storage {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (contents, mut bytes) = (lock(&self.0.contents), 0);
-        // A closing stream can ask for purged entries, and would send the later ones in their place.
+        // openraft would send later entries in the place of purged ones. Only its debug build checks for that gap.
         if !contents.log.contains_key(&start) {
             return Ok(Vec::new());
         }
@@ -441,6 +432,13 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+
+    impl Storage {
+        /// Makes the next append find the disk full.
+        pub(in super::super) fn fill_disk(&self) {
+            lock(&self.0.disk).as_mut().unwrap().1.fault = Some(file::Fault::Full(0));
+        }
+    }
 
     struct Builder;
 

@@ -102,7 +102,7 @@ impl AppendReply {
     pub(super) fn into_response(self, prev: Option<LogId>, last: Option<LogId>) -> Option<AppendResponse> {
         match self {
             Self::Success => Some(Ok(last)),
-            Self::PartialSuccess(stored) => (stored <= last).then_some(Ok(stored)),
+            Self::PartialSuccess(stored) => (prev..=last).contains(&stored).then_some(Ok(stored)),
             Self::Conflict => prev.map(|log_id| Err(AppendError::Conflict { log_id, hint: None })),
             Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
         }

@@ -25,6 +25,7 @@ fn assert_round_trip<T: Serialize + DeserializeOwned>(template: &str) {
 fn messages_are_those_of_the_release() {
     assert_round_trip::<Rpc>(r#"{"append":{"vote":VOTE,"prev_log_id":null,"entries":ENTRIES,"leader_commit":LAST}}"#);
     assert_round_trip::<Rpc>(r#"{"vote":{"vote":VOTE,"last_log_id":LAST}}"#);
+    assert_round_trip::<Rpc>(r#"{"vote":{"vote":VOTE,"last_log_id":LAST,"is_handover":true}}"#);
     assert_round_trip::<Rpc>(r#"{"install":{"vote":VOTE,"meta":META,"bytes":9}}"#);
     assert_round_trip::<Vec<AppendReply>>(r#"["Success",{"PartialSuccess":LAST},"Conflict",{"HigherVote":VOTE}]"#);
     assert_round_trip::<VoteReply>(r#"{"vote":VOTE,"vote_granted":true,"last_log_id":LAST}"#);

@@ -86,12 +86,14 @@ fn a_slow_witness_keeps_an_earlier_copy_from_winning_with_a_lagging_voter() {
         join([witness, victim].map(|at| world.kill(at))).await;
         world.restore(victim, &earlier);
         world.slow_down(witness, DETECT / 6);
-        // The victim's election timer expires first.
+        // The victim's election timer expires first, and after the lease with which the lagging voter starts.
+        world.sever(victim, lagging);
         world.run(victim).await.unwrap();
         sleep(DETECT / 2).await;
-        for at in [lagging, witness] {
-            world.run(at).await.unwrap();
-        }
+        world.run(lagging).await.unwrap();
+        sleep(DETECT).await;
+        world.run(witness).await.unwrap();
+        world.heal();
         timeout(LONG, world.host(victim).refused()).await.unwrap();
         assert_eq!(number(&world.client(), "a").await, Some(3));
     });
