@@ -7,8 +7,6 @@ mod appends;
 #[cfg(feature = "http")]
 mod exporter;
 #[cfg(feature = "http")]
-mod otlp;
-#[cfg(feature = "http")]
 mod settings;
 
 use std::sync::OnceLock;
@@ -16,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use flexlog_protocol::{Color, SeqNum, ShardId};
-use tokio::sync::mpsc;
 use tracing::Level;
 
 pub(crate) use self::appends::AppendSpans;
@@ -24,7 +21,8 @@ pub(crate) use self::appends::AppendSpans;
 pub use self::exporter::Exporter;
 use crate::logging;
 
-static QUEUE: OnceLock<mpsc::Sender<Span>> = OnceLock::new();
+/// Queues a span for the exporter, and returns whether it had space.
+static ENQUEUE: OnceLock<Box<dyn Fn(Span) -> bool + Send + Sync>> = OnceLock::new();
 /// The number of spans that the collector accepted.
 pub(crate) static EXPORTED: AtomicU64 = AtomicU64::new(0);
 /// The number of spans dropped because a queue or table was full.
@@ -51,7 +49,7 @@ struct Span {
 
 /// Whether spans are logged or exported.
 fn is_on() -> bool {
-    QUEUE.get().is_some() || tracing::enabled!(target: logging::target!(), Level::DEBUG)
+    ENQUEUE.get().is_some() || tracing::enabled!(target: logging::target!(), Level::DEBUG)
 }
 
 /// Logs a finished span and queues it for export. Never waits for the collector.
@@ -67,7 +65,7 @@ fn emit(span: Span) {
         micros = span.duration.as_micros() as u64,
         "append"
     );
-    if QUEUE.get().is_some_and(|queue| queue.try_send(span).is_err()) {
+    if ENQUEUE.get().is_some_and(|enqueue| !enqueue(span)) {
         OVERFLOWED.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -11,6 +11,7 @@
 //! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
 //! | `axum` | the conversion of an axum router into a handler for `http::server` |
 //! | `metrics` | `http::metrics` |
+//! | `otlp` | `otlp` (the export of spans), which is internal to these programs |
 
 #[cfg(feature = "cli")]
 pub mod connect;
@@ -19,5 +20,8 @@ pub mod http;
 pub mod lifecycle;
 #[cfg(feature = "cli")]
 pub mod logging;
+#[cfg(feature = "otlp")]
+#[doc(hidden)]
+pub mod otlp;
 #[cfg(feature = "http-server")]
 pub mod share;

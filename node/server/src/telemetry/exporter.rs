@@ -2,22 +2,17 @@
 
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::Duration;
+use std::time::UNIX_EPOCH;
 
-use tokio::sync::{mpsc, oneshot};
+use flexlog_service::otlp::{self, Collector, FLUSH_TIMEOUT, Failure, KIND_SERVER, REQUEST_TIMEOUT, integer, text};
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
-use super::otlp::Collector;
-use super::settings::Settings;
-use super::{EXPORTED, FAILED, QUEUE, Span};
+use super::{ENQUEUE, EXPORTED, FAILED, Span, settings};
 use crate::logging;
 
-/// The most spans in the queue, and in one request.
+/// The most spans in the queue.
 const MAX_QUEUED: usize = 4096;
-const MAX_BATCH: usize = 512;
-/// How long a span waits for its batch to fill.
-const LINGER: Duration = Duration::from_millis(500);
-/// How long shutdown waits for the last spans to be exported.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The export thread. Dropping it flushes the remaining spans.
 pub struct Exporter {
@@ -32,19 +27,25 @@ impl Exporter {
     /// # Errors
     /// An `OTEL_` variable is invalid, or the HTTP client or the thread cannot be set up.
     pub fn start() -> Result<Option<Self>, String> {
-        let Some(settings) = Settings::read(|name| std::env::var(name).ok())? else { return Ok(None) };
-        let collector = Collector::new(settings)?;
+        let Some(settings) = settings::read(|name| std::env::var(name).ok())? else { return Ok(None) };
+        let collector = Collector::new(settings).map_err(|error| error.to_string())?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        let (queue, spans) = mpsc::channel(MAX_QUEUED);
+        let (queue, spans) = otlp::queue(MAX_QUEUED);
+        let producer = queue.clone();
+        let enqueue = Box::new(move |span: Span| producer.push(|| span));
         let (stop, stopped) = oneshot::channel();
         let (running, ended) = std::sync::mpsc::channel();
         let body = move || {
-            runtime.block_on(export(&collector, spans, stopped));
+            runtime.spawn(collector.export(spans, report));
+            runtime.block_on(async {
+                _ = stopped.await;
+                queue.flush().await;
+            });
             drop(running);
         };
         thread::Builder::new().name("otlp".to_owned()).spawn(body).map_err(|error| error.to_string())?;
-        QUEUE.set(queue).map_err(|_| "the span exporter is already running".to_owned())?;
+        ENQUEUE.set(enqueue).map_err(|_| "the span exporter is already running".to_owned())?;
         Ok(Some(Self { stop: Some(stop), ended }))
     }
 }
@@ -58,36 +59,48 @@ impl Drop for Exporter {
     }
 }
 
-async fn export(collector: &Collector, mut spans: mpsc::Receiver<Span>, mut stopped: oneshot::Receiver<()>) {
-    let mut batch = Vec::new();
-    loop {
-        let filled = async {
-            spans.recv_many(&mut batch, MAX_BATCH).await;
-            let lingered = tokio::time::Instant::now() + LINGER;
-            while let remaining @ 1.. = MAX_BATCH - batch.len() {
-                if !matches!(tokio::time::timeout_at(lingered, spans.recv_many(&mut batch, remaining)).await, Ok(1..)) {
-                    break;
-                }
-            }
+/// Counts the spans of a batch, and logs a failure.
+fn report(sent: u64, outcome: Result<(), Failure>) {
+    let mut lost = 0;
+    if let Err(failure) = outcome {
+        lost = failure.lost(sent);
+        let why = match failure {
+            Failure::Transport(error) => error,
+            Failure::Timeout => format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()),
+            Failure::Status(status) => format!("it answered {status}"),
+            Failure::Rejected(_, message) => format!("some were rejected: {message}"),
         };
-        tokio::select! {
-            () = filled => send(collector, &mut batch).await,
-            _ = &mut stopped => break,
-        }
-    }
-    spans.close();
-    while !batch.is_empty() || spans.recv_many(&mut batch, MAX_BATCH).await > 0 {
-        send(collector, &mut batch).await;
-    }
-}
-
-async fn send(collector: &Collector, batch: &mut Vec<Span>) {
-    let all = batch.len() as u64;
-    let (failed, why) = collector.send(batch).await.err().unwrap_or_default();
-    if failed > 0 {
         logging::warn!(why, "spans are dropped: check that the collector accepts OTLP over HTTP at that address");
     }
-    FAILED.fetch_add(failed, Ordering::Relaxed);
-    EXPORTED.fetch_add(all - failed, Ordering::Relaxed);
-    batch.clear();
+    FAILED.fetch_add(lost, Ordering::Relaxed);
+    EXPORTED.fetch_add(sent - lost, Ordering::Relaxed);
+}
+
+impl otlp::Span for Span {
+    fn to_json(&self) -> Value {
+        let start = self.start.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let (outcome, status) = match self.outcome {
+            Ok(number) => (text("flexlog.number", &number.to_string()), json!({})),
+            Err(why) => (text("error.type", why), otlp::error_status(why)),
+        };
+        json!({
+            "traceId": format!("{:032x}", self.trace_id),
+            "spanId": format!("{:016x}", self.span_id),
+            "parentSpanId": format!("{:016x}", self.parent_id),
+            "name": "append",
+            "kind": KIND_SERVER,
+            "startTimeUnixNano": start.as_nanos().to_string(),
+            "endTimeUnixNano": (start + self.duration).as_nanos().to_string(),
+            "attributes": [
+                text("messaging.system", "flexlog"),
+                text("flexlog.process", &self.process),
+                integer("flexlog.shard", self.shard.0),
+                text("flexlog.color.id", &self.color.to_string()),
+                integer("messaging.batch.message_count", self.records),
+                integer("flexlog.bytes", self.bytes),
+                outcome,
+            ],
+            "status": status,
+        })
+    }
 }
