@@ -9,9 +9,10 @@
 //! This relies on a linearizable store: each response is compared with what was known when its request was sent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
@@ -79,14 +80,9 @@ impl Monotonic {
         Self { store, advice, seen: Arc::default() }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Poisoning is harmless: nothing panics between related updates.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a regression, disputes the store the first time, and returns the error.
     async fn lost(&self, lost: &str) -> Result<(), ReadError> {
-        let was_behind = std::mem::replace(&mut self.seen().is_behind, true);
+        let was_behind = std::mem::replace(&mut self.seen.lock().is_behind, true);
         if !was_behind {
             self.store.dispute().await;
         }
@@ -114,7 +110,7 @@ impl Monotonic {
         if !matches!(key, Key::Cluster | Key::Shard(_) | Key::Access) {
             return;
         }
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         let known = seen.facts.get(key);
         // Responses may be reordered. Compare contents, not revisions: a store that was rolled back and then written
         // again can hold newer data at a lower revision.
@@ -127,7 +123,8 @@ impl Monotonic {
     async fn follow(&self, changes: &Changes) -> Result<(), ReadError> {
         for change in &changes.changes {
             // A read may already have returned a newer version.
-            let known = self.seen().facts.get(&change.key).filter(|known| known.version < changes.revision).cloned();
+            let known =
+                self.seen.lock().facts.get(&change.key).filter(|known| known.version < changes.revision).cloned();
             match &change.value {
                 // These keys are never deleted in normal operation, so the rest of this event cannot be trusted either.
                 None if matches!(change.key, Key::Cluster | Key::Shard(_) | Key::Position(_)) => {
@@ -145,16 +142,16 @@ impl Monotonic {
 
     /// Fails if the store has regressed and has not recovered since.
     async fn check(&self) -> Result<(), ReadError> {
-        if self.seen().is_behind {
+        if self.seen.lock().is_behind {
             self.compare().await?;
-            self.seen().is_behind = false;
+            self.seen.lock().is_behind = false;
         }
         Ok(())
     }
 
     /// Compares every remembered value with the store.
     async fn compare(&self) -> Result<(), ReadError> {
-        let facts = self.seen().facts.clone();
+        let facts = self.seen.lock().facts.clone();
         for (key, known) in &facts {
             let found = self.store.get(key).await?;
             self.take(key, Some(known), found.as_ref()).await?;
@@ -171,7 +168,7 @@ impl Metadata for Monotonic {
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
         self.check().await?;
-        let known = self.seen().facts.get(key).cloned();
+        let known = self.seen.lock().facts.get(key).cloned();
         let found = self.store.get(key).await?;
         self.take(key, known.as_ref(), found.as_ref()).await?;
         Ok(found)
@@ -180,7 +177,7 @@ impl Metadata for Monotonic {
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
         self.check().await?;
         let known =
-            if matches!(kind, Kind::Cluster | Kind::Shard) { self.seen().facts.clone() } else { BTreeMap::new() };
+            if matches!(kind, Kind::Cluster | Kind::Shard) { self.seen.lock().facts.clone() } else { BTreeMap::new() };
         let page = self.store.list(kind, after, limit).await?;
         for (key, found) in &page.entries {
             self.take(key, known.get(key), Some(found)).await?;

@@ -4,10 +4,11 @@
 //! was restored from it. Those clusters may be lost, so a restore derives an epoch from the time, which is above
 //! theirs as long as they used fewer than four epochs a second on average. `backup/epoch.rs` checks the clock.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_protocol::Epoch;
+use parking_lot::Mutex;
 
 /// The time of epoch 0, since 1970: the start of 2026.
 const ORIGIN: Duration = Duration::from_secs(1_767_225_600);
@@ -36,7 +37,7 @@ impl RestoreEpoch {
             return epoch;
         }
         let (epoch, chosen_at) = {
-            let mut chosen = self.chosen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut chosen = self.chosen.lock();
             chosen.take_if(|(_, at)| at.elapsed() > SHARED_FOR);
             *chosen.get_or_insert_with(|| (epoch_at(SystemTime::now()), Instant::now()))
         };

@@ -5,10 +5,10 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use parking_lot::Mutex;
 use tracing::callsite::Identifier;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
@@ -183,7 +183,7 @@ where
         }
         let mut suppressed = 0;
         if *event.metadata().level() <= Level::WARN {
-            let mut callsites = self.callsites.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut callsites = self.callsites.lock();
             let now = Instant::now();
             let callsite = callsites.entry(event.metadata().callsite()).or_insert_with(|| Callsite::new(now));
             let Some(before) = callsite.admit(now, *event.metadata().level(), &text) else { return Ok(()) };

@@ -1,10 +1,11 @@
 //! A metadata store in memory, which answers at once.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_tree_config::{CommitError, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Versioned, Watch};
+use parking_lot::Mutex;
 
 #[derive(Default)]
 struct State {
@@ -16,12 +17,6 @@ struct State {
 #[derive(Clone, Default)]
 pub(crate) struct Memory(Arc<Mutex<State>>);
 
-impl Memory {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[async_trait]
 impl Metadata for Memory {
     fn describe(&self) -> String {
@@ -29,11 +24,11 @@ impl Metadata for Memory {
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        Ok(self.state().records.get(key).cloned())
+        Ok(self.0.lock().records.get(key).cloned())
     }
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
-        let state = self.state();
+        let state = self.0.lock();
         let listed = state.records.iter().filter(|(key, _)| key.kind() == kind && Some(*key) > after);
         let entries = listed.take(limit).map(|(key, found)| (key.clone(), found.clone())).collect();
         Ok(Page { entries, revision: state.revision })
@@ -41,7 +36,7 @@ impl Metadata for Memory {
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
         transaction.check()?;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         for (key, version) in transaction.conditions {
             if state.records.get(&key).map(|found| found.version) != version {
                 return Err(CommitError::Conflict { key });

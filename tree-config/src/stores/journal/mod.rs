@@ -22,10 +22,11 @@ pub(super) mod worker;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use async_trait::async_trait;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use error::OpenError;
@@ -103,12 +104,11 @@ impl Shared {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Inner> {
-        // Poisoning is harmless: nothing panics between related updates.
-        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+        self.inner.read()
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Inner> {
-        self.inner.write().unwrap_or_else(PoisonError::into_inner)
+        self.inner.write()
     }
 
     pub(super) fn what(&self) -> String {

@@ -1,11 +1,12 @@
 //! The lifecycle of one process's copy of the metadata, and the handling of calls from other processes.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use super::locator::Probe;
 use super::member::{Member, json};
 use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
-use super::{Id, Locator, blocking, journal, lock};
+use super::{Id, Locator, blocking, journal};
 use crate::key::{Key, Value};
 use crate::metadata::{Metadata, ReadError, Revision};
 use crate::operations::{self, OperationError};
@@ -239,7 +240,7 @@ impl Host {
 
     /// Not `async`, for the same reason as [`Host::reopen`].
     fn spawn_replication(self: &Arc<Self>) {
-        lock(&self.tasks).spawn(Arc::clone(self).replicate_when_wanted());
+        self.tasks.lock().spawn(Arc::clone(self).replicate_when_wanted());
     }
 
     async fn replicate_when_wanted(self: Arc<Self>) {
@@ -253,11 +254,11 @@ impl Host {
             self.copy.send_replace(Copy::Empty);
             close(store).await;
             let Err(error) = self.start_member(move |folder| Storage::found(folder, own)).await else {
-                return drop(lock(&self.trouble).take());
+                return drop(self.trouble.lock().take());
             };
             let trouble = format!("the metadata is not replicated yet: {error}");
             tracing::error!(target: LOG_TARGET, "{trouble}");
-            *lock(&self.trouble) = Some(trouble);
+            *self.trouble.lock() = Some(trouble);
             match Embedded::open(&self.folder) {
                 Ok(store) => self.serve_alone(store),
                 Err(error) => {
@@ -284,7 +285,7 @@ impl Host {
         let member = Arc::new(started.map_err(|why| OpenError::io("use", &self.folder, std::io::Error::other(why)))?);
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
-        lock(&self.tasks).spawn(async move {
+        self.tasks.lock().spawn(async move {
             _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.watch_leaders());
         });
         Ok(member)
@@ -295,7 +296,7 @@ impl Host {
         let changing = self.changing.lock().await;
         let copy = self.copy.send_replace(Copy::Stopped);
         drop(changing);
-        let mut tasks = std::mem::take(&mut *lock(&self.tasks));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         if let Copy::Member(member) = copy {
             member.stop().await;
@@ -326,7 +327,7 @@ impl Host {
             revision,
             voting: Vec::new(),
             wanted: Vec::new(),
-            warnings: Vec::from_iter(lock(&self.trouble).clone()),
+            warnings: Vec::from_iter(self.trouble.lock().clone()),
         };
         match self.copy.borrow().clone() {
             Copy::Empty | Copy::Stopped => alone(Role::Empty, Revision::default()),

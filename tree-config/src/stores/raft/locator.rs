@@ -1,7 +1,7 @@
 //! Finds the voters and their leader.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,11 +10,11 @@ use flexlog_protocol::net::{ConnectError, Connection, NetError, Receiver};
 use futures::StreamExt;
 use futures::future::Either;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::lock;
 use super::network::{Call, Role, VoterStatus, answer, question};
 use crate::record::Voter;
 use crate::stores::served::message::{MetadataAnswer, MetadataRequest, Reply};
@@ -113,24 +113,24 @@ impl Locator {
 
     /// Replaces the voters that were passed to [`Locator::new`]. Their addresses are tried before the metadata's.
     pub fn configure(&self, voters: Vec<Voter>) {
-        *lock(&self.configured) = voters;
+        *self.configured.lock() = voters;
     }
 
     fn configured(&self) -> Vec<Voter> {
-        lock(&self.configured).clone()
+        self.configured.lock().clone()
     }
 
     /// Records the voters that the metadata names. Ignores an empty list.
     pub fn learn(&self, voters: Vec<Voter>) {
         if !voters.is_empty() {
-            *lock(&self.learned) = voters;
+            *self.learned.lock() = voters;
         }
     }
 
     /// The voters last learned from the metadata, or else those of the file. Empty if it is not known to be replicated.
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
-        let learned = lock(&self.learned);
+        let learned = self.learned.lock();
         if learned.is_empty() { self.configured() } else { learned.clone() }
     }
 

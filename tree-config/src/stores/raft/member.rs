@@ -1,13 +1,14 @@
 //! A running member of the group.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use super::membership::MIN_VOTERS;
 use super::network::{Call, Peers, Role, VoterStatus};
 use super::storage::Storage;
 use super::wire::{AppendReply, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
-use super::{Id, Locator, Raft, Snapshot, Vote, lock};
+use super::{Id, Locator, Raft, Snapshot, Vote};
 use crate::key::{Key, Value};
 use crate::record::Voter;
 use crate::stores::served;
@@ -118,7 +119,7 @@ impl Member {
             leader.confirm().await;
             // Check that the confirmation was for this term, so that no server is created for an earlier one.
             if leadership(&self.raft.metrics().borrow_watched()) == Some(vote) {
-                let mut last = lock(&self.server);
+                let mut last = self.server.lock();
                 last.take_if(|(last, _)| last.vote != vote);
                 let server = || (leader.clone(), Arc::new(served::Server::new(Arc::new(leader))));
                 return last.get_or_insert_with(server).clone();
@@ -154,7 +155,7 @@ impl Member {
                 let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
                 let reply = AppendReply::new(response, last);
                 if !matches!(reply, AppendReply::HigherVote(_)) {
-                    *lock(&self.last_heartbeat) = Some(Instant::now());
+                    *self.last_heartbeat.lock() = Some(Instant::now());
                 }
                 json(reply)
             }
@@ -205,14 +206,14 @@ impl Member {
         let metrics = metrics.borrow_watched();
         let silence = match leadership(&metrics) {
             Some(_) => since_quorum(&metrics),
-            None => lock(&self.last_heartbeat).map(|received| received.elapsed()),
+            None => self.last_heartbeat.lock().map(|received| received.elapsed()),
         };
         silence.is_some_and(|silence| silence < self.locator.detect())
     }
 
     /// Whether it has accepted a request of a leader within this time.
     pub(super) fn has_heard_within(&self, time: Duration) -> bool {
-        lock(&self.last_heartbeat).is_some_and(|received| received.elapsed() < time)
+        self.last_heartbeat.lock().is_some_and(|received| received.elapsed() < time)
     }
 
     /// The error that keeps it from participating, if any.
@@ -249,7 +250,7 @@ impl Member {
         };
         let is_settled = membership.get_joint_config().len() == 1;
         let voting = membership.voter_ids().filter(|_| is_settled).filter_map(|id| membership.get_node(&id));
-        let absent = lock(&self.absent).clone().into_values().filter(|_| role == Role::Leader);
+        let absent = self.absent.lock().clone().into_values().filter(|_| role == Role::Leader);
         VoterStatus {
             role,
             revision,

@@ -9,9 +9,9 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Id;
 use super::member::Member;
 use super::network::Call;
-use super::{Id, lock};
 use crate::record::Voter;
 
 /// Log filters name this target, so it does not follow the module path.
@@ -126,7 +126,7 @@ impl Member {
                 tracing::warn!(target: LOG_TARGET, "{warning}");
             }
         }
-        *lock(&self.absent) = absent;
+        *self.absent.lock() = absent;
     }
 
     /// Returns whether more steps are to follow.

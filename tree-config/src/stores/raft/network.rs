@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::ClusterId;
@@ -11,6 +11,7 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use super::marks::Mark;
 use super::storage::Storage;
 use super::succession::LossQuery;
 use super::wire::{AppendReply, AppendResponse, InstallReply, PreVote, PreVoteReply, Rpc, VoteReply};
-use super::{Id, Locator, Snapshot, SnapshotText, Types, Vote, lock};
+use super::{Id, Locator, Snapshot, SnapshotText, Types, Vote};
 use crate::metadata::Revision;
 use crate::record::Voter;
 use crate::stores::served::PATIENCE;
@@ -129,7 +130,7 @@ impl Peers {
 
     pub(super) fn get(&self, voter: &Voter) -> Arc<Peer> {
         let new = || Peer { locator: Arc::clone(&self.locator), voter: voter.clone(), dialed: Default::default() };
-        Arc::clone(lock(&self.known).entry(voter.clone()).or_insert_with(|| Arc::new(new())))
+        Arc::clone(self.known.lock().entry(voter.clone()).or_insert_with(|| Arc::new(new())))
     }
 }
 

@@ -8,18 +8,19 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::journal::{Change, Contents, apply, text_of};
 use super::marks::{Mark, Marks};
-use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
+use super::{Entry, Id, LogId, Membership, Snapshot, SnapshotMeta, SnapshotText, Types, Vote, blocking};
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
@@ -129,7 +130,7 @@ impl Storage {
 
     /// The ids of the group and of the member.
     pub(super) fn ids(&self) -> (Id, Id) {
-        let contents = lock(&self.0.contents);
+        let contents = self.0.contents.lock();
         (contents.group, contents.id)
     }
 
@@ -146,7 +147,7 @@ impl Storage {
             proposal.transaction.puts.iter().find(|(put, _)| put == key).map(|(_, value)| value.clone())
         };
         let applied = self.0.progress.borrow().applied.map_or(0, |applied| applied.index + 1);
-        let logged = lock(&self.0.contents).log.range(applied..).rev().find_map(|(_, entry)| put(entry));
+        let logged = self.0.contents.lock().log.range(applied..).rev().find_map(|(_, entry)| put(entry));
         logged.or_else(|| Some(self.0.state.read().state.get(key)?.value))
     }
 
@@ -161,13 +162,13 @@ impl Storage {
     }
 
     pub(super) fn last_log_id(&self) -> Option<LogId> {
-        let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
+        let last = self.0.contents.lock().log.last_key_value().map(|(_, entry)| entry.log_id);
         last.max(self.0.progress.borrow().purged)
     }
 
     /// All known marks, including this member's own.
     pub(super) fn marks(&self) -> Marks {
-        let contents = lock(&self.0.contents);
+        let contents = self.0.contents.lock();
         let mut marks = contents.marks.clone();
         marks.insert(contents.id, contents.own_mark());
         marks
@@ -175,7 +176,7 @@ impl Storage {
 
     /// Records that the journal of the member `id` has reached `mark`.
     pub(super) fn raise_mark(&self, id: Id, mark: Mark) {
-        let mut contents = lock(&self.0.contents);
+        let mut contents = self.0.contents.lock();
         if id != contents.id {
             let known = contents.marks.entry(id).or_default();
             *known = mark.max(*known);
@@ -210,7 +211,7 @@ impl Storage {
     /// Unlocks the folder. All later writes fail.
     pub(super) async fn close(&self) {
         let parts = Arc::clone(&self.0);
-        blocking(move || drop(lock(&parts.disk).take())).await;
+        blocking(move || drop(parts.disk.lock().take())).await;
         self.0.state.stop(GONE);
     }
 
@@ -223,10 +224,10 @@ impl Storage {
         loop {
             let (parts, write) = (Arc::clone(&self.0), Arc::clone(&write));
             let written = blocking(move || {
-                let mut disk = lock(&parts.disk);
+                let mut disk = parts.disk.lock();
                 let (folder, journal) = disk.as_mut()?;
                 let written = write(&parts, folder, journal);
-                let bound = compaction_bound(lock(&parts.contents).snapshot.len() as u64);
+                let bound = compaction_bound(parts.contents.lock().snapshot.len() as u64);
                 parts.progress.send_modify(|progress| progress.is_due = journal.size() > bound);
                 disk.take_if(|_| matches!(written, Err(Failure::Final(_))));
                 Some(written)
@@ -256,8 +257,8 @@ impl Storage {
     async fn change(&self, change: Change) -> io::Result<()> {
         let change = Mutex::new(Some(change));
         self.write(move |parts, _, journal| {
-            let mut change = lock(&change);
-            let marks = lock(&parts.contents).marks.clone();
+            let mut change = change.lock();
+            let marks = parts.contents.lock().marks.clone();
             let begun = Instant::now();
             let line =
                 change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
@@ -266,7 +267,7 @@ impl Storage {
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
             parts.progress.send_modify(|progress| progress.last_sync = begun.elapsed());
-            change.take().into_iter().for_each(|change| lock(&parts.contents).change(change));
+            change.take().into_iter().for_each(|change| parts.contents.lock().change(change));
             Ok(())
         })
         .await
@@ -275,13 +276,13 @@ impl Storage {
     /// Rewrites the journal with this snapshot, unless it already has a newer one.
     async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> io::Result<()> {
         self.write(move |parts, folder, journal| {
-            let current = lock(&parts.contents).clone();
+            let current = parts.contents.lock().clone();
             if current.meta.last_log_id < meta.last_log_id {
                 let next = Contents { meta: meta.clone(), snapshot: Arc::clone(&snapshot), ..current };
                 let written = folder.write_next(|file| next.write(file)).map_err(Failure::Again)?;
                 folder.install().map_err(Failure::Final)?;
                 *journal = written;
-                let mut contents = lock(&parts.contents);
+                let mut contents = parts.contents.lock();
                 (contents.meta, contents.snapshot) = (next.meta, next.snapshot);
             }
             Ok(())
@@ -295,15 +296,15 @@ impl RaftLogReader<Types> for Storage {
         &mut self,
         range: R,
     ) -> io::Result<Vec<Entry>> {
-        Ok(lock(&self.0.contents).log.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self.0.contents.lock().log.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(lock(&self.0.contents).vote)
+        Ok(self.0.contents.lock().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let (contents, mut bytes) = (lock(&self.0.contents), 0);
+        let (contents, mut bytes) = (self.0.contents.lock(), 0);
         // openraft would send later entries in the place of purged ones. Only its debug build checks for that gap.
         if !contents.log.contains_key(&start) {
             return Ok(Vec::new());
@@ -349,7 +350,7 @@ impl RaftLogStorage<Types> for Storage {
 
     /// Only frees memory: openraft purges after the snapshot is saved, which removes the entries from the journal.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        lock(&self.0.contents).log.retain(|index, _| *index > upto.index);
+        self.0.contents.lock().log.retain(|index, _| *index > upto.index);
         self.0.progress.send_modify(|progress| progress.purged = Some(upto));
         Ok(())
     }
@@ -403,7 +404,7 @@ impl RaftStateMachine<Types> for Storage {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let Contents { meta, snapshot, .. } = &*lock(&self.0.contents);
+        let Contents { meta, snapshot, .. } = &*self.0.contents.lock();
         Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: Arc::clone(snapshot) }))
     }
 }
@@ -414,7 +415,7 @@ impl RaftSnapshotBuilder<Types> for Storage {
     /// Replays the log onto the last snapshot, so that the live state stays unlocked.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (applied, membership) = self.applied_state().await?;
-        let (contents, file) = (lock(&self.0.contents).clone(), self.0.file.clone());
+        let (contents, file) = (self.0.contents.lock().clone(), self.0.file.clone());
         if contents.meta.last_log_id >= applied {
             return Ok(Snapshot { meta: contents.meta, snapshot: contents.snapshot });
         }
@@ -436,7 +437,7 @@ mod tests {
     impl Storage {
         /// Makes the next append find the disk full.
         pub(in super::super) fn fill_disk(&self) {
-            lock(&self.0.disk).as_mut().unwrap().1.fault = Some(file::Fault::Full(0));
+            self.0.disk.lock().as_mut().unwrap().1.fault = Some(file::Fault::Full(0));
         }
     }
 

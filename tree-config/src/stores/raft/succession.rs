@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::marks::Marks;
 use super::member::Member;
 use super::network::Call;
-use super::{Id, LogId, Metrics, Vote, lock};
+use super::{Id, LogId, Metrics, Vote};
 use crate::record::Voter;
 use crate::stores::served::link::Link;
 use crate::stores::served::message::Question;
@@ -59,7 +59,7 @@ impl Member {
                 _ = metrics.wait_until(|it| followed(it).as_ref() != Some(&leader)) => {}
                 () = self.watch_leader(leader.0, &leader.1) => {}
             }
-            if lock(&self.lost_leader).take().is_some() && metrics.borrow_watched().vote != leader.0 {
+            if self.lost_leader.lock().take().is_some() && metrics.borrow_watched().vote != leader.0 {
                 self.locator.abandon(&leader.1);
             }
         }
@@ -73,7 +73,7 @@ impl Member {
         loop {
             let answered = timeout(detect - detect / PINGS, self.ping(&mut link, leader)).await;
             let is_lost = answered.map_or_else(|_| !self.has_heard_within(detect - detect / PINGS), |is_up| !is_up);
-            *lock(&self.lost_leader) = is_lost.then_some(vote);
+            *self.lost_leader.lock() = is_lost.then_some(vote);
             if is_lost {
                 // Afterwards the election timeout has passed anyway.
                 let until = *lost_at.get_or_insert_with(Instant::now) + detect / 3;
@@ -133,7 +133,7 @@ impl Member {
     }
 
     pub(super) fn on_loss_query(&self, query: &LossQuery) -> LossReply {
-        let is_lost = *lock(&self.lost_leader) == Some(query.vote);
+        let is_lost = *self.lost_leader.lock() == Some(query.vote);
         LossReply { is_lost, last_log_id: self.storage.last_log_id(), marks: self.storage.marks() }
     }
 }

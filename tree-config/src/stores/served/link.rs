@@ -1,11 +1,12 @@
 //! One client connection to a metadata server, which matches responses to requests.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flexlog_protocol::net::{Connection, NetError};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
@@ -52,14 +53,9 @@ enum State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: nothing panics between related updates.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes the connection and fails all waiting callers. Only the first reason is kept.
     fn close(&self, why: String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if matches!(*state, State::Open(_)) {
             *state = State::Closed(why);
         }
@@ -68,7 +64,7 @@ impl Shared {
     }
 
     fn complete(&self, answer: MetadataAnswer) {
-        if let State::Open(waiting) = &mut *self.state()
+        if let State::Open(waiting) = &mut *self.state.lock()
             && let Some(caller) = waiting.remove(&answer.id)
         {
             // Fails only if the caller has stopped waiting.
@@ -77,11 +73,11 @@ impl Shared {
     }
 
     fn is_waited_for(&self) -> bool {
-        matches!(&*self.state(), State::Open(waiting) if !waiting.is_empty())
+        matches!(&*self.state.lock(), State::Open(waiting) if !waiting.is_empty())
     }
 
     fn why(&self) -> String {
-        match &*self.state() {
+        match &*self.state.lock() {
             State::Open(_) => "the connection is being closed".to_owned(),
             State::Closed(why) => why.clone(),
         }
@@ -121,7 +117,7 @@ impl Link {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        matches!(*self.shared.state(), State::Open(_))
+        matches!(*self.shared.state.lock(), State::Open(_))
     }
 
     /// Completes when the connection's task has ended.
@@ -144,7 +140,7 @@ impl Link {
     pub(crate) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
         let permit = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
         let (caller, answer) = oneshot::channel();
-        match &mut *self.shared.state() {
+        match &mut *self.shared.state.lock() {
             State::Closed(why) => return Err(Lost::NotSent(why.clone())),
             State::Open(waiting) => waiting.insert(id, caller),
         };
@@ -158,7 +154,7 @@ impl Link {
         let asked = timeout_at(deadline, self.ask(id, question)).await;
         let answer = asked.unwrap_or_else(|_| Err(Lost::NotSent(late())))?;
         let Ok(answered) = timeout_at(deadline, answer).await else {
-            if let State::Open(waiting) = &mut *self.shared.state() {
+            if let State::Open(waiting) = &mut *self.shared.state.lock() {
                 waiting.remove(&id);
             }
             return Err(Lost::InDoubt(late()));

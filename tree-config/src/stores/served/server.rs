@@ -1,10 +1,11 @@
 //! The metadata server.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::net::{Connection, NetError, Receiver};
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use uuid::Uuid;
@@ -112,7 +113,7 @@ impl Server {
     }
 
     fn fence(&self, client: Uuid) -> DialFence {
-        let mut fences = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fences = self.fences.lock();
         if let Some(fence) = fences.get(&client).and_then(Weak::upgrade) {
             return fence;
         }

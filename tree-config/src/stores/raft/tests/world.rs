@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::net::{ConnectError, Connection, NetError, Receiver, Sender};
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
@@ -16,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::super::{Connect, FoundError, Host, Locator, Role, lock};
+use super::super::{Connect, FoundError, Host, Locator, Role};
 use crate::operations::{self, Layout};
 use crate::record::Voter;
 use crate::stores::served::{AskingConnection, PATIENCE, Remote};
@@ -70,7 +71,7 @@ impl World {
     }
 
     pub(super) fn below(&self, bound: u64) -> u64 {
-        lock(&self.rng).random_range(0..bound)
+        self.rng.lock().random_range(0..bound)
     }
 
     pub(super) fn locator(self: &Arc<Self>, from: usize) -> Arc<Locator> {
@@ -88,12 +89,12 @@ impl World {
 
     pub(super) async fn run(self: &Arc<Self>, at: usize) -> Result<(), FoundError> {
         let host = Host::open(self.folder(at), format!("p{at}"), self.locator(at)).await?;
-        lock(&self.hosts).insert(at, Arc::clone(&host));
+        self.hosts.lock().insert(at, Arc::clone(&host));
         if at == 0 { host.found().await } else { Ok(()) }
     }
 
     pub(super) async fn kill(&self, at: usize) {
-        let host = lock(&self.hosts).remove(&at);
+        let host = self.hosts.lock().remove(&at);
         if let Some(host) = host {
             host.stop().await;
         }
@@ -132,14 +133,14 @@ impl World {
 
     /// Replaces the random delays: only the messages of this process take time.
     pub(super) fn slow_down(&self, at: usize, delay: Duration) {
-        *lock(&self.slow) = Some((at, delay));
+        *self.slow.lock() = Some((at, delay));
     }
 
     /// Restarts a process at another address.
     pub(super) async fn relocate(self: &Arc<Self>, at: usize, to: usize) {
         self.kill(at).await;
         let host = Host::open(self.folder(at), format!("p{at}"), self.locator(to)).await.unwrap();
-        lock(&self.hosts).insert(to, host);
+        self.hosts.lock().insert(to, host);
     }
 
     pub(super) fn heal(&self) {
@@ -147,7 +148,7 @@ impl World {
     }
 
     pub(super) fn host(&self, at: usize) -> Arc<Host> {
-        Arc::clone(&lock(&self.hosts)[&at])
+        Arc::clone(&self.hosts.lock()[&at])
     }
 
     pub(super) async fn until<T>(&self, what: &str, found: impl Fn() -> Option<T>) -> T {
@@ -156,14 +157,14 @@ impl World {
             if let Some(found) = found() {
                 return found;
             }
-            let statuses = || Vec::from_iter(lock(&self.hosts).iter().map(|(at, host)| (*at, host.status())));
+            let statuses = || Vec::from_iter(self.hosts.lock().iter().map(|(at, host)| (*at, host.status())));
             assert!(begun.elapsed() < Duration::from_secs(30), "not {what}: {:?}", statuses());
             sleep(Duration::from_millis(20)).await;
         }
     }
 
     pub(super) async fn leader(&self) -> usize {
-        let leads = || lock(&self.hosts).iter().find(|(_, host)| host.status().role == Role::Leader).map(|(at, _)| *at);
+        let leads = || self.hosts.lock().iter().find(|(_, host)| host.status().role == Role::Leader).map(|(at, _)| *at);
         self.until("led", leads).await
     }
 
@@ -184,7 +185,7 @@ impl World {
         tokio::spawn(async move {
             while let Some(message) = sent.recv().await {
                 let delay = if world.below(500) == 0 { world.below(400) } else { world.below(3) };
-                let fixed = lock(&world.slow).map(|(at, delay)| if at == from { delay } else { Duration::ZERO });
+                let fixed = world.slow.lock().map(|(at, delay)| if at == from { delay } else { Duration::ZERO });
                 sleep(fixed.unwrap_or(Duration::from_millis(delay))).await;
                 drop(world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&(from, to))).await);
                 if deliver.send(message).is_err() {
@@ -235,7 +236,7 @@ struct Dialer {
 impl Connect for Dialer {
     async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
         let (to, peer) = (address.parse().unwrap(), address.to_owned());
-        let Some(host) = lock(&self.world.hosts).get(&to).cloned() else {
+        let Some(host) = self.world.hosts.lock().get(&to).cloned() else {
             return Err(ConnectError::Unreachable {
                 address: peer,
                 source: std::io::ErrorKind::ConnectionRefused.into(),
