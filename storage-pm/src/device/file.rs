@@ -12,13 +12,14 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
+use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::mmap::ReadMap;
@@ -130,24 +131,15 @@ struct Shared {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, WorkerState> {
-        // No thread panics while it holds this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn map(&self) -> MutexGuard<'_, Option<ReadMap>> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reads through the mapping, and returns whether that worked. If not, a system call will report the cause.
     fn read_mapped(&self, at: u64, into: &mut [u8]) -> bool {
-        let mut map = self.map();
+        let mut map = self.map.lock();
         map.take_if(|map| !map.read(at, into));
         map.is_some()
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.failed.load(Ordering::Acquire) { self.state().error.check() } else { Ok(()) }
+        if self.failed.load(Ordering::Acquire) { self.state.lock().error.check() } else { Ok(()) }
     }
 }
 
@@ -205,7 +197,7 @@ impl FileDevice {
 
 impl Device for FileDevice {
     fn describe(&self) -> String {
-        let full = if self.shared.state().full { ", which is full: writes wait for room" } else { "" };
+        let full = if self.shared.state.lock().full { ", which is full: writes wait for room" } else { "" };
         format!("file on a disk (fdatasync){full}")
     }
 
@@ -246,7 +238,7 @@ impl Device for FileDevice {
         let batch = Arc::new(std::mem::replace(&mut self.queue, std::mem::take(&mut self.spare)));
         self.started += 1;
         self.in_flight = Some(Arc::clone(&batch));
-        self.shared.state().job = Some((self.started, batch));
+        self.shared.state.lock().job = Some((self.started, batch));
         self.shared.changed.notify_all();
         Ok(FenceId(self.started))
     }
@@ -261,11 +253,11 @@ impl Device for FileDevice {
     }
 
     fn wait(&mut self, fence: FenceId) -> io::Result<()> {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         while self.shared.done.load(Ordering::Acquire) < fence.0.min(self.started)
             && !self.shared.failed.load(Ordering::Acquire)
         {
-            state = self.shared.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.shared.changed.wait(&mut state);
         }
         drop(state);
         self.shared.check()
@@ -281,7 +273,7 @@ impl Device for FileDevice {
     }
 
     fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {
-        self.shared.state().wake = Some(wake.into());
+        self.shared.state.lock().wake = Some(wake.into());
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
@@ -308,7 +300,7 @@ impl Device for FileDevice {
 
 impl Drop for FileDevice {
     fn drop(&mut self) {
-        self.shared.state().stop = true;
+        self.shared.state.lock().stop = true;
         self.shared.changed.notify_all();
         if let Some(worker) = self.worker.take() {
             // The worker exits after its current job, and does not panic.
@@ -321,8 +313,11 @@ fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
     let mut written = 0;
     let mut zeroed = 0;
     loop {
-        let idle = |state: &mut WorkerState| state.job.is_none() && !state.stop;
-        let job = shared.changed.wait_while(shared.state(), idle).unwrap_or_else(PoisonError::into_inner).job.take();
+        let job = {
+            let mut state = shared.state.lock();
+            shared.changed.wait_while(&mut state, |state| state.job.is_none() && !state.stop);
+            state.job.take()
+        };
         let Some((fence, batch)) = job else { return };
         written += batch.bytes.len() as u64;
         let result = write_when_possible(&area.file, &batch, shared, &area.path);
@@ -330,7 +325,7 @@ fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
         // Release the batch before reporting the fence, so that its memory can be reused.
         drop(batch);
         let wake = {
-            let mut state = shared.state();
+            let mut state = shared.state.lock();
             match &result {
                 Ok(()) => shared.done.store(fence, Ordering::Release),
                 Err(error) => {
@@ -388,7 +383,7 @@ fn allocate_ahead(area: &AreaFile, shared: &Shared, limit: u64, ahead: u64) {
 fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path) -> io::Result<()> {
     let mut result = write_out(file, batch);
     loop {
-        let mut state = shared.state();
+        let mut state = shared.state.lock();
         let waits = result.as_ref().is_err_and(is_full) && state.wake.is_some() && !state.stop;
         if waits != std::mem::replace(&mut state.full, waits) {
             let area = path.display().to_string();
@@ -400,9 +395,10 @@ fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path)
         if !waits {
             return result;
         }
-        drop(shared.changed.wait_timeout(state, FULL_RETRY_INTERVAL));
+        shared.changed.wait_for(&mut state, FULL_RETRY_INTERVAL);
+        drop(state);
         // Mapped pages would stay in the cache.
-        *shared.map() = None;
+        *shared.map.lock() = None;
         // Rewrite the whole batch, since the kernel may consider pages clean that were not written.
         result = disk::drop_caches(file).and_then(|()| write_out(file, batch));
     }
@@ -451,7 +447,7 @@ mod tests {
         let device = filled(folder.path());
         let mut read = [0; 8];
         device.read(1 << 16, &mut read).unwrap();
-        assert_eq!((read, device.shared.map().is_some()), ([7; 8], true));
+        assert_eq!((read, device.shared.map.lock().is_some()), ([7; 8], true));
         device.area.file.set_len(4096).unwrap();
         assert_eq!(device.read(1 << 16, &mut read).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         device.area.file.write_all_at(&[8; 8], 1 << 16).unwrap();

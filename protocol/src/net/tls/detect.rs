@@ -3,10 +3,11 @@
 //! The first connection tries both at once, so neither waits for the other. Later connections start with the transport
 //! that worked last.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::credentials::Side;
@@ -74,11 +75,11 @@ impl Dialer {
     }
 
     fn last_used(&self) -> Option<Transport> {
-        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_used.lock()
     }
 
     fn set_last_used(&self, transport: Option<Transport>) {
-        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner) = transport;
+        *self.last_used.lock() = transport;
     }
 }
 

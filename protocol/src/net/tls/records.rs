@@ -6,10 +6,11 @@
 
 use std::io::{self, BufRead as _, Write as _};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
+use parking_lot::Mutex;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
@@ -27,11 +28,9 @@ const WRITE_BYTES: usize = 7 * (16 << 10);
 #[derive(Clone)]
 struct Session(Arc<Mutex<Connection>>);
 
-impl Session {
-    fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+// The lock would take these traits from the public types that hold a connection.
+impl std::panic::UnwindSafe for Session {}
+impl std::panic::RefUnwindSafe for Session {}
 
 /// Runs the TLS handshake of `connection`. A TLS failure is an I/O error that wraps a [`rustls::Error`].
 pub(super) async fn handshake(
@@ -48,13 +47,13 @@ pub(super) async fn handshake(
     loop {
         writer.take_records()?;
         writer.flush().await?;
-        if !reader.session.lock().is_handshaking() {
+        if !reader.session.0.lock().is_handshaking() {
             return Ok((reader, writer));
         }
         if reader.received.is_empty() && !std::future::poll_fn(|cx| reader.poll_receive(cx)).await? {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        let processed = process(&mut reader.session.lock(), &mut reader.received);
+        let processed = process(&mut reader.session.0.lock(), &mut reader.received);
         if let Err(error) = processed {
             let send_alert = async {
                 writer.shutdown().await?;
@@ -103,7 +102,7 @@ pub(in crate::net) struct Reader {
 impl Reader {
     /// The peer's verified certificate chain; empty if it presented none.
     pub(super) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.session.lock().peer_certificates().unwrap_or_default().to_vec()
+        self.session.0.lock().peer_certificates().unwrap_or_default().to_vec()
     }
 
     /// Reads the socket once. Returns `false` at the end of the stream.
@@ -114,7 +113,7 @@ impl Reader {
 
     /// Decrypts as many received records as fit into `into`. Returns `false` once the peer has closed the session.
     fn decrypt(&mut self, into: &mut ReadBuf<'_>) -> io::Result<bool> {
-        let mut connection = self.session.lock();
+        let mut connection = self.session.0.lock();
         while into.remaining() > 0 {
             let mut plaintext = connection.reader();
             match plaintext.fill_buf() {
@@ -158,7 +157,7 @@ pub(in crate::net) struct Writer {
 impl Writer {
     /// Moves the records that rustls has produced to `unsent`.
     fn take_records(&mut self) -> io::Result<()> {
-        let mut connection = self.session.lock();
+        let mut connection = self.session.0.lock();
         while connection.wants_write() {
             connection.write_tls(&mut self.unsent)?;
         }
@@ -181,7 +180,7 @@ impl Writer {
 impl AsyncWrite for Writer {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_send(cx))?;
-        let taken = self.session.lock().writer().write(&bytes[..bytes.len().min(WRITE_BYTES)])?;
+        let taken = self.session.0.lock().writer().write(&bytes[..bytes.len().min(WRITE_BYTES)])?;
         self.take_records()?;
         Poll::Ready(Ok(taken))
     }
@@ -192,7 +191,7 @@ impl AsyncWrite for Writer {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // rustls queues this alert only once, and not after a fatal one.
-        self.session.lock().send_close_notify();
+        self.session.0.lock().send_close_notify();
         self.take_records()?;
         ready!(self.poll_send(cx))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)

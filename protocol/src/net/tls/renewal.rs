@@ -4,8 +4,10 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::certificate::{Certificate, Moment};
 use super::credentials::{Credentials, Files};
@@ -56,8 +58,7 @@ impl Watched {
 
     /// Returns the last valid credentials and, if the current files were rejected, the reason.
     fn refresh(&self) -> (Credentials, Option<String>) {
-        // The state is always consistent, so a poisoned lock is harmless.
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.lock();
         if found.checked_at.elapsed() >= CHECK_INTERVAL {
             found.checked_at = Instant::now();
             let stamp = Stamp::of(&self.files);
