@@ -44,7 +44,6 @@ pub mod metrics;
 pub mod node;
 #[doc(hidden)]
 pub mod options;
-mod pipe;
 #[doc(hidden)]
 pub mod port_dialer;
 #[cfg(feature = "raft")]

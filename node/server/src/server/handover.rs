@@ -9,6 +9,7 @@ use std::time::Duration;
 use flexlog_protocol::api::{Hello, Status};
 use flexlog_protocol::internal::Request;
 use flexlog_protocol::net::Accepted;
+use flexlog_protocol::net::in_process;
 use flexlog_protocol::net::internal::{ClientConnection, NodeConnection};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -16,7 +17,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::access::Origin;
 use super::connections::HANDSHAKE_TIMEOUT;
 use crate::links::LinkConnection;
-use crate::pipe;
 
 /// The capacity of a thread's queue; further senders wait.
 const BACKLOG: usize = 64;
@@ -89,7 +89,7 @@ impl Directory {
         origin: Origin,
         hello: &Hello,
     ) -> Option<ClientConnection> {
-        let (near, far) = pipe::pair(name, hello);
+        let (near, far) = in_process::pair(name, hello);
         self.send(name, Handoff::Client(far, requests, origin)).await.then_some(near)
     }
 }

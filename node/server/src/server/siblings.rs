@@ -14,6 +14,7 @@ use std::time::Duration;
 use flexlog_protocol::api::{Hello, Role, Status};
 use flexlog_protocol::internal::Request;
 use flexlog_protocol::net::ConnectError;
+use flexlog_protocol::net::in_process;
 use flexlog_protocol::net::internal::ClientConnection;
 use flexlog_protocol::{ClusterId, Position, ShardId};
 use flexlog_tree_config::Revision;
@@ -27,7 +28,6 @@ use super::handover::{Directory, Handoff};
 use super::hello;
 use super::peers::Peers;
 use crate::links::{Dial, Links, Peer};
-use crate::pipe;
 use crate::stores::Stores;
 
 /// Timeout for collecting the other threads' statuses.
@@ -94,7 +94,7 @@ impl Siblings {
         let dial: Dial = Box::new(move |address| {
             let thread = threads.get(&address).cloned();
             let directory = Arc::clone(&directory);
-            let (near, far) = pipe::pair(&address, &hello);
+            let (near, far) = in_process::pair(&address, &hello);
             Box::pin(async move {
                 match thread {
                     Some(thread) if directory.send(&thread, Handoff::Link(far)).await => Ok(near),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::net::in_process;
 use flexlog_protocol::net::internal::{NodeConnection, released};
 use flexlog_protocol::{Note, ShardId, Token};
 use flexlog_tree_config::fields::Stage;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::Origin;
 use crate::access::Access;
 use crate::access::caller::Credential;
-use crate::pipe;
 use crate::server::Identity;
 use crate::server::catalog::Catalog;
 use crate::server::mode::Mode;
@@ -92,7 +92,7 @@ impl Decisions {
             (Mode::UpShard { siblings, .. }, _) => siblings.connect(shard, origin).await.map(released),
             (_, Some((dialer, address))) => dialer.dial(&address).await.ok(),
             (_, None) => {
-                let (near, far) = pipe::pair(&self.identity.name, &self.identity.hello());
+                let (near, far) = in_process::pair(&self.identity.name, &self.identity.hello());
                 (self.serve)(far, origin);
                 Some(released(near))
             }
