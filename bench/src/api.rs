@@ -7,7 +7,7 @@ use flexlog_client::{Client, Event, Log, PrevOutcome, Record, SeqNum, Tag};
 use serde_json::json;
 
 use crate::measure::{Latencies, Output, Spread, columns, counted, folder_in, runtime};
-use crate::servers::{Placement, Process};
+use crate::servers::{self, Placement};
 use crate::{Outcome, appends};
 
 /// Arguments of `bench api`.
@@ -51,10 +51,10 @@ struct Run {
 
 pub(crate) fn run(args: &ApiArgs) -> Outcome<()> {
     let folder = folder_in(&args.tmpfs)?;
-    let server = Process::up(folder.path())?;
+    let server = servers::up(folder.path(), 1)?;
     Placement::TwoCores.apply([&server])?;
     let runtime = runtime()?;
-    let bench = runtime.block_on(Bench::new(&server.address, args))?;
+    let bench = runtime.block_on(Bench::new(server.address(), args))?;
     let runs = counted(args.runs, || runtime.block_on(bench.run(args.delivered)))?;
     args.output.tell(&object(args, &runs), || tables(args, &runs))
 }

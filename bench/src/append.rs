@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use flexlog_client::{Client, Log};
+use flexlog_testkit::process::Process;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::cluster::Transport;
 use crate::echo::Echo;
 use crate::measure::{Latencies, Output, Spread, columns, counted, folder_in, runtime};
-use crate::servers::{Placement, Process, cpu_s};
+use crate::servers::{self, Placement, cpu_s};
 use crate::{Outcome, appends, cluster_append};
 
 /// Arguments of `bench append`.
@@ -97,7 +98,7 @@ pub(crate) fn run(args: &AppendArgs) -> Outcome<()> {
 }
 
 fn on_tmpfs(args: &AppendArgs, runtime: &Runtime, folder: &Path) -> Outcome<OnTmpfs> {
-    let server = Process::up(folder)?;
+    let server = servers::up(folder, 1)?;
     let log = runtime.block_on(connect(&server))?;
     let mut by_placement = Vec::new();
     for placement in [Placement::TwoCores, Placement::OneCore, Placement::Anywhere] {
@@ -111,16 +112,16 @@ fn on_tmpfs(args: &AppendArgs, runtime: &Runtime, folder: &Path) -> Outcome<OnTm
         runtime.block_on(appends::pipelined(&log, &[b'x'; PIPELINED_BYTES], 0..PIPELINED, appends::CLIENT_WINDOW))?;
         Ok(PIPELINED as f64 / start.elapsed().as_secs_f64())
     })?;
-    let (before, start) = (cpu_s([&server])?, Instant::now());
+    let (before, start) = (cpu_s([server.pid()])?, Instant::now());
     std::thread::sleep(IDLE);
-    let idle = (cpu_s([&server])? - before) / start.elapsed().as_secs_f64() * 100.0;
+    let idle = (cpu_s([server.pid()])? - before) / start.elapsed().as_secs_f64() * 100.0;
     Ok(OnTmpfs { by_placement, pipelined, idle })
 }
 
 fn on_disk(args: &AppendArgs, runtime: &Runtime) -> Outcome<Vec<Run>> {
     std::fs::create_dir_all(&args.disk)?;
     let folder = folder_in(&args.disk)?;
-    let server = Process::up(&folder.path().join("data"))?;
+    let server = servers::up(&folder.path().join("data"), 1)?;
     let log = runtime.block_on(connect(&server))?;
     let mut echo = fastest_echo(args.size, Placement::Anywhere)?;
     let mut syncs = Syncs::start(folder.path(), args.size + OVERHEAD)?;
@@ -128,7 +129,7 @@ fn on_disk(args: &AppendArgs, runtime: &Runtime) -> Outcome<Vec<Run>> {
 }
 
 async fn connect(server: &Process) -> Outcome<Log> {
-    Ok(Client::connect(&server.address).await?.color("bench").await?)
+    Ok(Client::connect(server.address()).await?.color("bench").await?)
 }
 
 /// The faster of a blocking echo and one on tokio, as measured now; it is in its place.

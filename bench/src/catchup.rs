@@ -91,7 +91,7 @@ async fn once(cluster: &mut Cluster, nth: usize, size: usize, row: &mut Row) -> 
     let last = log.append_record(record.clone()).await?;
     log.trim(last).await?;
 
-    let victim = format!("replica {}", nth % 3 + 1);
+    let victim = format!("replica-{}", nth % 3 + 1);
     cluster.kill(&victim)?;
     log.append_record(record.clone()).await?;
     let begun = Instant::now();
@@ -109,7 +109,7 @@ async fn once(cluster: &mut Cluster, nth: usize, size: usize, row: &mut Row) -> 
     };
     let back = async {
         // Until the process is ready this thread waits for it, the writer too.
-        cluster.start(victim)?;
+        cluster.start(&victim)?;
         let is_whole = is_whole_by(&client, begun + PATIENCE).await;
         over.set(true);
         is_whole

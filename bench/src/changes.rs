@@ -11,11 +11,12 @@ use std::{fs, thread};
 
 use clap::Args;
 use flexlog_client::{Client, Log, Record, SeqNum};
+use flexlog_testkit::{Endpoint, free_addresses};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::Outcome;
-use crate::cluster::{self, Cluster, Endpoint, PositionSpec, Setup, free_addresses};
+use crate::cluster::{self, Cluster, PositionSpec, Setup};
 use crate::failover::quantile;
 use crate::measure::{self, Output, runtime, utf8};
 use crate::nodes::Nodes;
@@ -73,7 +74,7 @@ pub(crate) fn run(args: &ChangesArgs) -> Outcome<()> {
         let specs = [PositionSpec::position("root", None), leaf("left", true), leaf("right", false)];
         let mut cluster =
             Cluster::launch(&args.tmpfs, &specs, &Setup { min_view: Some(2), ..Setup::default() })?.ready()?;
-        cluster.start("sequencer left --standby 1".to_owned())?;
+        cluster.start("left-standby-1")?;
         cluster::run(&["color", "create", "bench", "--owner", "left", "--cluster", &cluster.addresses[0]])?;
         let runtime = runtime()?;
         let log = runtime.block_on(cluster.connect())?;
@@ -116,14 +117,14 @@ fn under_load<T>(
 
 /// The longest wait while each of three nodes is stopped by SIGTERM and started again, in ms.
 fn rolling_restart(args: &ChangesArgs) -> Outcome<f64> {
-    let mut nodes = Nodes::launch(&args.tmpfs, Endpoint::direct(3)?, false)?;
+    let mut nodes = Nodes::launch(&args.tmpfs, Endpoint::direct(3), false)?;
     let operator = nodes.operator()?;
     operator.init()?;
     let peers = nodes.addresses();
     let runtime = runtime()?;
     let log = runtime.block_on(async { Outcome::Ok(Client::connect(&peers).await?.color("bench").await?) })?;
     let restart_all = || {
-        for node in 0..nodes.processes.len() {
+        for node in nodes.group.all() {
             nodes.restart(node)?;
             operator.wait_until_whole()?;
         }
@@ -153,16 +154,15 @@ fn change(cluster: &mut Cluster, waits: &Waits, rows: &mut Rows) -> Outcome<()> 
     // It registers what is new and gives up waiting; then the new process starts, and it goes on.
     let apply = |cluster: &mut Cluster, text: &str, new: Option<&str>| {
         fs::write(&file, text)?;
-        if let Some(words) = new {
+        if let Some(name) = new {
             cluster::run(&["cluster", "apply", "--yes", utf8(&file)?, "--timeout", "1ms"])
                 .err()
                 .ok_or("it did not wait")?;
-            cluster.start(words.to_owned())?;
+            cluster.start(name)?;
         }
         cluster::run(&["cluster", "apply", "--yes", utf8(&file)?])
     };
-    let replica =
-        |id| Outcome::Ok(format!("[[shard.replica]]\nid = {id}\naddress = \"{}\"\n", free_addresses(1)?.concat()));
+    let replica = |id| format!("[[shard.replica]]\nid = {id}\naddress = \"{}\"\n", free_addresses(1).concat());
     let mut count = 0..;
     let mut watch = |name, act: &mut dyn FnMut() -> Outcome<()>| {
         let longest = waits.during(act)?;
@@ -172,25 +172,23 @@ fn change(cluster: &mut Cluster, waits: &Waits, rows: &mut Rows) -> Outcome<()> 
 
     watch("nothing", &mut || Ok(()))?;
     watch("drain and stop of a replica", &mut || {
-        command(&["drain", "replica-1"]).and_then(|()| cluster.end("replica 1"))
+        command(&["drain", "replica-1"]).and_then(|()| cluster.end("replica-1"))
     })?;
-    watch("its return", &mut || cluster.start("replica 1".to_owned()).and_then(|()| whole(&root)))?;
-    watch("drain and stop of a sequencer", &mut || {
-        command(&["drain", "left"]).and_then(|()| cluster.end("sequencer left"))
-    })?;
-    cluster.start("sequencer left".to_owned())?;
-    let grown = first.replace("[[shard]]\nid = 2\n", &format!("{}[[shard]]\nid = 2\n", replica(7)?));
-    watch("adding a replica", &mut || apply(cluster, &grown, Some("replica 7")))?;
-    watch("removing a replica", &mut || apply(cluster, &first, None).and_then(|()| cluster.end("replica 7")))?;
-    let grown = format!("{first}[[shard]]\nid = 3\nleaf = \"left\"\n{}", replica(8)?);
-    watch("adding a shard to its leader", &mut || apply(cluster, &grown, Some("replica 8")))?;
+    watch("its return", &mut || cluster.start("replica-1").and_then(|()| whole(&root)))?;
+    watch("drain and stop of a sequencer", &mut || command(&["drain", "left"]).and_then(|()| cluster.end("left")))?;
+    cluster.start("left")?;
+    let grown = first.replace("[[shard]]\nid = 2\n", &format!("{}[[shard]]\nid = 2\n", replica(7)));
+    watch("adding a replica", &mut || apply(cluster, &grown, Some("replica-7")))?;
+    watch("removing a replica", &mut || apply(cluster, &first, None).and_then(|()| cluster.end("replica-7")))?;
+    let grown = format!("{first}[[shard]]\nid = 3\nleaf = \"left\"\n{}", replica(8));
+    watch("adding a shard to its leader", &mut || apply(cluster, &grown, Some("replica-8")))?;
     watch("moving it to another owner", &mut || command(&["color", "move", "bench", "--owner", "right"]))?;
     command(&["color", "move", "bench", "--shard", "3"])?;
-    watch("removing its shard", &mut || apply(cluster, &first, None).and_then(|()| cluster.end("replica 8")))?;
+    watch("removing its shard", &mut || apply(cluster, &first, None).and_then(|()| cluster.end("replica-8")))?;
     command(&["color", "move", "bench", "--shard", "1"])?;
     watch("a backup", &mut || command(&["backup", utf8(&file.with_file_name("backup"))?]))?;
-    watch("kill -9 of a sequencer", &mut || cluster.kill("sequencer left --standby 1"))?;
-    watch("kill -9 of a replica", &mut || cluster.kill("replica 2"))
+    watch("kill -9 of a sequencer", &mut || cluster.kill("left-standby-1"))?;
+    watch("kill -9 of a replica", &mut || cluster.kill("replica-2"))
 }
 
 /// Waits until all replicas are in their views.

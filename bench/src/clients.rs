@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::measure::{Latencies, Output, Spread, columns, folder_in, in_turns, runtime};
-use crate::servers::{Placement, Process};
+use crate::servers::{self, Placement};
 use crate::{Outcome, appends};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
@@ -101,15 +101,15 @@ pub(crate) fn run(args: &ClientsArgs) -> Outcome<()> {
     let go = compile("go", "CGO_ENABLED=1 CC=cc go build -a -buildvcs=false", &libraries, programs.path())?;
 
     let folder = folder_in(&args.tmpfs)?;
-    let server = Process::up(folder.path())?;
+    let server = servers::up(folder.path(), 1)?;
     let placement = if args.unpinned { Placement::Anywhere } else { Placement::TwoCores };
     placement.apply([&server])?;
     let runtime = runtime()?;
-    let log = runtime.block_on(runtime.block_on(Client::connect(&server.address))?.color(COLOR))?;
+    let log = runtime.block_on(runtime.block_on(Client::connect(server.address()))?.color(COLOR))?;
     let start = |program: &Path| {
         let mut command = Command::new(program);
-        command.args([&server.address, COLOR]).env("LD_LIBRARY_PATH", &libraries).stdin(Stdio::piped());
-        Process::spawn(&mut command)?.ready()
+        command.args([server.address(), COLOR]).env("LD_LIBRARY_PATH", &libraries).stdin(Stdio::piped());
+        servers::when_ready(servers::spawn(&mut command)?)
     };
     // The Rust client needs no worker.
     let mut workers = [None, Some(start(&c)?), Some(start(&go)?)];
@@ -117,7 +117,9 @@ pub(crate) fn run(args: &ClientsArgs) -> Outcome<()> {
     let turns = in_turns(args.runs, &mut workers, |worker| {
         let figures = match worker {
             None => runtime.block_on(measure_rust(&log, &args.work))?,
-            Some(worker) => worker.begin(&(size, lone, pipelined, outstanding)).and_then(|()| worker.end())?,
+            Some(worker) => {
+                servers::send(worker, &(size, lone, pipelined, outstanding)).and_then(|()| servers::receive(worker))?
+            }
         };
         runtime.block_on(trim_all(&log))?;
         Ok(figures)

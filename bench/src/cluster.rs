@@ -1,19 +1,18 @@
 //! Clusters of processes: a topology in a temporary folder, and its sequencers and replicas, each this program again as
 //! the `flexlog` command.
 
-use std::collections::VecDeque;
-use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use clap::ValueEnum;
 use flexlog_client::{Client, ClientBuilder, Credentials, Log};
+use flexlog_testkit::free_addresses;
+use flexlog_testkit::group::Group;
+use flexlog_testkit::topology::{Topology, certificate_commands, words};
 use tempfile::TempDir;
 
 use crate::Outcome;
 use crate::measure::{folder_in, utf8};
-use crate::servers::{self, Placement, Process, again};
+use crate::servers::{self, ENDING, PATIENCE, Placement, again};
 
 /// How processes and clients are connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -64,16 +63,16 @@ pub(crate) struct Setup {
     pub(crate) traced: bool,
     /// The fewest members of a view, if more than one.
     pub(crate) min_view: Option<usize>,
+    /// The URL of the etcd that holds the metadata.
+    pub(crate) etcd: Option<String>,
     /// More tables of the topology file.
     pub(crate) tables: String,
 }
 
 /// A cluster. Its processes end, and its folder goes, with it.
 pub(crate) struct Cluster {
-    /// By the words that they were started with, such as `sequencer root` and `replica 1`.
-    processes: Vec<(String, Process)>,
-    /// The words of those that were stopped.
-    stopped: Vec<String>,
+    /// Its processes, with names such as `root`, `root-standby-1` and `replica-1`.
+    pub(crate) group: Group,
     /// Of all positions, in the order of their specs.
     pub(crate) addresses: Vec<String>,
     /// Of all replicas.
@@ -83,38 +82,6 @@ pub(crate) struct Cluster {
     /// Where the processes leave the times of appends, if they do.
     pub(crate) traces: Option<PathBuf>,
     folder: TempDir,
-}
-
-/// How many of the last ports [`free_addresses`] avoids, because their servers may not listen yet.
-const REMEMBERED_PORTS: usize = 256;
-
-/// Unused addresses on this machine.
-pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
-    static RECENT: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
-    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut addresses = Vec::new();
-    while addresses.len() < count {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        if !recent.contains(&address.port()) {
-            recent.push_front(address.port());
-            addresses.push(address.to_string());
-        }
-    }
-    recent.truncate(REMEMBERED_PORTS);
-    Ok(addresses)
-}
-
-/// Where a server listens, and where others reach it. The two differ behind a proxy.
-pub(crate) struct Endpoint {
-    pub(crate) listen: String,
-    pub(crate) advertised: String,
-}
-
-impl Endpoint {
-    /// Unused addresses that are reached directly.
-    pub(crate) fn direct(count: usize) -> Outcome<Vec<Self>> {
-        Ok(free_addresses(count)?.into_iter().map(|listen| Self { advertised: listen.clone(), listen }).collect())
-    }
 }
 
 impl Cluster {
@@ -128,46 +95,37 @@ impl Cluster {
     pub(crate) fn launch(parent: &str, specs: &[PositionSpec], setup: &Setup) -> Outcome<Self> {
         let folder = folder_in(parent)?;
         let count: usize = specs.iter().map(|spec| spec.replicas).sum();
-        let mut addresses = free_addresses(2 * specs.len() + count)?;
+        let mut addresses = free_addresses(2 * specs.len() + count);
         let replicas = addresses.split_off(2 * specs.len());
         let standbys = addresses.split_off(specs.len());
         let traces = setup.traced.then(|| folder.path().join("traces"));
         traces.iter().try_for_each(std::fs::create_dir)?;
         let certificates = (setup.transport != Transport::Tcp).then(|| folder.path().join("certs"));
-        let mut text = format!("cluster = \"bench\"\ntransport = \"{}\"\ndata = \"data\"\n", setup.transport.name());
-        if certificates.is_some() {
-            text.push_str("[certificates]\ndirectory = \"certs\"\n");
+        let mut topology = Topology::new("bench", setup.transport.name());
+        if let Some(url) = &setup.etcd {
+            topology.etcd(url, "flexlog/bench");
         }
-        writeln!(text, "{}[storage]\nssd = false", setup.tables)?;
-        // The name in the certificate of each process, and the words that start it.
+        topology.text += &format!("{}[storage]\nssd = false\n", setup.tables);
         let mut names = Vec::new();
-        for ((spec, address), standby) in specs.iter().zip(&addresses).zip(standbys) {
-            writeln!(text, "[[sequencer]]\nname = \"{}\"\naddress = \"{address}\"", spec.name)?;
-            if let Some(parent) = &spec.parent {
-                writeln!(text, "parent = \"{parent}\"")?;
-            }
-            if spec.standby {
-                writeln!(text, "standbys = [\"{standby}\"]")?;
-            }
-            names.extend((!spec.stand_in).then(|| (spec.name.clone(), format!("sequencer {}", spec.name))));
+        for ((spec, address), standby) in specs.iter().zip(&addresses).zip(&standbys) {
+            topology.sequencer(&spec.name, address, spec.parent.as_deref(), spec.standby.then_some(standby.as_str()));
+            names.extend((!spec.stand_in).then(|| spec.name.clone()));
         }
-        let (mut numbered, min_view) = ((1..).zip(&replicas), setup.min_view.unwrap_or(1));
+        let mut numbered = (1..).zip(&replicas);
         for (spec, shard) in specs.iter().filter(|spec| spec.replicas > 0).zip(1..) {
-            writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{}\"\nmin_view = {min_view}", spec.name)?;
+            topology.shard(shard, &spec.name, setup.min_view.unwrap_or(1));
             for (id, address) in numbered.by_ref().take(spec.replicas) {
-                writeln!(text, "[[shard.replica]]\nid = {id}\naddress = \"{address}\"")?;
-                names.extend((!spec.stand_in).then(|| (format!("replica-{id}"), format!("replica {id}"))));
+                topology.replica(id, address);
+                names.extend((!spec.stand_in).then(|| format!("replica-{id}")));
             }
         }
-        std::fs::write(folder.path().join("cluster.toml"), text)?;
         if let Some(dir) = &certificates {
-            issue_certificates(dir, names.iter().map(|(name, _)| name.as_str()))?;
+            issue_certificates(dir, &names)?;
         }
-        let mut cluster =
-            Self { processes: Vec::new(), stopped: Vec::new(), addresses, replicas, certificates, traces, folder };
-        for (_, words) in names {
-            let process = cluster.spawn(&words)?;
-            cluster.processes.push((words, process));
+        let cluster = Self { group: Group::default(), addresses, replicas, certificates, traces, folder };
+        std::fs::write(cluster.file(), topology.text)?;
+        for name in &names {
+            cluster.spawn(cluster.group.add_slot(name))?;
         }
         Ok(cluster)
     }
@@ -176,52 +134,58 @@ impl Cluster {
         self.folder.path().join("cluster.toml")
     }
 
-    /// Stops one process with SIGTERM.
-    pub(crate) fn end(&mut self, words: &str) -> Outcome<()> {
-        let at = self.processes.iter().position(|(other, _)| other == words).ok_or("it does not run")?;
-        let (_, process) = self.processes.swap_remove(at);
-        process.ask_to_end()?;
-        process.ended()
+    fn spawn(&self, slot: usize) -> Outcome<()> {
+        let mut command = again(&["flexlog"])?;
+        command.args(words(&self.group.name(slot))).arg(self.file());
+        command.envs(self.traces.iter().map(|folder| ("FLEXLOG_TRACE_APPENDS", folder)));
+        Ok(self.group.spawn(slot, &mut command)?)
     }
 
-    fn spawn(&self, words: &str) -> Outcome<Process> {
-        let mut command = again(&["flexlog"])?;
-        command.args(words.split(' ')).arg("--config").arg(self.file());
-        Ok(Process::spawn(command.envs(self.traces.iter().map(|folder| ("FLEXLOG_TRACE_APPENDS", folder))))?)
+    fn wait_until_ready(&self, slots: impl IntoIterator<Item = usize>) -> Outcome<()> {
+        for slot in slots {
+            self.group.process(slot).next_line("ready ", PATIENCE)?;
+        }
+        Ok(())
+    }
+
+    fn slot(&self, name: &str) -> Outcome<usize> {
+        let slot = self.group.find(name).filter(|slot| self.group.is_started(*slot));
+        Ok(slot.ok_or_else(|| format!("{name} is not running"))?)
     }
 
     /// Waits until all that were launched serve.
-    pub(crate) fn ready(mut self) -> Outcome<Self> {
-        let ready = self.processes.drain(..).map(|(words, process)| Ok((words, process.ready()?)));
-        self.processes = ready.collect::<Outcome<_>>()?;
+    pub(crate) fn ready(self) -> Outcome<Self> {
+        self.wait_until_ready(self.group.all())?;
         Ok(self)
     }
 
-    /// Starts one more process with these words, and waits until it serves.
-    pub(crate) fn start(&mut self, words: String) -> Outcome<()> {
-        let process = self.spawn(&words)?.ready()?;
-        self.processes.push((words, process));
+    /// Starts one more process, and waits until it serves.
+    pub(crate) fn start(&mut self, name: &str) -> Outcome<()> {
+        let slot = self.group.find(name).unwrap_or_else(|| self.group.add_slot(name));
+        self.spawn(slot)?;
+        self.wait_until_ready([slot])
+    }
+
+    /// Stops one process with SIGTERM.
+    pub(crate) fn end(&mut self, name: &str) -> Outcome<()> {
+        self.group.terminate(&[self.slot(name)?], ENDING)?;
         Ok(())
     }
 
-    /// Kills the process that was started with these words, by SIGKILL.
-    pub(crate) fn kill(&mut self, words: &str) -> Outcome<()> {
-        let at = self.processes.iter().position(|(other, _)| other == words).ok_or("it does not run")?;
-        drop(self.processes.swap_remove(at));
+    /// Kills one process with SIGKILL.
+    pub(crate) fn kill(&mut self, name: &str) -> Outcome<()> {
+        self.group.kill(self.slot(name)?);
         Ok(())
-    }
-
-    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
-        self.processes.iter().map(|(_, process)| process)
     }
 
     /// Puts the sequencers of the positions `near` on the client's processor, and all others on the servers'.
     pub(crate) fn place(&self, placement: Placement, near: &[&str]) -> Outcome<()> {
         let [client, server] = placement.processors()?;
-        self.processes.iter().try_for_each(|(words, process)| {
-            let is_near = words.strip_prefix("sequencer ").is_some_and(|name| near.contains(&name));
-            servers::bind(process.id(), if is_near { &client } else { &server })
-        })
+        for slot in self.group.running() {
+            let is_near = near.contains(&self.group.name(slot).as_str());
+            servers::bind(self.group.process(slot).id(), if is_near { &client } else { &server })?;
+        }
+        Ok(())
     }
 
     /// A color, by a client of its own.
@@ -236,27 +200,22 @@ impl Cluster {
 
     /// Asks all processes to end, and waits until they have. The folder is kept until this is dropped.
     pub(crate) fn stop(&mut self) -> Outcome<()> {
-        self.processes().try_for_each(Process::ask_to_end)?;
-        self.stopped = self.processes.iter().map(|(words, _)| words.clone()).collect();
-        self.processes.drain(..).try_for_each(|(_, process)| process.ended())
+        self.group.terminate(&self.group.running(), ENDING)?;
+        Ok(())
     }
 
-    /// Starts all that were stopped, and waits until they serve.
+    /// Starts all processes after a [stop](Self::stop), and waits until they serve.
     pub(crate) fn start_again(&mut self) -> Outcome<()> {
-        let spawned = self.stopped.iter().map(|words| self.spawn(words)).collect::<Outcome<Vec<_>>>()?;
-        for (words, process) in self.stopped.drain(..).zip(spawned) {
-            self.processes.push((words, process.ready()?));
+        for slot in self.group.all() {
+            self.spawn(slot)?;
         }
-        Ok(())
+        self.wait_until_ready(self.group.all())
     }
 }
 
 /// Makes a CA in `dir`, and certificates for `client` and for these servers.
-pub(crate) fn issue_certificates<'a>(dir: &'a Path, servers: impl IntoIterator<Item = &'a str>) -> Outcome<()> {
-    run(&["cert", "init", "--dir", utf8(dir)?])?;
-    let mut issue = vec!["cert", "issue", "client", "--dir", utf8(dir)?];
-    issue.extend(servers);
-    run(&issue)
+pub(crate) fn issue_certificates(dir: &Path, servers: &[String]) -> Outcome<()> {
+    certificate_commands(utf8(dir)?, servers, &[]).iter().try_for_each(|words| run(words))
 }
 
 /// A builder that presents the certificate `client`, if there is a folder of certificates.

@@ -5,11 +5,12 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
+use flexlog_testkit::process::Process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::Outcome;
 use crate::measure::{Latencies, runtime};
-use crate::servers::{Process, ready};
+use crate::servers::{self, ready};
 
 /// Arguments of the echo server.
 #[derive(Args)]
@@ -65,8 +66,8 @@ enum Streams {
 }
 
 fn connect(kind: &str, size: usize) -> Outcome<(Process, TcpStream)> {
-    let server = Process::start(&["echo", kind, &size.to_string()])?;
-    let stream = dial(&server.address)?;
+    let server = servers::start(&["echo", kind, &size.to_string()])?;
+    let stream = dial(server.address())?;
     Ok((server, stream))
 }
 
@@ -86,8 +87,8 @@ impl Echo {
     /// One blocking server, reached at the address that `proxy` returns for the server's own.
     #[cfg(feature = "peers")]
     pub(crate) fn behind(size: usize, proxy: impl FnOnce(&str) -> Outcome<String>) -> Outcome<Self> {
-        let server = Process::start(&["echo", "blocking", &size.to_string()])?;
-        let stream = dial(&proxy(&server.address)?)?;
+        let server = servers::start(&["echo", "blocking", &size.to_string()])?;
+        let stream = dial(&proxy(server.address())?)?;
         Ok(Self { servers: vec![server], bytes: vec![7; size], streams: Streams::Blocking(vec![stream]) })
     }
 

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use flexlog_client::{Client, ColorSpec, Log, Record};
+use flexlog_testkit::Endpoint;
+use flexlog_testkit::etcd::Members;
 use serde_json::json;
 
 use crate::cluster::{Cluster, PositionSpec, Setup};
-use crate::etcd::Etcd;
 use crate::measure::{self, Output, Spread, runtime};
 use crate::{Outcome, plot};
 
@@ -79,22 +80,24 @@ impl Victim {
 }
 
 /// The cluster, with all of its processes serving. With its metadata in an etcd the root has a standby too.
-pub(crate) fn cluster(tmpfs: &str, detect_ms: u64, replica_timeout_ms: u64, etcd: Option<&Etcd>) -> Outcome<Cluster> {
-    let mut tables = format!("[failover]\ndetect_ms = {detect_ms}\nreplica_timeout_ms = {replica_timeout_ms}\n");
-    if let Some(etcd) = etcd {
-        let url = &etcd.members[0].address;
-        tables += &format!("[metadata]\nbackend = \"etcd\"\nendpoints = [\"{url}\"]\nprefix = \"flexlog/bench\"\n");
-    }
+pub(crate) fn cluster(
+    tmpfs: &str,
+    detect_ms: u64,
+    replica_timeout_ms: u64,
+    etcd: Option<&Members>,
+) -> Outcome<Cluster> {
+    let tables = format!("[failover]\ndetect_ms = {detect_ms}\nreplica_timeout_ms = {replica_timeout_ms}\n");
+    let etcd = etcd.map(|etcd| etcd.urls[0].clone());
     let specs = [
         PositionSpec { standby: etcd.is_some(), ..PositionSpec::position("root", None) },
         PositionSpec { standby: true, ..PositionSpec::position("inner", Some("root")) },
         PositionSpec { standby: true, replicas: 3, ..PositionSpec::position("leaf", Some("inner")) },
     ];
     let mut cluster =
-        Cluster::launch(tmpfs, &specs, &Setup { min_view: Some(2), tables, ..Setup::default() })?.ready()?;
+        Cluster::launch(tmpfs, &specs, &Setup { min_view: Some(2), etcd, tables, ..Setup::default() })?.ready()?;
     // Once the positions have holders, so that these are standbys.
     for spec in specs.iter().filter(|spec| spec.standby) {
-        cluster.start(format!("sequencer {} --standby 1", spec.name))?;
+        cluster.start(&format!("{}-standby-1", spec.name))?;
     }
     Ok(cluster)
 }
@@ -109,7 +112,8 @@ struct Row {
 
 pub(crate) fn run(args: &FailoverArgs) -> Outcome<()> {
     let runtime = runtime()?;
-    let etcd = args.etcd.then(|| Etcd::start(&args.tmpfs, 1)).transpose()?;
+    let folder = args.etcd.then(|| measure::folder_in(&args.tmpfs)).transpose()?;
+    let etcd = folder.map(|folder| Members::start(folder, &Endpoint::direct(1), &Endpoint::direct(1))).transpose()?;
     let mut cluster = cluster(&args.tmpfs, args.detect_ms, args.replica_timeout_ms, etcd.as_ref())?;
     let mut rows = Vec::new();
     // With the metadata in its process the root has no standby.
@@ -144,15 +148,15 @@ async fn once(cluster: &mut Cluster, victim: Victim, nth: usize, size: usize) ->
     client.ensure_color(ColorSpec::new(&name).owner(victim.owner())).await?;
     let log = client.existing_color(&name).await?;
     let last = append(&log, &record, AROUND).await?;
-    let words = match victim {
-        Victim::Replica => format!("replica {}", nth % 3 + 1),
+    let process = match victim {
+        Victim::Replica => format!("replica-{}", nth % 3 + 1),
         _ => holder(&client, victim.owner()).await?,
     };
-    cluster.kill(&words)?;
+    cluster.kill(&process)?;
     let after = append(&log, &record, 1).await?;
     append(&log, &record, AROUND).await?;
     let begun = Instant::now();
-    cluster.start(words)?;
+    cluster.start(&process)?;
     if victim == Victim::Replica && !is_whole_by(&client, begun + PATIENCE).await? {
         return Err(format!("a replica was not in the view again after {} s", PATIENCE.as_secs()).into());
     }
@@ -169,12 +173,12 @@ async fn append(log: &Log, record: &Record, count: usize) -> Outcome<Instant> {
     Ok(Instant::now())
 }
 
-/// The words that the process was started with which holds a position.
+/// The name of the process that holds a position.
 async fn holder(client: &Client, position: &str) -> Outcome<String> {
     let status = client.status().await?;
     let found = status.tree.positions.iter().find(|found| found.name == position).ok_or("no such position")?;
     let at_home = found.holder.is_empty() || found.holder == found.address;
-    Ok(if at_home { format!("sequencer {position}") } else { format!("sequencer {position} --standby 1") })
+    Ok(if at_home { position.to_owned() } else { format!("{position}-standby-1") })
 }
 
 /// Waits until the view has all three replicas again, or the deadline has passed.

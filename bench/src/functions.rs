@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 
 use crate::Outcome;
 use crate::measure::{Latencies, Output, Spread, columns, folder_in, runtime, table};
-use crate::servers::{self, Process};
+use crate::servers;
 
 /// Arguments of `bench functions`.
 #[derive(Args)]
@@ -118,10 +118,10 @@ pub(crate) fn run(args: &FunctionsArgs) -> Outcome<()> {
     std::fs::create_dir_all(&args.disk)?;
     let folder = folder_in(&args.disk)?;
     let data = folder.path().to_string_lossy();
-    let worker = if args.no_rust { None } else { Some(Process::start(&["functions-worker", &data])?) };
+    let worker = if args.no_rust { None } else { Some(servers::start(&["functions-worker", &data])?) };
     let mut systems: Vec<[String; 4]> = Vec::new();
     if let Some(worker) = &worker {
-        systems.push(["FlexLog", &worker.address, "/steps/KEY", &data].map(str::to_owned));
+        systems.push(["FlexLog", worker.address(), "/steps/KEY", &data].map(str::to_owned));
     }
     systems.extend_from_slice(args.peer.as_chunks().0);
     if let Some(unknown) = args.compare.iter().find(|name| systems.iter().all(|system| system[0] != **name)) {

@@ -13,7 +13,7 @@ use crate::Outcome;
 use crate::appends::{self, CLIENT_WINDOW, Window};
 use crate::clients::trim_all;
 use crate::measure::{Latencies, Output, Spread, columns, folder_in, in_turns, runtime, utf8};
-use crate::servers::Process;
+use crate::servers;
 
 const TOPIC: &str = "bench";
 const SIZES: [usize; 2] = [100, 1024];
@@ -148,7 +148,7 @@ fn kafka_latency(args: &KafkaArgs, address: &str, is_idempotent: bool, file: &Pa
 pub(crate) fn run(args: &KafkaArgs) -> Outcome<()> {
     let folder = folder_in(&args.dir)?;
     let (data, any_port) = (folder.path().join("data"), "127.0.0.1:0");
-    let server = Process::start(&[
+    let mut server = servers::start(&[
         "flexlog",
         "up",
         "--shards",
@@ -160,9 +160,9 @@ pub(crate) fn run(args: &KafkaArgs) -> Outcome<()> {
         "--dir",
         utf8(&data)?,
     ])?;
-    let address = server.announced("kafka ")?;
+    let address = server.next_line("kafka ", servers::PATIENCE)?.trim_start_matches("kafka ").trim_end().to_owned();
     let runtime = runtime()?;
-    let log = runtime.block_on(runtime.block_on(Client::connect(&server.address))?.color(TOPIC))?;
+    let log = runtime.block_on(runtime.block_on(Client::connect(server.address()))?.color(TOPIC))?;
     let kafka = |address: &str, is_idempotent| Producer::Kafka { address: address.to_owned(), is_idempotent };
     let mut producers = vec![
         ("native", Producer::Native { is_batched: false }),

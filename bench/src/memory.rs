@@ -2,12 +2,13 @@
 
 use clap::Args;
 use flexlog_client::{Client, Record};
+use flexlog_testkit::process::Process;
 use serde_json::json;
 
 use crate::Outcome;
 use crate::appends::{CLIENT_WINDOW, Window};
 use crate::measure::{Output, columns, folder_in, runtime};
-use crate::servers::{Process, anonymous_bytes};
+use crate::servers::{self, anonymous_bytes};
 
 /// Arguments of `bench memory`.
 #[derive(Args)]
@@ -25,7 +26,7 @@ pub(crate) struct MemoryArgs {
 pub(crate) fn run(args: &MemoryArgs) -> Outcome<()> {
     let runtime = runtime()?;
     let folder = folder_in(&args.tmpfs)?;
-    let server = Process::up(folder.path())?;
+    let server = servers::up(folder.path(), 1)?;
     let before = anonymous_bytes(server.id())?;
     let (most, index) = runtime.block_on(write(args.records, &server))?;
     let object = json!({
@@ -47,7 +48,7 @@ pub(crate) fn run(args: &MemoryArgs) -> Outcome<()> {
 
 /// Writes all, and gives the most anonymous bytes seen and the index bytes of a record on one replica.
 async fn write(records: u64, server: &Process) -> Outcome<(u64, f64)> {
-    let client = Client::connect(&server.address).await?;
+    let client = Client::connect(server.address()).await?;
     let log = client.color("bench").await?;
     let record = Record::new(vec![b'x'; 1024])?;
     let (mut most, mut window) = (0, Window::new(CLIENT_WINDOW));

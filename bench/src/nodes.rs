@@ -1,24 +1,25 @@
 //! Clusters of `flexlog serve` nodes with default settings, each node this program again as the `flexlog` command.
 
 use std::path::PathBuf;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use flexlog_testkit::group::Group;
+use flexlog_testkit::wait::poll;
+use flexlog_testkit::{Endpoint, free_addresses};
 use tempfile::TempDir;
 
 use crate::Outcome;
-use crate::cluster::{self, Endpoint, free_addresses};
+use crate::cluster;
 use crate::measure::{folder_in, utf8};
-use crate::servers::{Process, again};
+use crate::servers::{ENDING, PATIENCE, again};
 
-/// How long a command is repeated, and the pause between two attempts.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The pause between two attempts of a command.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The nodes of a cluster. They end, and their folder goes, with it.
 pub(crate) struct Nodes {
     /// In the order of the endpoints.
-    pub(crate) processes: Vec<Process>,
+    pub(crate) group: Group,
     pub(crate) endpoints: Vec<Endpoint>,
     /// Where each node serves HTTP.
     pub(crate) http: Vec<String>,
@@ -33,15 +34,17 @@ impl Nodes {
         let folder = folder_in(parent)?;
         let certificates = uses_tls.then(|| folder.path().join("certs"));
         if let Some(dir) = &certificates {
-            cluster::issue_certificates(dir, ["node"])?;
+            cluster::issue_certificates(dir, &["node".to_owned()])?;
         }
-        let http = free_addresses(endpoints.len())?;
-        let mut nodes = Self { processes: Vec::new(), endpoints, http, certificates, folder };
-        nodes.processes = (0..nodes.endpoints.len()).map(|node| nodes.spawn(node)).collect::<Outcome<_>>()?;
+        let http = free_addresses(endpoints.len());
+        let nodes = Self { group: Group::default(), endpoints, http, certificates, folder };
+        for endpoint in &nodes.endpoints {
+            nodes.spawn(nodes.group.add_slot(&endpoint.listen))?;
+        }
         Ok(nodes)
     }
 
-    fn spawn(&self, node: usize) -> Outcome<Process> {
+    fn spawn(&self, node: usize) -> Outcome<()> {
         let Endpoint { listen, advertised } = &self.endpoints[node];
         let mut command = again(&["flexlog", "serve", "--listen", listen, "--advertise", advertised])?;
         command.args(["--peers", &self.addresses(), "--http", &self.http[node]]);
@@ -51,7 +54,7 @@ impl Nodes {
                 command.arg(option).arg(dir.join(file));
             }
         }
-        Ok(Process::spawn(&mut command)?)
+        Ok(self.group.spawn(node, &mut command)?)
     }
 
     /// The advertised addresses, separated by commas.
@@ -61,11 +64,8 @@ impl Nodes {
 
     /// Stops a node with SIGTERM and starts it again, without waiting until it serves.
     pub(crate) fn restart(&mut self, node: usize) -> Outcome<()> {
-        let process = self.processes.remove(node);
-        process.ask_to_end()?;
-        process.ended()?;
-        self.processes.insert(node, self.spawn(node)?);
-        Ok(())
+        self.group.terminate(&[node], ENDING)?;
+        self.spawn(node)
     }
 
     pub(crate) fn operator(&self) -> Outcome<Operator> {
@@ -98,17 +98,10 @@ impl Operator {
     pub(crate) fn retry(&self, command: &[&str], is_done: impl Fn(&str) -> bool) -> Outcome<()> {
         let mut words = command.to_vec();
         words.extend(self.options.iter().map(String::as_str));
-        let begun = Instant::now();
-        loop {
-            let error = match cluster::output(&words) {
-                Ok(output) if is_done(&output) => return Ok(()),
-                Ok(output) => format!("`flexlog {}` still prints: {output}", command.join(" ")).into(),
-                Err(error) => error,
-            };
-            if begun.elapsed() > PATIENCE {
-                return Err(error);
-            }
-            thread::sleep(RETRY_AFTER);
-        }
+        let attempt = || match cluster::output(&words)? {
+            output if is_done(&output) => Outcome::Ok(()),
+            output => Err(format!("`flexlog {}` still prints: {output}", command.join(" ")).into()),
+        };
+        Ok(poll(PATIENCE, RETRY_AFTER, attempt)?)
     }
 }

@@ -19,13 +19,15 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::{ClusterId, wire};
+use flexlog_testkit::free_addresses;
+use flexlog_testkit::process::Process;
 use serde_json::{Map, Value, json};
 
 use self::load::{Ask, Slice};
 use crate::Outcome;
-use crate::cluster::{Cluster, PositionSpec, Setup, free_addresses};
+use crate::cluster::{Cluster, PositionSpec, Setup};
 use crate::measure::{Output, Spread, columns, counted, in_turns};
-use crate::servers::{self, Placement, Process, again};
+use crate::servers::{self, Placement, again};
 
 /// Arguments of `bench ordering`.
 #[derive(Args)]
@@ -78,8 +80,8 @@ impl OrderingArgs {
 
     /// One turn of a load process.
     fn turn(&self, load: &mut Process, outstanding: usize, owner: u32) -> Outcome<Slice> {
-        load.begin(&self.ask(outstanding, owner))?;
-        load.end()
+        servers::send(load, &self.ask(outstanding, owner))?;
+        servers::receive(load)
     }
 }
 
@@ -121,10 +123,10 @@ impl Tree {
             let above = above.ok_or("a load has a position above it")?;
             let own = ["--position", &at.to_string(), "--listen", &cluster.addresses[at]];
             let parent = ["--parent", &above.to_string(), "--parent-address", &cluster.addresses[above]];
-            loads.push(Process::worker(&[&["order-load", "child"][..], &own, &parent].concat())?);
+            loads.push(servers::worker(&[&["order-load", "child"][..], &own, &parent].concat())?);
         }
         let cluster = cluster.ready()?;
-        Ok(Self { loads: loads.into_iter().map(Process::ready).collect::<Outcome<_>>()?, cluster })
+        Ok(Self { loads: loads.into_iter().map(servers::when_ready).collect::<Outcome<_>>()?, cluster })
     }
 
     /// Puts the loads and the positions `near` on one processor, and all other positions on another.
@@ -137,25 +139,25 @@ impl Tree {
 
 /// Three nodes, and a load process.
 fn omnipaxos() -> Outcome<(Vec<Process>, Process)> {
-    let addresses = free_addresses(3)?;
-    let node = |node| Outcome::Ok(Process::spawn(again(&["omni-node", node])?.args(&addresses))?);
+    let addresses = free_addresses(3);
+    let node = |node| Outcome::Ok(servers::spawn(again(&["omni-node", node])?.args(&addresses))?);
     let (leader, second, third) = (node("1")?, node("2")?, node("3")?);
     // The followers never say that they take values: what counts is the node that clients speak to.
-    let nodes = vec![second, third, leader.ready()?];
-    Ok((nodes, Process::worker(&["order-load", "omni", &addresses[0]])?.ready()?))
+    let nodes = vec![second, third, servers::when_ready(leader)?];
+    Ok((nodes, servers::when_ready(servers::worker(&["order-load", "omni", &addresses[0]])?)?))
 }
 
 fn libpaxos(args: &OrderingArgs, proposer: &str) -> Outcome<Process> {
     let mut words = vec!["order-load", "libpaxos", proposer];
     words.extend(args.libpaxos_acceptors.iter().map(String::as_str));
-    Process::worker(&words)?.ready()
+    servers::when_ready(servers::worker(&words)?)
 }
 
 /// An echo of as many bytes as a request has, its client on one processor and its server on another.
 fn echo_load() -> Outcome<Process> {
-    let load = Process::worker(&["order-load", "echo", &child::request_bytes().to_string()])?.ready()?;
+    let load = servers::when_ready(servers::worker(&["order-load", "echo", &child::request_bytes().to_string()])?)?;
     let [client, server] = Placement::TwoCores.processors()?;
-    servers::bind(load.address.parse()?, &server)?;
+    servers::bind(load.address().parse()?, &server)?;
     servers::bind(load.id(), &client)?;
     Ok(load)
 }

@@ -134,10 +134,10 @@ impl Shard {
         let (mut ours, mut echoes) = (Latencies::new(), Latencies::new());
         runtime.block_on(appends::alone(&self.log, &payload, during(slice), &mut ours))?;
         self.fan.measure(ECHOES, &mut echoes)?;
-        let (before, begin) = (cpu_s(self.cluster.processes())?, Instant::now());
+        let (before, begin) = (cpu_s(self.cluster.group.pids())?, Instant::now());
         let (appended, last) = runtime.block_on(appends::pipelined(&self.log, &payload, during(slice), OUTSTANDING))?;
         let per_s = appended as f64 / begin.elapsed().as_secs_f64();
-        let cpu = (cpu_s(self.cluster.processes())? - before) * 1e6 / appended as f64;
+        let cpu = (cpu_s(self.cluster.group.pids())? - before) * 1e6 / appended as f64;
         // So that no area gets full, however long this goes on.
         runtime.block_on(self.log.trim(last.ok_or("a turn was too short for one record")?))?;
         Ok(Turn { p50: ours.quantile(0.5), p99: ours.quantile(0.99), echoes: echoes.quantile(0.5), per_s, cpu })

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use flexlog_client::{Client, ColorSpec};
+use flexlog_testkit::process::Process;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use serde_json::json;
 
 use crate::measure::{Output, Spread, columns, during, folder_in, in_turns, runtime};
-use crate::servers::{Process, cpu_s};
+use crate::servers::{self, cpu_s};
 use crate::{Outcome, appends};
 
 /// Arguments of `bench shards`.
@@ -56,7 +57,7 @@ pub(crate) fn run(args: &ShardsArgs) -> Outcome<()> {
     let mut clusters = Vec::new();
     for shards in [1, 2] {
         let folder = folder_in(&args.tmpfs)?;
-        clusters.push((Process::up_with(folder.path(), shards)?, shards, folder));
+        clusters.push((servers::up(folder.path(), shards)?, shards, folder));
     }
     let turns = in_turns(args.runs, &mut clusters, |(server, shards, _)| {
         pin_shards(server, servers)?;
@@ -103,10 +104,10 @@ fn pin_shards(server: &Process, cores: &[usize]) -> Outcome<()> {
 
 /// Loads a shard from each of these cores.
 fn turn(args: &ShardsArgs, server: &Process, cores: &[usize]) -> Outcome<Turn> {
-    let (together, before) = (Barrier::new(cores.len()), cpu_s([server])?);
+    let (together, before) = (Barrier::new(cores.len()), cpu_s([server.pid()])?);
     let loads: Vec<_> = std::thread::scope(|scope| {
         let start = |(core, owner): (&usize, &'static str)| {
-            let (core, together, address) = (*core, &together, &server.address);
+            let (core, together, address) = (*core, &together, server.address());
             scope.spawn(move || {
                 together.wait();
                 load(args, address, owner, core).map_err(|error| error.to_string())
@@ -115,7 +116,7 @@ fn turn(args: &ShardsArgs, server: &Process, cores: &[usize]) -> Outcome<Turn> {
         let threads: Vec<_> = cores.iter().zip(OWNERS).map(start).collect();
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| Err("a client panicked".into()))).collect()
     });
-    let used = cpu_s([server])? - before;
+    let used = cpu_s([server.pid()])? - before;
     let (mut records, mut per_s) = (0.0, 0.0);
     for load in loads {
         let (count, time) = load?;

@@ -96,7 +96,8 @@ async fn measure(
     if listed.len() != colors {
         return Err(format!("{} of {colors} colors are listed", listed.len()).into());
     }
-    let memory = cluster.processes().map(|process| anonymous_bytes(process.id())).collect::<Outcome<Vec<_>>>()?;
+    let memory = cluster.group.all().map(|slot| anonymous_bytes(cluster.group.process(slot).id()));
+    let memory = memory.collect::<Outcome<Vec<_>>>()?;
     Ok(vec![
         ("colors", colors as f64),
         ("created/s", (colors - before) as f64 / creating * 1e3),

@@ -34,7 +34,7 @@ pub(crate) fn run(args: &VotersArgs) -> Outcome<()> {
         let root = PositionSpec { standby: true, replicas: 3, ..PositionSpec::position("root", None) };
         let setup = Setup { min_view: Some(2), ..Setup::default() };
         let mut cluster = Cluster::launch(&args.tmpfs, &[root], &setup)?.ready()?;
-        cluster.start("sequencer root --standby 1".to_owned())?;
+        cluster.start("root-standby-1")?;
         for (times, time) in times.iter_mut().zip(runtime.block_on(once(&mut cluster))?) {
             times.push(time.as_secs_f64() * 1e3);
         }
@@ -56,8 +56,8 @@ pub(crate) fn run(args: &VotersArgs) -> Outcome<()> {
 async fn once(cluster: &mut Cluster) -> Outcome<[Duration; 3]> {
     cluster.connect().await?.append("before").await?;
     let killed = Instant::now();
-    cluster.kill("sequencer root")?;
-    cluster.kill("replica 1")?;
+    cluster.kill("root")?;
+    cluster.kill("replica-1")?;
     let client = Client::builder().connect_any(&cluster.replicas[1..]).await?;
     let log = client.color("new").await?;
     let created = killed.elapsed();

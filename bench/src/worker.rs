@@ -1,8 +1,10 @@
 //! A thread with a runtime of its own, so that the processor time of what runs there can be told from the rest.
 
+use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use flexlog_testkit::proxy::{Delay, Proxy};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -28,6 +30,11 @@ impl Worker {
         let handle = runtime.handle().clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(body(stopped)))?;
         Ok(Self { handle, running: Some((stop, thread)) })
+    }
+
+    /// Runs a proxy on this thread that adds `round_trip` to each exchange with `target`.
+    pub(crate) fn proxy(&self, target: SocketAddr, round_trip: Duration) -> Outcome<Proxy> {
+        Ok(Proxy::delaying(&self.handle, target, Delay { round_trip, is_precise: false })?)
     }
 
     /// Since its start, in the kernel too.

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::Outcome;
 use crate::appends::Window;
 use crate::measure::{Output, Spread, folder_in, runtime, table};
-use crate::servers::{Placement, Process};
+use crate::servers::{self, Placement};
 
 /// Arguments of `bench writer`.
 #[derive(Args)]
@@ -35,9 +35,9 @@ const RECORDS: u32 = 30_000;
 
 pub(crate) fn run(args: &WriterArgs) -> Outcome<()> {
     let folder = folder_in(&args.tmpfs)?;
-    let server = Process::up(folder.path())?;
+    let server = servers::up(folder.path(), 1)?;
     Placement::TwoCores.apply([&server])?;
-    let runs = runtime()?.block_on(measure(&server.address, args))?;
+    let runs = runtime()?.block_on(measure(server.address(), args))?;
     // The first run warms everything up.
     let of = |figure: fn(&(f64, f64)) -> f64| Spread::of(runs.iter().skip(1).map(figure));
     let (plain, ordered, ratio) = (of(|run| run.0), of(|run| run.1), of(|run| run.0 / run.1));

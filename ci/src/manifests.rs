@@ -103,7 +103,7 @@ const RULES: &[Rule] = &[
     Rule { member: "planted", may_use: &[], runtime: Runtime::Never },
     Rule { member: "testkit", may_use: &["protocol", "storage-pm", "objects", "client", "history"], runtime: Runtime::Features(&["async", "cluster"]) },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "bench", may_use: ALL, runtime: Runtime::Yes },
+    Rule { member: "bench", may_use: &["protocol", "storage-pm", "sequencer", "replica", "client", "node", "functions", "cache", "testkit"], runtime: Runtime::Yes },
     Rule { member: "ci", may_use: &[], runtime: Runtime::Features(&[]) },
 ];
 

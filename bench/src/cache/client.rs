@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, CacheBuilder, Commit, Stop, Txn};
+use flexlog_testkit::proxy::Proxy;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::rig::{Rig, patiently};
 use crate::Outcome;
-use crate::proxy::Proxy;
 
 /// More would overflow the backlog of a site's listener.
 const OPENED_AT_ONCE: usize = 256;
@@ -38,7 +38,7 @@ pub(super) async fn open(
 ) -> Outcome<(Cache, Vec<Proxy>)> {
     let (mut builder, mut proxies) = (builder.fixed_token(client.to_string()), Vec::new());
     for way in ways {
-        let (proxy, url) = rig.route(way.site, way.round_trip).await?;
+        let (proxy, url) = rig.route(way.site, way.round_trip)?;
         builder = builder.site(url);
         proxies.push(proxy);
     }

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use flexlog_cache::Event;
+use flexlog_testkit::proxy::Wire;
 use futures::future::try_join_all;
 use tokio::time::sleep_until;
 
@@ -37,8 +38,8 @@ pub(super) async fn run(args: &CacheArgs) -> Outcome<Findings> {
         sleep_until(at.into()).await;
         let moves = watched.iter().map(|(cache, proxies)| {
             let (mut events, cut) = (cache.events(), Instant::now());
-            proxies[1 - from].cut(false);
-            proxies[from].cut(true);
+            proxies[1 - from].set(Wire::Open);
+            proxies[from].set(Wire::Closed);
             async move {
                 while !matches!(events.next().await.ok_or("a cache has closed")?, Event::Moved { .. }) {}
                 Outcome::Ok(cut.elapsed())

@@ -10,13 +10,13 @@ use flexlog_cache::site::{DEFAULT_NAME, Denied, Limits, Rights, admin};
 use flexlog_cache::{Cache, CacheBuilder, Site, SiteConfig};
 use flexlog_client::Client;
 use flexlog_node::embedded::{self, Options, Ready};
+use flexlog_testkit::proxy::Proxy;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::CacheArgs;
 use crate::Outcome;
 use crate::measure::folder_in;
-use crate::proxy::Proxy;
 use crate::worker::Worker;
 
 /// What is not done after so long never will be.
@@ -84,7 +84,7 @@ impl Rig {
                     let (mut address, delay) =
                         (log.address.ok_or("a log does not listen")?, links.between(site, other));
                     if !delay.is_zero() {
-                        let proxy = Proxy::start(&network, address, delay).await?;
+                        let proxy = network.proxy(address, delay)?;
                         address = proxy.address;
                         proxies.push(proxy);
                     }
@@ -124,9 +124,9 @@ impl Rig {
     }
 
     /// A way to a site with this round trip, and its URL.
-    pub(super) async fn route(&self, site: usize, round_trip: Duration) -> Outcome<(Proxy, String)> {
+    pub(super) fn route(&self, site: usize, round_trip: Duration) -> Outcome<(Proxy, String)> {
         let site = &self.sites[site].0;
-        let proxy = Proxy::start(&self.network, site.address(), round_trip).await?;
+        let proxy = self.network.proxy(site.address(), round_trip)?;
         let url = site.url().replace(&site.address().to_string(), &proxy.address.to_string());
         Ok((proxy, url))
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, Commit, Stop, Txn};
+use flexlog_testkit::proxy::Proxy;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout_at};
 
@@ -16,7 +17,6 @@ use super::client::{self, Timed, Way, timed, verify};
 use super::rig::{Links, Rig};
 use crate::Outcome;
 use crate::chance::Chance;
-use crate::proxy::Proxy;
 
 const FRIENDS: usize = 25;
 /// A wall keeps so many posts, so that a transaction costs the same all through a run.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, Commit, SiteConfig, Stop, Txn, Value, json};
+use flexlog_testkit::proxy::Proxy;
 
 use super::CacheArgs;
 use super::audit::{self, Tally};
@@ -17,7 +18,6 @@ use super::report::{Figures, Findings, Row, percent};
 use super::rig::{Links, NEAR, Rig, patiently};
 use crate::Outcome;
 use crate::chance::{Chance, Zipf};
-use crate::proxy::Proxy;
 
 const SUBJECTS: usize = 24;
 /// Of each item at first: so few that the most wanted ones sell out.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, Commit, Value};
+use flexlog_testkit::proxy::Proxy;
 
 use super::CacheArgs;
 use super::audit::{self, Tally};
@@ -14,7 +15,6 @@ use super::rig::{Links, NEAR, Rig};
 use crate::Outcome;
 use crate::chance::{Chance, Zipf};
 use crate::measure::folder_in;
-use crate::proxy::Proxy;
 
 const RECORD_BYTES: usize = 1000;
 const THINK: Duration = Duration::from_millis(1);

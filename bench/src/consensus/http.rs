@@ -19,6 +19,7 @@ use flexlog_client::SeqNum;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use rustix::process::Pid;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -29,7 +30,6 @@ use super::network::Network;
 use super::systems::{Configuration, Gateway, STREAM, Subscriber, System};
 use crate::Outcome;
 use crate::measure::{Output, Spread, columns, in_turns, runtime};
-use crate::servers::Process;
 
 /// Arguments of `bench http`.
 #[derive(Args)]
@@ -129,13 +129,13 @@ impl OnTheWeb {
         for _ in 0..connections {
             idle.push(match gateway {
                 Gateway::FlexLog(address) => Connection::FlexLog(Http::connect(address).await?),
-                Gateway::Etcd => Connection::Etcd(etcd_leader(&native.servers()).await?),
+                Gateway::Etcd(urls) => Connection::Etcd(etcd_leader(urls).await?),
                 Gateway::Nats(url) => Connection::Nats(Box::new(jetstream::new(async_nats::connect(url).await?))),
             });
         }
         let name = match gateway {
             Gateway::FlexLog(_) => "FlexLog, HTTP",
-            Gateway::Etcd => "etcd, JSON gateway",
+            Gateway::Etcd(_) => "etcd, JSON gateway",
             Gateway::Nats(_) => "NATS JetStream R3, WebSocket",
         };
         Ok(Self { name, idle: idle.into(), appends: Cell::new(0), native })
@@ -148,7 +148,7 @@ impl System for OnTheWeb {
         self.name
     }
 
-    fn servers(&self) -> Vec<&Process> {
+    fn servers(&self) -> Vec<Pid> {
         self.native.servers()
     }
 
@@ -188,9 +188,9 @@ impl System for OnTheWeb {
     }
 }
 
-async fn etcd_leader(members: &[&Process]) -> Outcome<Http> {
-    for member in members {
-        let mut http = Http::connect(member.address.trim_start_matches("http://")).await?;
+async fn etcd_leader(urls: &[String]) -> Outcome<Http> {
+    for url in urls {
+        let mut http = Http::connect(url.trim_start_matches("http://")).await?;
         let status = http.post("/v3/maintenance/status", "{}".into()).await?;
         if status["leader"] == status["header"]["member_id"] {
             return Ok(http);

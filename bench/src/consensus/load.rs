@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flexlog_testkit::timer::Timer;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
@@ -11,7 +12,6 @@ use super::systems::System;
 use crate::Outcome;
 use crate::measure::{Latencies, during};
 use crate::servers::cpu_s;
-use crate::timer::Timer;
 
 /// The most appends that are outstanding.
 pub(super) const OUTSTANDING: usize = 256;

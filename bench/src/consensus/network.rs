@@ -6,9 +6,10 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use flexlog_testkit::proxy::{Delay, Proxy};
+use flexlog_testkit::{Endpoint, free_addresses};
+
 use crate::Outcome;
-use crate::cluster::{Endpoint, free_addresses};
-use crate::proxy::{Delay, Proxy};
 use crate::worker::Worker;
 
 /// It must outlive the servers that use its endpoints.
@@ -19,26 +20,22 @@ pub(super) enum Network {
 
 impl Network {
     pub(super) fn delayed(round_trip: Duration) -> Outcome<Self> {
-        let delay = Delay { one_way: round_trip / 2, is_precise: true };
+        let delay = Delay { round_trip, is_precise: true };
         Ok(Self::Delayed { delay, proxies: RefCell::default(), worker: Worker::idle("network")? })
     }
 
     /// Unused addresses for so many servers.
     pub(super) fn endpoints(&self, count: usize) -> Outcome<Vec<Endpoint>> {
         let endpoint = |listen: String| Ok(Endpoint { advertised: self.route_to(&listen)?, listen });
-        free_addresses(count)?.into_iter().map(endpoint).collect()
+        free_addresses(count).into_iter().map(endpoint).collect()
     }
 
     /// The address at which others reach the server that listens at `listen`.
     pub(super) fn route_to(&self, listen: &str) -> Outcome<String> {
         let Self::Delayed { delay, proxies, worker } = self else { return Ok(listen.to_owned()) };
-        // With port 0, the proxy could take the port of a server that does not listen yet.
-        let address = free_addresses(1)?.concat();
-        let listener = std::net::TcpListener::bind(&address)?;
-        listener.set_nonblocking(true)?;
-        let _runtime = worker.handle.enter();
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        proxies.borrow_mut().push(Proxy::on(worker, listener, listen.parse()?, *delay)?);
+        let proxy = Proxy::delaying(&worker.handle, listen.parse()?, *delay)?;
+        let address = proxy.address.to_string();
+        proxies.borrow_mut().push(proxy);
         Ok(address)
     }
 }

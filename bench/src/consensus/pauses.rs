@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use flexlog_client::{Event, Log, PrevOutcome, SeqNum};
 use futures::future::try_join_all;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +24,6 @@ use super::systems::{FlexLog, Peer, REPLICAS, System as _};
 use crate::Outcome;
 use crate::cluster::Transport;
 use crate::measure::{columns, runtime};
-use crate::servers::Process;
 
 /// How long the client appends before the signal.
 const WARM_UP: Duration = Duration::from_millis(200);
@@ -187,7 +186,7 @@ impl Trial<'_> {
     }
 
     /// Appends without a pause, and signals the victim while an append is in flight.
-    async fn watch(&self, victim: &Process, mut append: impl AsyncFnMut() -> Outcome<()>) -> Outcome<Row> {
+    async fn watch(&self, victim: Pid, mut append: impl AsyncFnMut() -> Outcome<()>) -> Outcome<Row> {
         let mut timed = async || {
             let begin = Instant::now();
             let answer = timeout(PATIENCE, append()).await;
@@ -200,7 +199,7 @@ impl Trial<'_> {
         let signal = async {
             sleep(WARM_UP).await;
             is_signalled.set(true);
-            victim.signal(if self.fault == Fault::Kill { Signal::KILL } else { Signal::STOP })
+            Outcome::Ok(kill_process(victim, if self.fault == Fault::Kill { Signal::KILL } else { Signal::STOP })?)
         };
         let aftermath = if self.plan.is_quick { QUICK_AFTERMATH } else { AFTERMATH };
         let client = async {

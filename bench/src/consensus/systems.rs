@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use rustix::process::Pid;
 use tokio::time::{sleep, timeout};
 
 pub(super) use self::etcd::Etcd;
@@ -16,7 +17,6 @@ pub(super) use self::flexlog::{Configuration, FlexLog};
 pub(super) use self::nats::{Nats, STREAM};
 use crate::Outcome;
 use crate::measure::during;
-use crate::servers::Process;
 
 pub(super) const REPLICAS: usize = 3;
 /// How long a system may take to elect its leader, and one attempt to find it.
@@ -29,7 +29,7 @@ pub(super) trait System {
     fn name(&self) -> &'static str;
 
     /// All of its server processes.
-    fn servers(&self) -> Vec<&Process>;
+    fn servers(&self) -> Vec<Pid>;
 
     /// Appends one record in a request of its own, and gives the number in its acknowledgement. Calls must not wait for
     /// one another.
@@ -75,8 +75,8 @@ pub(super) enum Gateway {
     FlexLog(String),
     /// The URL of the leader's WebSocket listener.
     Nats(String),
-    /// Every member's address for clients.
-    Etcd,
+    /// Every member's URL for clients.
+    Etcd(Vec<String>),
 }
 
 /// Tries until a system that was just started, or was disturbed, serves.

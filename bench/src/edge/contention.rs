@@ -50,7 +50,7 @@ pub(super) async fn run(args: &EdgeArgs, rig: &Rig) -> Outcome<Vec<Row>> {
             rows.push(Row { trip_ms, counters, write_percent, ours, at_primary });
         }
     }
-    check(&rig.beside.address, DOMAIN, COUNTERS, added.get()).await?;
+    check(rig.beside.address(), DOMAIN, COUNTERS, added.get()).await?;
     Ok(rows)
 }
 

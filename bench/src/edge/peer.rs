@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use flexlog_testkit::process::Process;
+use flexlog_testkit::proxy::Proxy;
 use serde::Serialize;
 
 use super::EdgeArgs;
@@ -15,8 +17,7 @@ use super::rig::{Rig, near, warm};
 use crate::Outcome;
 use crate::chance::Chance;
 use crate::measure::{columns, utf8};
-use crate::proxy::Proxy;
-use crate::servers::Process;
+use crate::servers;
 use crate::worker::Worker;
 
 const DOMAIN: &str = "counters";
@@ -49,7 +50,7 @@ pub(super) async fn run(args: &EdgeArgs, rig: &Rig) -> Outcome<Vec<Row>> {
     rig.deploy(DOMAIN, &values).await?;
     let far = rig.edge(TRIP_MS)?;
     let workerd = match &args.workerd {
-        Some(program) => Some(Workerd::start(program, rig.folder.path()).await?),
+        Some(program) => Some(Workerd::start(program, rig.folder.path())?),
         None => None,
     };
     let (added, added_there, mut rows) = (Cell::new(0), Cell::new(0), Vec::new());
@@ -72,32 +73,33 @@ pub(super) async fn run(args: &EdgeArgs, rig: &Rig) -> Outcome<Vec<Row>> {
             rows.push(row);
         }
     }
-    check(&rig.beside.address, DOMAIN, CLIENTS, added.get()).await?;
+    check(rig.beside.address(), DOMAIN, CLIENTS, added.get()).await?;
     if let Some(workerd) = &workerd {
-        check(&workerd.beside.address, "workerd", CLIENTS, added_there.get()).await?;
+        check(workerd.beside.address(), "workerd", CLIENTS, added_there.get()).await?;
     }
     Ok(rows)
 }
 
 impl Workerd {
-    async fn start(program: &Path, folder: &Path) -> Outcome<Self> {
+    fn start(program: &Path, folder: &Path) -> Outcome<Self> {
         let (config, data) = (folder.join("workerd.capnp"), folder.join("objects"));
         std::fs::write(&config, include_str!("../../peers/workerd.capnp"))?;
         std::fs::write(folder.join("workerd.mjs"), include_str!("../../peers/workerd.mjs"))?;
         std::fs::create_dir(&data)?;
         let serve = |role: &str, option: String| -> Outcome<Process> {
             let args = ["serve", "--control-fd=1", &option, utf8(&config)?, role];
-            let mut process = Process::spawn(Command::new(program).args(args))
+            let mut process = servers::spawn(Command::new(program).args(args))
                 .map_err(|error| format!("cannot start {}: {error}", program.display()))?;
-            process.address = format!("127.0.0.1:{}", process.end::<serde_json::Value>()?["port"]);
+            let listening: serde_json::Value = servers::receive(&mut process)?;
+            process.announcement = format!("ready 127.0.0.1:{}", listening["port"]);
             Ok(process)
         };
         let (primary, network) =
             (serve("primary", format!("--directory-path=disk={}", utf8(&data)?))?, Worker::idle("network")?);
-        let proxy = Proxy::start(&network, primary.address.parse()?, Duration::from_millis(TRIP_MS)).await?;
+        let proxy = network.proxy(primary.address().parse()?, Duration::from_millis(TRIP_MS))?;
         Ok(Self {
             far: serve("edge", format!("--external-addr=primary={}", proxy.address))?,
-            beside: serve("edge", format!("--external-addr=primary={}", primary.address))?,
+            beside: serve("edge", format!("--external-addr=primary={}", primary.address()))?,
             _proxy: proxy,
             _network: network,
             _primary: primary,

@@ -1,5 +1,6 @@
 //! A log of three replicas and a primary, with an edge beside them and others on demand: all processes on loopback.
 
+use flexlog_testkit::process::Process;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::http::Connection;
 use super::load::Site;
 use crate::Outcome;
 use crate::measure::{folder_in, utf8};
-use crate::servers::Process;
+use crate::servers;
 
 const MODULE: &[u8] = include_bytes!("../../edge/apps.wasm");
 const NODE: [&str; 5] = ["--listen", "127.0.0.1:0", "--runs", "512", "--allow-pause"];
@@ -33,32 +34,32 @@ impl Rig {
         let folder = folder_in(&args.dir)?;
         let data = folder.path().join("log");
         let up = ["up", "--shards", "1", "--listen", "127.0.0.1:0", "--http", "none", "--dir", utf8(&data)?];
-        let log = Process::spawn(Command::new(flexlog).args(up))?.ready()?;
-        let primary = node(&program, &["primary", "--log", &log.address])?;
-        let beside = node(&program, &["edge", "--primary", &primary.address])?;
+        let log = servers::when_ready(servers::spawn(Command::new(flexlog).args(up))?)?;
+        let primary = node(&program, &["primary", "--log", log.address()])?;
+        let beside = node(&program, &["edge", "--primary", primary.address()])?;
         Ok(Self { beside, primary, _log: log, program, folder })
     }
 
     /// An edge that is a round trip away from the primary.
     pub(super) fn edge(&self, trip_ms: u64) -> Outcome<Process> {
-        node(&self.program, &["edge", "--primary", &self.primary.address, "--rtt", &format!("{trip_ms}ms")])
+        node(&self.program, &["edge", "--primary", self.primary.address(), "--rtt", &format!("{trip_ms}ms")])
     }
 
     /// Clients that are a round trip away from the edge beside the primary.
     pub(super) fn afar(&self, trip_ms: u64, clients: usize) -> Site<'_> {
-        Site { address: &self.beside.address, trip: Duration::from_millis(trip_ms), clients }
+        Site { address: self.beside.address(), trip: Duration::from_millis(trip_ms), clients }
     }
 
     /// Makes a domain with the functions and these values.
     pub(super) async fn deploy(&self, domain: &str, values: &[(String, String)]) -> Outcome<()> {
         let module = self.folder.path().join("apps.wasm");
         std::fs::write(&module, MODULE)?;
-        let args = ["deploy", domain, utf8(&module)?, "--primary", &self.primary.address, "--allow-pause"];
+        let args = ["deploy", domain, utf8(&module)?, "--primary", self.primary.address(), "--allow-pause"];
         let deployed = Command::new(&self.program).args(args).output()?;
         if !deployed.status.success() {
             return Err(format!("cannot deploy {domain}: {}", String::from_utf8_lossy(&deployed.stderr)).into());
         }
-        let mut connection = Connection::open(&self.beside.address).await?;
+        let mut connection = Connection::open(self.beside.address()).await?;
         for values in values.chunks(KEYS_A_CALL) {
             connection.post(&format!("/{domain}/load"), &serde_json::to_string(values)?).await?;
         }
@@ -68,7 +69,7 @@ impl Rig {
 
 /// Clients next to an edge.
 pub(super) fn near(edge: &Process, clients: usize) -> Site<'_> {
-    Site { address: &edge.address, trip: Duration::ZERO, clients }
+    Site { address: edge.address(), trip: Duration::ZERO, clients }
 }
 
 /// Returns once the edges have the domain's module, and the current value of each of these keys.
@@ -79,7 +80,7 @@ pub(super) async fn warm<'a>(
 ) -> Outcome<()> {
     let (keys, path) = (Vec::from_iter(values.iter().map(|(key, _)| key)), format!("/{domain}/touch"));
     let fill = async |edge: &Process| {
-        let (mut connection, start) = (Connection::open(&edge.address).await?, std::time::Instant::now());
+        let (mut connection, start) = (Connection::open(edge.address()).await?, std::time::Instant::now());
         for keys in keys.chunks(KEYS_A_CALL) {
             let keys = serde_json::to_string(keys)?;
             while !connection.post(&path, &keys).await?.is_valid {
@@ -94,7 +95,7 @@ pub(super) async fn warm<'a>(
 }
 
 fn node(program: &Path, args: &[&str]) -> Outcome<Process> {
-    Process::spawn(Command::new(program).args(args).args(NODE))?.ready()
+    servers::when_ready(servers::spawn(Command::new(program).args(args).args(NODE))?)
 }
 
 fn find(given: Option<&Path>, name: &str) -> Outcome<PathBuf> {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::applications::{self, DATA, NAMES, SETUP, State, Tables};
 use crate::Outcome;
 use crate::measure::{Spread, folder_in};
-use crate::servers::Process;
+use crate::servers;
 
 /// Microseconds.
 const APPEND: u64 = 1180;
@@ -109,10 +109,10 @@ async fn millis<T, E: std::error::Error + 'static>(work: impl IntoFuture<Output 
 
 pub(super) async fn measure() -> Outcome<Vec<Figure>> {
     let folder = folder_in("/dev/shm")?;
-    let log = Process::up(&folder.path().join("log"))?;
+    let log = servers::up(&folder.path().join("log"), 1)?;
     let store = |name| Redb::open(&folder.path().join(name)).map(Slow);
-    let (ours, plain) = (start(&log.address, "ours", store("ours")?, Tables).await?, store("plain")?);
-    let plain = start(&log.address, "plain", plain.clone(), plain).await?;
+    let (ours, plain) = (start(log.address(), "ours", store("ours")?, Tables).await?, store("plain")?);
+    let plain = start(log.address(), "plain", plain.clone(), plain).await?;
     let mut figures = Vec::new();
     for name in NAMES {
         let mut times = [Vec::new(), Vec::new()];
@@ -149,7 +149,7 @@ pub(super) async fn measure() -> Outcome<Vec<Figure>> {
     });
     let mut phased = Vec::new();
     for (name, mode) in [("writes", Some(Mode::LogWrites)), ("reads", Some(Mode::LogReads)), ("auto", None)] {
-        let functions = start(&log.address, name, store(name)?, Tables).await?;
+        let functions = start(log.address(), name, store(name)?, Tables).await?;
         match mode {
             Some(mode) => functions.switch(&DATA, mode).await?,
             None => functions.switch_automatically(&DATA).await?,

@@ -232,9 +232,9 @@ fn measure(args: &OrderingArgs) -> Outcome<Costs> {
     let mut tree = Tree::start(args, &[PositionSpec::position("root", None), PositionSpec::stand_in("load", "root")])?;
     tree.pin(&[])?;
     let mut nanos = |outstanding| {
-        let before = cpu_s(tree.cluster.processes())?;
+        let before = cpu_s(tree.cluster.group.pids())?;
         let slices = counted(args.runs(), || args.turn(&mut tree.loads[0], outstanding, 0))?;
-        let used = cpu_s(tree.cluster.processes())? - before;
+        let used = cpu_s(tree.cluster.group.pids())? - before;
         // One more run than is counted warms up.
         let requests = super::per_s(&slices).median * (args.millis() * (args.runs() as u64 + 1)) as f64 / 1e3;
         Outcome::Ok((used * 1e9 / requests, super::p50(&slices).median * 1e3))

@@ -12,7 +12,7 @@ use super::{OrderingArgs, Tree, echo_load, p50};
 use crate::Outcome;
 use crate::cluster::PositionSpec;
 use crate::measure::{Spread, columns, counted, in_turns};
-use crate::servers::{Process, cpu_s};
+use crate::servers::{self, cpu_s};
 
 const LEAVES: [usize; 3] = [1, 2, 4];
 /// Requests of one load outstanding at once.
@@ -30,12 +30,12 @@ struct Turn {
 
 /// All loads at once, each of a color of the owner given.
 fn turn(args: &OrderingArgs, tree: &mut Tree, owner: impl Fn(usize) -> u32) -> Outcome<Turn> {
-    let before = cpu_s(tree.cluster.processes())?;
+    let before = cpu_s(tree.cluster.group.pids())?;
     for (at, load) in tree.loads.iter_mut().enumerate() {
-        load.begin(&args.ask(OUTSTANDING, owner(at)))?;
+        servers::send(load, &args.ask(OUTSTANDING, owner(at)))?;
     }
-    let slices: Vec<Slice> = tree.loads.iter_mut().map(Process::end).collect::<Outcome<_>>()?;
-    let used = cpu_s(tree.cluster.processes())? - before;
+    let slices: Vec<Slice> = tree.loads.iter_mut().map(servers::receive).collect::<Outcome<_>>()?;
+    let used = cpu_s(tree.cluster.group.pids())? - before;
     let per_s: f64 = slices.iter().map(|slice| slice.per_s).sum();
     Ok(Turn { slices, per_s, per_cpu_s: per_s * args.millis() as f64 / 1e3 / used.max(0.01) })
 }

@@ -5,13 +5,14 @@
 
 use std::hint::black_box;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flexlog_protocol::media::{FenceId, LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::Options;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::cell::{Cell, Client};
 use crate::Outcome;
@@ -145,21 +146,14 @@ struct Bell {
 }
 
 impl Bell {
-    fn lock(&self) -> MutexGuard<'_, u64> {
-        self.rung.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn ring(&self) {
-        *self.lock() += 1;
+        *self.rung.lock() += 1;
         self.changed.notify_all();
     }
 
     /// Waits until it was rung once more than `seen`.
     fn wait(&self, seen: u64) {
-        let mut rung = self.lock();
-        while *rung == seen {
-            rung = self.changed.wait(rung).unwrap_or_else(PoisonError::into_inner);
-        }
+        self.changed.wait_while(&mut self.rung.lock(), |rung| *rung == seen);
     }
 }
 
@@ -202,14 +196,10 @@ impl SharedStore {
         while shared.put - shared.durable < self.threads && began.elapsed() < self.gather {
             drop(shared);
             std::thread::yield_now();
-            shared = self.lock();
+            shared = self.shared.lock();
         }
         shared.gathering = false;
         shared
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -222,7 +212,7 @@ pub(super) struct SharedClient<'a> {
 impl<'a> SharedClient<'a> {
     pub(super) fn new(store: &'a SharedStore, nth: usize, cell: Cell) -> Outcome<Self> {
         let mut stream = Stream::new(nth, cell);
-        stream.put_before(&mut store.lock().log, cell)?;
+        stream.put_before(&mut store.shared.lock().log, cell)?;
         Ok(Self { store, stream })
     }
 }
@@ -231,8 +221,8 @@ impl Client for SharedClient<'_> {
     fn append(&mut self) -> Outcome<()> {
         let mut mine = None;
         loop {
-            let seen = *self.store.bell.lock();
-            let mut shared = self.store.lock();
+            let seen = *self.store.bell.rung.lock();
+            let mut shared = self.store.shared.lock();
             let mine = match mine {
                 Some(mine) => mine,
                 None => {
@@ -259,6 +249,6 @@ impl Client for SharedClient<'_> {
     }
 
     fn read(&mut self, drawn: u64, compare: bool) -> Outcome<()> {
-        self.stream.read(&self.store.lock().log, drawn, compare)
+        self.stream.read(&self.store.shared.lock().log, drawn, compare)
     }
 }

@@ -107,9 +107,9 @@ impl Chaos {
             _ => {
                 let away = between(seeded, 500, 3000);
                 self.tell("cut off", at, &format!(" for {away:?}"));
-                self.fleet.link(at, "down");
+                self.fleet.cut_off(at);
                 sleep(away).await;
-                self.fleet.link(at, "up");
+                self.fleet.reconnect(at);
             }
         }
     }
@@ -326,7 +326,7 @@ impl Chaos {
         for _ in 0..5 {
             let mut command = Command::new(&strace);
             command.args(["-f", "-o", "/dev/null", "-e", &format!("trace={calls}"), "-e", &format!("inject={inject}")]);
-            command.arg("-P").arg(self.fleet.area(at)).args(["-p", &self.fleet.pid(at).as_raw_nonzero().to_string()]);
+            command.arg("-P").arg(self.fleet.area(at)).args(["-p", &self.fleet.process(at).id().to_string()]);
             let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
             let mut errors = BufReader::new(child.stderr.take().unwrap());
             while errors.read_line(&mut said).unwrap() > 0 {

@@ -1,12 +1,13 @@
 //! A local cluster as `flexlog cluster up` runs it: its topology file, certificates and processes.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::history::{Dial, PATIENCE};
 use crate::process::{Ended, Pid, Process, Signal};
+pub use crate::topology::words;
+use crate::topology::{Topology, certificate_commands};
 use crate::{binary, free_addresses, run, text};
 
 /// The topology of a cluster. Each sequencer whose name begins with `leaf` leads one shard.
@@ -40,17 +41,11 @@ pub struct ClusterFile {
 impl Plan<'_> {
     /// Writes the topology file, with free addresses.
     pub fn write(&self, folder: &Path) -> ClusterFile {
-        let mut text = String::from("cluster = \"test\"\ndata = \"data\"\n");
-        text += if self.is_quic {
-            "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n"
-        } else {
-            "transport = \"tcp\"\n"
-        };
+        let mut topology = Topology::new("test", if self.is_quic { "quic" } else { "tcp" });
         if let Some(etcd) = self.etcd {
-            writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{etcd}\"]\nprefix = \"flexlog/test\"")
-                .unwrap();
+            topology.etcd(etcd, "flexlog/test");
         }
-        writeln!(text, "[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\n{}", self.settings).unwrap();
+        topology.text += &format!("[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\n{}\n", self.settings);
         let (mut names, mut addresses) = (Vec::new(), Vec::new());
         let mut address = |name: String| {
             names.push(name);
@@ -58,25 +53,20 @@ impl Plan<'_> {
             addresses.last().unwrap().clone()
         };
         for &(name, parent) in self.sequencers {
-            writeln!(text, "[[sequencer]]\nname = \"{name}\"\naddress = \"{}\"", address(name.to_owned())).unwrap();
-            if let Some(parent) = parent {
-                writeln!(text, "parent = \"{parent}\"").unwrap();
-            }
-            if self.with_standby.contains(&name) {
-                writeln!(text, "standbys = [\"{}\"]", address(format!("{name}-standby-1"))).unwrap();
-            }
+            let own = address(name.to_owned());
+            let standby = self.with_standby.contains(&name).then(|| address(format!("{name}-standby-1")));
+            topology.sequencer(name, &own, parent, standby.as_deref());
         }
         let leaves = self.sequencers.iter().filter(|(name, _)| name.starts_with("leaf"));
         for (before, (leaf, _)) in leaves.enumerate() {
-            let (shard, min_view) = (before + 1, self.replicas.min(2));
-            writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{leaf}\"\nmin_view = {min_view}").unwrap();
+            let shard = before + 1;
+            topology.shard(shard, leaf, self.replicas.min(2));
             for id in before * self.replicas + 1..=shard * self.replicas {
-                let address = address(format!("replica-{id}"));
-                writeln!(text, "[[shard.replica]]\nid = {id}\naddress = \"{address}\"").unwrap();
+                topology.replica(id as u32, &address(format!("replica-{id}")));
             }
         }
         let path = folder.join("cluster.toml");
-        fs::write(&path, text).unwrap();
+        fs::write(&path, topology.text).unwrap();
         ClusterFile { path, names, addresses, certificates: self.is_quic.then(|| folder.join("certs")) }
     }
 }
@@ -126,24 +116,11 @@ impl ClusterFile {
     }
 }
 
-/// Creates a CA in `folder`, and certificates for `client` and all `names`. They are valid for `hosts`, or for this
-/// machine if that is empty.
+/// Runs the [`certificate_commands`].
 pub fn make_certificates(folder: &Path, names: &[String], hosts: &[String]) {
-    let mut issue = vec!["issue", "client"];
-    issue.extend(names.iter().map(String::as_str));
-    issue.extend(hosts.iter().flat_map(|host| ["--host", host]));
-    for words in [vec!["init"], issue] {
-        let output = Command::new(binary()).arg("cert").args(&words).arg("--dir").arg(folder).output().unwrap();
+    for words in certificate_commands(folder.to_str().unwrap(), names, hosts) {
+        let output = Command::new(binary()).args(&words).output().unwrap();
         assert!(output.status.success(), "{words:?}: {}", text(&output.stderr));
-    }
-}
-
-/// The arguments that start the named process, up to `--config`.
-pub fn words(name: &str) -> Vec<&str> {
-    match (name.strip_prefix("replica-"), name.split_once("-standby-")) {
-        (Some(id), _) => vec!["replica", id, "--config"],
-        (None, Some((of, number))) => vec!["sequencer", of, "--standby", number, "--config"],
-        (None, None) => vec!["sequencer", name, "--config"],
     }
 }
 

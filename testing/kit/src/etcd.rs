@@ -1,12 +1,16 @@
-//! An etcd cluster of one member.
+//! etcd servers.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use tempfile::TempDir;
+
+use crate::group::Group;
 use crate::process::Process;
-use crate::{free_port, require};
+use crate::{Endpoint, free_port, require};
 
-/// A running etcd. It is killed when dropped.
+/// A running etcd of one member. It is killed when dropped.
 pub struct Etcd {
     /// The server process.
     pub process: Process,
@@ -41,9 +45,48 @@ impl Etcd {
 }
 
 fn launch(mut command: Command, client: &str, peer: &str, data: &Path) -> Process {
-    command.args(["--name", "one", "--log-level", "error", "--data-dir"]).arg(data);
-    command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
-    command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
-    command.args(["--initial-cluster", &format!("one={peer}")]);
+    let [client, peer] = [client, peer].map(|url| Endpoint::at(url.trim_start_matches("http://")));
+    configure(&mut command, 0, &client, &[peer], data);
     Process::launch(command)
+}
+
+/// The members of an etcd cluster. They are killed when it is dropped.
+pub struct Members {
+    /// Their processes.
+    pub group: Group,
+    /// The URLs that clients connect to, in the same order.
+    pub urls: Vec<String>,
+    _folder: TempDir,
+}
+
+impl Members {
+    /// Starts a member for each pair of endpoints, without waiting for them. Fails if etcd is not installed.
+    pub fn start(folder: TempDir, for_clients: &[Endpoint], for_peers: &[Endpoint]) -> io::Result<Self> {
+        let group = Group::default();
+        for (member, client) in for_clients.iter().enumerate() {
+            let mut command = Command::new("etcd");
+            configure(&mut command, member, client, for_peers, &folder.path().join(name(member)));
+            group.spawn(group.add_slot(&name(member)), command.stderr(Stdio::null())).map_err(|error| {
+                io::Error::other(format!("etcd cannot be started ({error}): apt-get install etcd-server"))
+            })?;
+        }
+        Ok(Self { group, urls: for_clients.iter().map(|client| url(&client.advertised)).collect(), _folder: folder })
+    }
+}
+
+fn name(member: usize) -> String {
+    format!("member-{member}")
+}
+
+fn url(address: &str) -> String {
+    format!("http://{address}")
+}
+
+fn configure(command: &mut Command, member: usize, client: &Endpoint, peers: &[Endpoint], data: &Path) {
+    let peer = &peers[member];
+    let all = peers.iter().enumerate().map(|(member, peer)| format!("{}={}", name(member), url(&peer.advertised)));
+    command.args(["--name", &name(member), "--log-level", "error", "--data-dir"]).arg(data);
+    command.args(["--listen-client-urls", &url(&client.listen), "--advertise-client-urls", &url(&client.advertised)]);
+    command.args(["--listen-peer-urls", &url(&peer.listen), "--initial-advertise-peer-urls", &url(&peer.advertised)]);
+    command.args(["--initial-cluster", &Vec::from_iter(all).join(",")]);
 }

@@ -1,15 +1,15 @@
 //! A cluster whose processes are started, killed, paused, partitioned and replaced one by one: a root, an inner
 //! sequencer, two leaves with a standby each, and two shards of three replicas.
 //!
-//! Each process has its own network namespace if the machine allows it. Its output goes to a file, whose end is shown
-//! when the test fails. Methods take a process by the index of its slot.
+//! Each process has its own network namespace if the machine allows it. A fleet dereferences to its [`Group`], and
+//! methods take a process by the index of its slot there.
 
 mod growth;
 mod update;
 
 use std::cell::{Cell, RefCell};
-use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
+use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -22,9 +22,12 @@ use tempfile::TempDir;
 use self::growth::{GUESTS, Growth};
 use crate::cluster::{make_certificates, words};
 use crate::etcd::Etcd;
+use crate::group::Group;
 use crate::history::Dial;
 use crate::namespaces::Net;
-use crate::process::{Guard, Pid, Signal, last_lines};
+use crate::process::Signal;
+use crate::stores::verify;
+use crate::topology::Topology;
 use crate::{On, binary, folder, free_addresses, json_lines, release, text};
 
 /// The number of shards.
@@ -40,8 +43,6 @@ const MAX_REPLICAS: u32 = 60;
 const CONNECT: Duration = Duration::from_secs(2);
 /// The timeout of a command on an idle machine, whatever happens to the cluster meanwhile.
 const COMMAND: Duration = Duration::from_secs(120);
-/// The number of log lines that a failing test shows for each process.
-const LINES_SHOWN: usize = 25;
 /// The time of `flexlog --version` on an idle core, in milliseconds.
 const USUAL_START: u128 = 8;
 
@@ -71,17 +72,11 @@ pub enum Metadata {
 
 /// The address and folder of a process. They stay when the process is restarted, or replaced by another replica.
 struct Slot {
-    /// The name of its network namespace.
-    namespace: String,
-    /// The name of its process, unless that is a replica.
-    name: String,
     /// Whether it runs the first release.
     is_released: bool,
     address: String,
-    child: Option<Guard>,
-    /// The topology file and the length of the log when its process was last started.
+    /// The topology file when its process was last started.
     topology: String,
-    log_start: usize,
     /// The id of its replica.
     replica: Option<u32>,
     on_disk: bool,
@@ -102,8 +97,7 @@ pub struct Fleet {
     growth: RefCell<Growth>,
     dial: Dial,
     etcd: Option<Etcd>,
-    /// The network namespaces, if the machine allows them.
-    pub net: Option<Net>,
+    group: Group,
     /// The factor by which this machine is currently slower than an idle one, from 1 to 10.
     pub slowness: u32,
     disk: TempDir,
@@ -138,25 +132,20 @@ impl Fleet {
             false => None,
         };
         let slot = |(at, (name, address)): (usize, (&String, &String))| {
-            let replica = (sequencers..count).contains(&at).then(|| (at - sequencers + 1) as u32);
             Slot {
-                namespace: name.clone(),
-                name: name.clone(),
                 is_released: plan.is_released && at < count && name != "root-standby-1",
                 address: address.clone(),
-                child: None,
                 topology: String::new(),
-                log_start: 0,
-                replica,
+                replica: None,
                 // The last replica of each shard.
-                on_disk: replica.is_some_and(|replica| (replica as usize).is_multiple_of(REPLICAS)),
+                on_disk: (sequencers..count).contains(&at) && (at - sequencers + 1).is_multiple_of(REPLICAS),
             }
         };
         let slots: Vec<Slot> = names.iter().zip(&addresses).enumerate().map(slot).collect();
         let certificates = plan.is_quic.then(|| certificates(folder.path(), &names[..sequencers], net.as_ref()));
         let dial = Dial::new(certificates.as_deref(), CONNECT);
         let file = folder.path().join("cluster.toml");
-        let next_replica = Cell::new((SHARDS * REPLICAS) as u32 + 1);
+        let next_replica = Cell::new(1);
         let slots = RefCell::new(slots);
         let fleet = Self {
             plan,
@@ -169,12 +158,17 @@ impl Fleet {
             growth: RefCell::default(),
             dial,
             etcd,
-            net,
+            group: Group::with_logs(folder.path().join("logs"), net),
             slowness: slowness(),
             disk,
             folder,
         };
-        fs::create_dir(fleet.folder.path().join("logs")).unwrap();
+        for name in &names {
+            fleet.add_slot(name);
+        }
+        for at in sequencers..count {
+            fleet.assign_replica(at);
+        }
         fs::create_dir(fleet.folder.path().join("data")).unwrap();
         fleet.write(&fleet.file);
         // The first release does not know the key `access`.
@@ -192,13 +186,12 @@ impl Fleet {
         self.slots.borrow().len() - if self.plan.is_released { GUESTS } else { 0 }
     }
 
-    /// The name of the process in a slot.
-    pub fn name(&self, at: usize) -> String {
-        let slots = self.slots.borrow();
-        match slots[at].replica {
-            Some(replica) => format!("replica-{replica}"),
-            None => slots[at].name.clone(),
-        }
+    /// Gives a slot a replica with a new id, and returns that id.
+    fn assign_replica(&self, at: usize) -> u32 {
+        let id = self.next_replica.replace(self.next_replica.get() + 1);
+        self.slots.borrow_mut()[at].replica = Some(id);
+        self.rename(at, format!("replica-{id}"));
+        id
     }
 
     /// The slots of the replicas of the shard with this zero-based index.
@@ -224,50 +217,47 @@ impl Fleet {
 
     /// The current topology, including a change that is in progress.
     fn topology(&self) -> String {
-        let mut text = String::from("cluster = \"chaos\"\ndata = \"data\"\n");
-        if self.plan.is_quic {
-            text += "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n";
-        } else {
+        let mut topology = Topology::new("chaos", if self.plan.is_quic { "quic" } else { "tcp" });
+        if !self.plan.is_quic {
             // The addresses are those of the test's own network namespaces.
-            text += "access = \"open\"\n";
+            topology.text += "access = \"open\"\n";
         }
         if let Some(etcd) = &self.etcd {
-            let address = &etcd.address;
-            writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{address}\"]\nprefix = \"flexlog/chaos\"")
-                .unwrap();
+            topology.etcd(&etcd.address, "flexlog/chaos");
         }
         if self.metadata.get() == Metadata::Replicated {
             // Two voters share a shard, so that the majority is sometimes lost. At most two are replaced at a time.
             let replicas = [self.replicas_of(0)[0], self.replicas_of(0)[REPLICAS - 1], self.replicas_of(1)[0]];
             let replicas = replicas.map(|at| format!("\"{}\"", self.name(at))).join(", ");
-            writeln!(text, "[metadata]\nvoters = [\"root\", \"root-standby-1\", {replicas}]").unwrap();
+            topology.text += &format!("[metadata]\nvoters = [\"root\", \"root-standby-1\", {replicas}]\n");
         }
         // On a busy machine, a process that waits for the processor must not be declared dead all the time.
         let (detect, timeout) = (500 * self.slowness, 1000 * self.slowness);
-        writeln!(text, "[failover]\ndetect_ms = {detect}\nreplica_timeout_ms = {timeout}").unwrap();
+        topology.text += &format!("[failover]\ndetect_ms = {detect}\nreplica_timeout_ms = {timeout}\n");
         let area_limit = if self.plan.has_small_areas { "32MiB" } else { "64MiB" };
-        writeln!(text, "[storage]\narea_limit = \"{area_limit}\"\nsegment = \"8MiB\"").unwrap();
+        topology.text += &format!("[storage]\narea_limit = \"{area_limit}\"\nsegment = \"8MiB\"\n");
         let slots = self.slots.borrow();
-        let address = |name: &str| slots.iter().find(|slot| slot.name == name).map(|slot| &slot.address);
+        let address = |name: &str| self.find(name).map(|at| slots[at].address.as_str());
         for (name, parent) in SEQUENCERS {
-            write!(text, "[[sequencer]]\nname = \"{name}\"\naddress = \"{}\"\n", address(name).unwrap()).unwrap();
-            if let Some(parent) = parent {
-                writeln!(text, "parent = \"{parent}\"").unwrap();
-            }
-            let may_have_one = parent.is_some() || self.metadata.get() != Metadata::InRoot;
-            if let Some(standby) = address(&format!("{name}-standby-1")).filter(|_| may_have_one) {
-                writeln!(text, "standbys = [\"{standby}\"]").unwrap();
-            }
+            let may_have_standby = parent.is_some() || self.metadata.get() != Metadata::InRoot;
+            let standby = if may_have_standby { address(&format!("{name}-standby-1")) } else { None };
+            topology.sequencer(name, address(name).unwrap(), parent, standby);
         }
         for shard in 1..=SHARDS {
-            write!(text, "[[shard]]\nid = {shard}\nleaf = \"leaf-{shard}\"\nmin_view = 2\n").unwrap();
-            let replicas = slots.iter().filter_map(|slot| Some((slot.replica?, &slot.address)));
-            for (replica, address) in replicas.skip((shard - 1) * REPLICAS).take(REPLICAS) {
-                write!(text, "[[shard.replica]]\nid = {replica}\naddress = \"{address}\"\n").unwrap();
-            }
-            text += &self.guest_of(shard);
+            let replicas = self.replicas_of(shard - 1).into_iter().chain(self.guest_of(shard));
+            self.describe_shard(&mut topology, shard, replicas);
         }
-        text + &self.guest_shard()
+        self.describe_guest_shard(&mut topology);
+        topology.text
+    }
+
+    /// Adds a shard with the replicas in these slots.
+    fn describe_shard(&self, topology: &mut Topology, shard: usize, replicas: impl IntoIterator<Item = usize>) {
+        topology.shard(shard, &format!("leaf-{shard}"), 2);
+        for at in replicas {
+            let slot = &self.slots.borrow()[at];
+            topology.replica(slot.replica.unwrap(), &slot.address);
+        }
     }
 
     /// The folder of a replica's store.
@@ -289,44 +279,25 @@ impl Fleet {
         }
     }
 
-    fn command(&self, at: usize, program: &str) -> Command {
-        match &self.net {
-            Some(net) => net.command(&self.slots.borrow()[at].namespace, program),
-            None => Command::new(program),
-        }
-    }
-
-    /// The file for the output of a process or command.
-    fn log_file(&self, name: &str) -> PathBuf {
-        self.folder.path().join("logs").join(name)
-    }
-
     /// Starts the process of a slot without waiting for it.
     pub fn run(&self, at: usize) {
-        let log = File::options().create(true).append(true).open(self.log_file(&self.name(at))).unwrap();
         let file = if at < self.count() { self.file.clone() } else { self.file.with_extension("grown") };
         self.slots.borrow_mut()[at].topology = fs::read_to_string(&file).unwrap();
-        self.slots.borrow_mut()[at].log_start = log.metadata().unwrap().len() as usize;
-        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command(at, binary()) };
+        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command_in(at, binary()) };
         if !self.is_released(at) {
             command.args(words(&self.name(at))).arg(file);
         }
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.slots.borrow_mut()[at].child = Some(Guard::spawn(&mut command));
+        self.spawn(at, &mut command).unwrap();
     }
 
     /// Asserts that a started process has not exited, whatever happened to the others. There is one exception: a
     /// process whose topology file became outdated while it waited for the metadata exits, and is restarted here.
     /// Its word is not enough for that: the topology must have changed, and the process must not have been ready.
     pub fn assert_runs(&self, at: usize) {
-        let ended = match &mut self.slots.borrow_mut()[at].child {
-            Some(child) => child.try_wait().unwrap(),
-            None => return,
-        };
-        let Some(status) = ended else { return };
+        let Some(status) = self.exit_status(at) else { return };
         let name = self.name(at);
-        let log = fs::read_to_string(self.log_file(&name)).unwrap().split_off(self.slots.borrow()[at].log_start);
+        let log = self.log(at);
         let last = log.rsplit("flexlog: ").next().unwrap();
         assert!(
             last.lines().next().is_some_and(|line| line.ends_with("is not the cluster that the metadata holds:")),
@@ -335,6 +306,7 @@ impl Fleet {
         assert_eq!(status.code(), Some(1), "{name} crashed after it refused its topology file");
         assert!(!log.contains(&format!("ready {name} ")), "{name} refused its topology file after it was ready");
         assert!(self.slots.borrow()[at].topology != self.topology(), "{name} refused the current topology: {last}");
+        drop(self.take(at));
         self.run(at);
     }
 
@@ -348,23 +320,18 @@ impl Fleet {
         log.matches(&format!("ready {} ", self.name(at))).count()
     }
 
-    /// The id of a running process.
-    pub fn pid(&self, at: usize) -> Pid {
-        self.slots.borrow()[at].child.as_ref().unwrap().pid()
-    }
-
     /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&self, at: usize) {
         self.assert_runs(at);
-        self.slots.borrow_mut()[at].child.take().unwrap().kill();
+        self.group.kill(at);
     }
 
     /// Sends SIGTERM, and asserts a clean exit. A process that has just started may die of the signal, since it has no
     /// handler yet.
     pub async fn stop(&self, at: usize) {
         self.signal(at, Signal::TERM);
-        let mut child = self.slots.borrow_mut()[at].child.take().unwrap();
-        let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
+        let mut child = self.take(at);
+        let status = tokio::task::spawn_blocking(move || child.wait().0).await.unwrap();
         let is_clean = status.success() || status.signal() == Some(Signal::TERM.as_raw());
         assert!(is_clean, "{} ended with {status} when it was asked to stop", self.name(at));
     }
@@ -372,37 +339,23 @@ impl Fleet {
     /// Sends a signal to a running process.
     pub fn signal(&self, at: usize, signal: Signal) {
         self.assert_runs(at);
-        self.slots.borrow()[at].child.as_ref().unwrap().signal(signal);
-    }
-
-    /// Partitions a process from all others (`down`), or reconnects it (`up`).
-    pub fn link(&self, at: usize, state: &str) {
-        if let Some(net) = &self.net {
-            net.link(&self.slots.borrow()[at].namespace, state);
-        }
-    }
-
-    /// [`Net::block`] for two slots.
-    pub fn block(&self, from: usize, to: usize, is_blocked: bool) {
-        let slots = self.slots.borrow();
-        self.net.as_ref().unwrap().block(&slots[from].namespace, &slots[to].namespace, is_blocked);
+        self.group.signal(at, signal);
     }
 
     /// Deletes a killed replica's store, and starts a replica with a new id in its slot. The command may have to wait
     /// for the metadata, so it runs concurrently with other tasks. The caller holds [`Fleet::changing`].
     pub async fn replace(&self, at: usize) {
-        let (old, new) = (self.slots.borrow()[at].replica.unwrap(), self.next_replica.get());
-        assert!(new <= MAX_REPLICAS, "no more certificates");
-        self.next_replica.set(new + 1);
+        let old = self.slots.borrow()[at].replica.unwrap();
         fs::remove_dir_all(self.data(at)).unwrap();
-        self.slots.borrow_mut()[at].replica = Some(new);
+        let new = self.assign_replica(at);
+        assert!(new <= MAX_REPLICAS, "no more certificates");
         // Other processes use the new file only after the metadata has changed: before that it would be refused.
         let next = self.file.with_extension("next");
         self.write(&next);
         self.make_folder(at);
         let begun = Instant::now();
         loop {
-            let mut command = self.command(at, binary());
+            let mut command = self.command_in(at, binary());
             command.args(["replica", "replace", &old.to_string(), &new.to_string(), "--config"]).arg(&next);
             command.stdin(Stdio::null());
             let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
@@ -484,51 +437,22 @@ impl Fleet {
     /// Stops all processes cleanly, and verifies each replica's folder. Returns the slot and the report of each
     /// replica.
     pub fn stop_and_verify(&self) -> Vec<(usize, Value)> {
-        let at_once: Vec<usize> = (0..self.count()).collect();
-        for at in &at_once {
-            self.signal(*at, Signal::TERM);
+        let all: Vec<usize> = (0..self.count()).collect();
+        for at in &all {
+            self.assert_runs(*at);
         }
-        for at in at_once {
-            let mut child = self.slots.borrow_mut()[at].child.take().unwrap();
-            let status = child.wait().unwrap();
+        for (at, status) in self.terminate(&all, self.patience()).unwrap().into_iter().enumerate() {
             assert!(status.success(), "{} ended with {status} when it was asked to stop", self.name(at));
         }
-        let replicas = (0..SHARDS).flat_map(|shard| self.replicas_of(shard));
-        replicas
-            .map(|at| {
-                let report = |what: &str| {
-                    let folder = self.data(at);
-                    let output = Command::new(binary()).arg(what).arg(folder).arg("--json").output().unwrap();
-                    let log = text(&output.stdout);
-                    assert!(output.status.success(), "{what} of {}: {log}{}", self.name(at), text(&output.stderr));
-                    json_lines(&log).pop().unwrap()
-                };
-                (at, report("verify")["replicas"][0].clone())
-            })
-            .collect()
+        (0..SHARDS).flat_map(|shard| self.replicas_of(shard)).map(|at| (at, verify(&self.data(at)))).collect()
     }
 }
 
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        for slot in self.slots.borrow_mut().iter_mut() {
-            slot.child = None;
-        }
-        if std::thread::panicking() {
-            show_logs(&self.folder.path().join("logs"));
-        }
-    }
-}
+impl Deref for Fleet {
+    type Target = Group;
 
-/// Prints the end of each log in a folder, and copies them all to `FLEXLOG_CHAOS_KEEP` if that is set.
-pub(crate) fn show_logs(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let all = fs::read_to_string(entry.path()).unwrap_or_default();
-        eprintln!("--- {} logged:\n{}", entry.file_name().to_string_lossy(), last_lines(&all, LINES_SHOWN));
-    }
-    if let Some(keep) = std::env::var_os("FLEXLOG_CHAOS_KEEP") {
-        let _ = fs::remove_dir_all(&keep);
-        crate::copy_folder(folder, Path::new(&keep));
+    fn deref(&self) -> &Group {
+        &self.group
     }
 }
 

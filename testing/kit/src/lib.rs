@@ -1,11 +1,12 @@
-//! Shared fixtures of FlexLog's tests. They panic when they fail, which fails the test.
+//! Shared fixtures of FlexLog's tests and benchmarks. They panic when they fail, which fails the test. Benchmarks use the
+//! features `process` and `async`, which need no other crate of ours, and the functions that return an `io::Result`.
 //!
 //! | feature | provides |
 //! |---|---|
 //! | none | skipping, waiting for a condition, free ports, the paths of our programs, running a command, an HTTP client |
-//! | `process` | child processes, temporary folders, `flexlog up`, network namespaces, etcd, PostgreSQL, Redis |
-//! | `async` | a TCP proxy, waiting in asynchronous tests |
-//! | `cluster` | topologies, clusters of processes, client workloads and their checks, damage to a replica's files |
+//! | `process` | processes and their groups, topology files, folders, `flexlog up`, namespaces, etcd, PostgreSQL, Redis |
+//! | `async` | a TCP proxy, a precise timer, waiting in asynchronous tests |
+//! | `cluster` | clusters of processes, client workloads and their checks, damage to a replica's files |
 //! | `s3` | an S3 server |
 //! | `simulation` | the scheduler, the randomness and the options of the layers' simulators |
 //!
@@ -28,6 +29,8 @@ pub mod etcd;
 #[cfg(feature = "process")]
 mod folders;
 #[cfg(feature = "process")]
+pub mod group;
+#[cfg(feature = "process")]
 pub mod namespaces;
 #[cfg(feature = "process")]
 pub mod process;
@@ -37,9 +40,13 @@ pub mod release;
 mod server;
 #[cfg(feature = "process")]
 pub mod strace;
+#[cfg(feature = "process")]
+pub mod topology;
 
 #[cfg(feature = "async")]
 pub mod proxy;
+#[cfg(feature = "async")]
+pub mod timer;
 
 #[cfg(feature = "cluster")]
 pub mod cluster;
@@ -71,7 +78,7 @@ pub use self::damage::{Lost, damage_log, lose_end};
 pub use self::data::{Seeded, assert_contiguous, json_lines, numbers};
 #[cfg(feature = "process")]
 pub use self::folders::{On, copy_folder, folder, memory_folder};
-pub use self::ports::{free_addresses, free_port};
+pub use self::ports::{Endpoint, free_addresses, free_port};
 pub use self::programs::{binary, example, program, tool};
 #[cfg(feature = "process")]
 pub use self::server::Server;

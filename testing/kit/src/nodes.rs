@@ -1,29 +1,30 @@
 //! A cluster of `flexlog serve` processes, with its data on tmpfs.
 //!
 //! Methods take a node by its zero-based index; node 0 is named `node-1`. They block, and take `&self`, so that a
-//! workload can run on other threads meanwhile. Each node's output goes to a file, whose end is shown when the test
-//! fails.
+//! workload can run on other threads meanwhile. A cluster dereferences to its [`Group`], with a slot for each node.
 
 mod checks;
 mod workload;
 
-use std::fs::{self, File};
+use std::fs;
+use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use flexlog_client::Client;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 
 pub use self::workload::{Totals, Workload};
-use crate::fleet::{show_logs, slowness};
+use crate::fleet::slowness;
+use crate::group::Group;
 use crate::namespaces::Net;
-use crate::process::{Guard, Signal};
-use crate::wait::{Check, PATIENCE};
-use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outcome, until};
+use crate::process::Signal;
+use crate::wait::{Check, PATIENCE, poll};
+use crate::{binary, copy_folder, free_addresses, json_lines, memory_folder, outcome};
 
 /// The most nodes that a cluster in network namespaces can ever have, including removed ones.
 pub const MAX_PARTITIONABLE: usize = 8;
@@ -112,14 +113,14 @@ impl Plan {
     /// Chooses the addresses and folders, and starts nothing. [`Nodes::restart`] starts a node.
     pub fn prepare(self) -> Nodes {
         let folder = memory_folder();
-        fs::create_dir(folder.path().join("logs")).unwrap();
         fs::write(folder.path().join("secret"), "the shared secret of a test cluster\n").unwrap();
         let names: Vec<String> = (0..MAX_PARTITIONABLE).map(name).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let net = if self.is_partitionable { Net::new(&names) } else { None };
-        let nodes = Nodes { plan: self, slots: Mutex::default(), net, slowness: slowness(), folder };
-        let founders: Vec<String> = (0..nodes.plan.count).map(|_| nodes.address(nodes.add_slot())).collect();
-        for slot in nodes.slots().iter_mut() {
+        let group = Group::with_logs(folder.path().join("logs"), net);
+        let nodes = Nodes { plan: self, slots: Mutex::default(), group, slowness: slowness(), folder };
+        let founders: Vec<String> = (0..nodes.plan.count).map(|_| nodes.address(nodes.add_node())).collect();
+        for slot in nodes.slots.lock().iter_mut() {
             slot.peers = founders.join(",");
         }
         nodes
@@ -147,19 +148,13 @@ struct Slot {
     peers: String,
     program: PathBuf,
     options: Vec<String>,
-    process: Option<Guard>,
-    /// The length of the log when the process was last started.
-    log_start: usize,
-    /// Whether the node is frozen or cut off.
-    is_unreachable: bool,
 }
 
 /// A running cluster. Its processes are killed when it is dropped.
 pub struct Nodes {
     plan: Plan,
     slots: Mutex<Vec<Slot>>,
-    /// The network namespaces of a [partitionable](Plan::partitionable) cluster.
-    pub net: Option<Net>,
+    group: Group,
     /// The factor by which this machine is currently slower than an idle one, from 1 to 10.
     pub slowness: u32,
     folder: TempDir,
@@ -171,13 +166,9 @@ impl Nodes {
         Plan::new(count).start(&[])
     }
 
-    fn slots(&self) -> MutexGuard<'_, Vec<Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn add_slot(&self) -> usize {
-        let mut slots = self.slots();
-        let node = slots.len();
+    fn add_node(&self) -> usize {
+        let mut slots = self.slots.lock();
+        let node = self.add_slot(&name(slots.len()));
         let [address, http] = match &self.net {
             Some(net) => [7481, 8481].map(|port| format!("{}:{port}", net.host(&name(node)))),
             None => free_addresses(2).try_into().unwrap(),
@@ -188,32 +179,18 @@ impl Nodes {
             peers: String::new(),
             program: self.plan.program.clone(),
             options: self.plan.options.clone(),
-            process: None,
-            log_start: 0,
-            is_unreachable: false,
         });
         node
     }
 
-    /// All nodes that the cluster has ever had.
-    pub fn all(&self) -> std::ops::Range<usize> {
-        0..self.slots().len()
-    }
-
-    /// The nodes that were started, and not killed or stopped since.
-    pub fn running(&self) -> Vec<usize> {
-        let slots = self.slots();
-        (0..slots.len()).filter(|node| slots[*node].process.is_some()).collect()
-    }
-
     /// The address of a node.
     pub fn address(&self, node: usize) -> String {
-        self.slots()[node].address.clone()
+        self.slots.lock()[node].address.clone()
     }
 
     /// The address of a node's HTTP port.
     pub fn http(&self, node: usize) -> String {
-        self.slots()[node].http.clone()
+        self.slots.lock()[node].http.clone()
     }
 
     /// The zone of a node, if the plan has zones.
@@ -233,10 +210,8 @@ impl Nodes {
 
     /// The addresses of all nodes for `--cluster`. Those that should answer come first.
     pub fn addresses(&self) -> String {
-        let slots = self.slots();
-        let mut sorted: Vec<&Slot> = slots.iter().collect();
-        sorted.sort_by_key(|slot| slot.process.is_none() || slot.is_unreachable);
-        sorted.iter().map(|slot| slot.address.as_str()).collect::<Vec<_>>().join(",")
+        let (reachable, others): (Vec<usize>, Vec<usize>) = self.all().partition(|node| self.is_reachable(*node));
+        reachable.into_iter().chain(others).map(|node| self.address(node)).collect::<Vec<_>>().join(",")
     }
 
     /// Starts a new node that names `peer` in `--peers`, and returns its index without waiting for it to join.
@@ -248,35 +223,35 @@ impl Nodes {
 
     /// Like [`Nodes::add`], but does not start the node.
     pub fn prepare_node(&self, peer: usize) -> usize {
-        let node = self.add_slot();
+        let node = self.add_node();
         self.set_peers(node, [peer]);
         node
     }
 
     /// Adds options for the later starts of one node. They replace the kit's values of the same options.
     pub fn add_options(&self, node: usize, options: &[&str]) {
-        self.slots()[node].options.extend(owned(options));
+        self.slots.lock()[node].options.extend(owned(options));
     }
 
     /// Sets `--peers` for the later starts of one node.
     pub fn set_peers(&self, node: usize, peers: impl IntoIterator<Item = usize>) {
         let peers: Vec<String> = peers.into_iter().map(|peer| self.address(peer)).collect();
-        self.slots()[node].peers = peers.join(",");
+        self.slots.lock()[node].peers = peers.join(",");
     }
 
     /// Sets the program for the later starts of one node.
     pub fn set_program(&self, node: usize, program: &Path) {
-        self.slots()[node].program = program.to_owned();
+        self.slots.lock()[node].program = program.to_owned();
     }
 
     /// Gives a node on loopback a new address for its later starts.
     pub fn change_address(&self, node: usize) {
-        self.slots()[node].address = free_addresses(1).remove(0);
+        self.slots.lock()[node].address = free_addresses(1).remove(0);
     }
 
     /// The command that runs a node.
     pub fn serve_command(&self, node: usize) -> Command {
-        let slots = self.slots();
+        let slots = self.slots.lock();
         let slot = &slots[node];
         let mut defaults = vec![
             ("--dir", self.dir(node).display().to_string()),
@@ -292,14 +267,11 @@ impl Nodes {
             ("--replica-timeout", format!("{}ms", 1000 * self.slowness)),
         ];
         defaults.extend(self.zone(node).map(|zone| ("--zone", zone.to_owned())));
-        let mut command = match &self.net {
-            Some(net) => {
-                defaults.push(("--access", "open".to_owned()));
-                defaults.push(("--secret-file", self.secret_file().display().to_string()));
-                net.command(&name(node), slot.program.to_str().unwrap())
-            }
-            None => Command::new(&slot.program),
-        };
+        if self.net.is_some() {
+            defaults.push(("--access", "open".to_owned()));
+            defaults.push(("--secret-file", self.secret_file().display().to_string()));
+        }
+        let mut command = self.command_in(node, slot.program.to_str().unwrap());
         command.arg("serve").args(&slot.options);
         for (option, value) in defaults {
             if !slot.options.iter().any(|given| given == option) {
@@ -317,89 +289,33 @@ impl Nodes {
 
     /// Starts a node that is not running, without waiting for it.
     pub fn restart(&self, node: usize) {
-        let log = File::options().create(true).append(true).open(self.log_file(node)).unwrap();
-        let log_start = log.metadata().unwrap().len() as usize;
-        let mut command = self.serve_command(node);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let slot = &mut self.slots()[node];
-        assert!(slot.process.is_none(), "{} is already running", name(node));
-        slot.log_start = log_start;
-        slot.process = Some(Guard::spawn(&mut command));
-    }
-
-    /// Asserts that no node has exited by itself.
-    pub fn assert_running(&self) {
-        for (node, slot) in self.slots().iter_mut().enumerate() {
-            if let Some(status) = slot.process.as_mut().and_then(|process| process.try_wait().unwrap()) {
-                panic!("{} exited by itself: {status}", name(node));
-            }
-        }
+        self.spawn(node, &mut self.serve_command(node)).unwrap();
     }
 
     /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&self, node: usize) {
         self.assert_running();
-        self.take_process(node).kill();
-    }
-
-    fn take_process(&self, node: usize) -> Guard {
-        self.slots()[node].process.take().unwrap_or_else(|| panic!("{} is not running", name(node)))
+        self.group.kill(node);
     }
 
     /// Sends SIGTERM to these nodes at once, and asserts that they exit cleanly.
     pub fn stop(&self, nodes: &[usize]) {
         self.assert_running();
-        let processes: Vec<Guard> = nodes.iter().map(|node| self.take_process(*node)).collect();
-        for process in &processes {
-            process.signal(Signal::TERM);
-        }
-        for (node, mut process) in nodes.iter().zip(processes) {
-            let status = until("the exit after SIGTERM", || process.try_wait().unwrap());
+        for (node, status) in nodes.iter().zip(self.terminate(nodes, PATIENCE).unwrap()) {
             // A process that has just started has no handler yet.
             let died_at_start = status.signal() == Some(Signal::TERM.as_raw()) && !self.was_ready(*node);
             assert!(status.success() || died_at_start, "{} ended with {status} on SIGTERM", name(*node));
         }
     }
 
-    /// Sends a signal to a running node.
-    pub fn signal(&self, node: usize, signal: Signal) {
-        self.slots()[node].process.as_ref().unwrap().signal(signal);
-    }
-
     /// Waits for a node that is expected to exit.
     pub fn wait_for_exit(&self, node: usize) -> ExitStatus {
-        let mut process = self.take_process(node);
-        until("the node's exit", || process.try_wait().unwrap())
-    }
-
-    /// Sends SIGSTOP, and waits until all threads of the node have stopped.
-    pub fn freeze(&self, node: usize) {
-        let slot = &mut self.slots()[node];
-        slot.process.as_ref().unwrap().pause();
-        slot.is_unreachable = true;
-    }
-
-    /// Resumes a frozen node.
-    pub fn thaw(&self, node: usize) {
-        self.signal(node, Signal::CONT);
-        self.slots()[node].is_unreachable = false;
-    }
-
-    /// Partitions a node from all others and from the clients. Needs [`Nodes::net`].
-    pub fn cut_off(&self, node: usize) {
-        self.net.as_ref().unwrap().link(&name(node), "down");
-        self.slots()[node].is_unreachable = true;
-    }
-
-    /// Ends the partition of a node.
-    pub fn reconnect(&self, node: usize) {
-        self.net.as_ref().unwrap().link(&name(node), "up");
-        self.slots()[node].is_unreachable = false;
+        self.take(node).exit_within(PATIENCE).unwrap()
     }
 
     /// Deletes the folder of a node that is not running.
     pub fn wipe(&self, node: usize) {
-        assert!(!self.running().contains(&node), "{} is running", name(node));
+        assert!(!self.is_started(node), "{} is running", name(node));
         if self.dir(node).exists() {
             fs::remove_dir_all(self.dir(node)).unwrap();
         }
@@ -408,7 +324,7 @@ impl Nodes {
     /// Copies a node's folder, and returns the copy. A running node is frozen meanwhile, as by a volume snapshot.
     pub fn snapshot(&self, node: usize) -> TempDir {
         let copy = memory_folder();
-        let is_running = self.running().contains(&node);
+        let is_running = self.is_started(node);
         if is_running {
             self.freeze(node);
         }
@@ -442,15 +358,6 @@ impl Nodes {
         collect(&self.dir(node), &mut stores);
         stores.sort();
         stores
-    }
-
-    fn log_file(&self, node: usize) -> PathBuf {
-        self.folder.path().join("logs").join(name(node))
-    }
-
-    /// Both output streams of a node since its last start.
-    pub fn log(&self, node: usize) -> String {
-        crate::text(&fs::read(self.log_file(node)).unwrap()[self.slots()[node].log_start..])
     }
 
     fn was_ready(&self, node: usize) -> bool {
@@ -505,18 +412,17 @@ impl Nodes {
         Ok(json_lines(&self.try_run(&["node", "ls", "--json"])?).remove(0))
     }
 
-    /// Like [`until`], for checks that run commands: it polls less often, and fails as soon as a node exits.
+    /// Like [`crate::until`], for checks that run commands: it polls less often, and fails as soon as a node exits.
     #[track_caller]
     pub fn wait_until<C: Check>(&self, what: &str, mut check: impl FnMut() -> C) -> C::Value {
-        let start = Instant::now();
         let limit = patience(self.slowness);
-        loop {
+        let outcome = poll(limit, POLL_INTERVAL * self.slowness.div_ceil(2), || {
             self.assert_running();
-            match check().into_result() {
-                Ok(value) => return value,
-                Err(state) => assert!(start.elapsed() < limit, "waited {limit:?} for '{what}': {state}"),
-            }
-            std::thread::sleep(POLL_INTERVAL * self.slowness.div_ceil(2));
+            check()
+        });
+        match outcome {
+            Ok(value) => value,
+            Err(state) => panic!("waited {limit:?} for '{what}': {state}"),
         }
     }
 
@@ -569,11 +475,10 @@ async fn connect(addresses: &str, timeout: Duration, slowness: u32) -> Client {
     crate::wait::eventually("a client connects", attempt).await
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        self.slots().clear();
-        if std::thread::panicking() {
-            show_logs(&self.folder.path().join("logs"));
-        }
+impl Deref for Nodes {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        &self.group
     }
 }

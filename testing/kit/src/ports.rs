@@ -26,3 +26,24 @@ pub fn free_port() -> u16 {
 pub fn free_addresses(count: usize) -> Vec<String> {
     (0..count).map(|_| format!("127.0.0.1:{}", free_port())).collect()
 }
+
+/// Where a server listens, and where others reach it. The two differ behind a proxy.
+#[derive(Clone)]
+pub struct Endpoint {
+    /// The server's own address.
+    pub listen: String,
+    /// The address that others connect to.
+    pub advertised: String,
+}
+
+impl Endpoint {
+    /// An address that is reached directly.
+    pub fn at(address: &str) -> Self {
+        Self { listen: address.to_owned(), advertised: address.to_owned() }
+    }
+
+    /// Free addresses that are reached directly.
+    pub fn direct(count: usize) -> Vec<Self> {
+        free_addresses(count).iter().map(|address| Self::at(address)).collect()
+    }
+}

@@ -1,21 +1,26 @@
 //! Child processes that do not outlive their test: starting, watching, signalling and stopping them.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::ops::{Deref, DerefMut};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 pub use rustix::process::{Pid, Signal};
 use rustix::process::{WaitOptions, kill_process, waitpid};
 
 use crate::text;
+use crate::wait::poll;
 
 /// The exit status of a process and its standard error.
 pub type Ended = (ExitStatus, String);
 
 /// The number of lines of standard error that a failing test shows for each process.
 const LINES_SHOWN: usize = 100;
+/// How often a wait with a limit checks for the exit.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A child that is killed when dropped. The caller chooses its streams; [`Process`] captures them.
 pub struct Guard(Child);
@@ -109,18 +114,22 @@ struct Captured {
 }
 
 impl Capture {
-    fn start(stream: impl Read + Send + 'static) -> Arc<Self> {
+    fn start(stream: Option<impl Read + Send + 'static>) -> Arc<Self> {
         let capture = Arc::new(Self::default());
+        let Some(stream) = stream else {
+            capture.state.lock().is_closed = true;
+            return capture;
+        };
         let shared = Arc::clone(&capture);
         std::thread::spawn(move || {
             let mut stream = BufReader::new(stream);
             let mut line = Vec::new();
             while stream.read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
-                shared.state.lock().unwrap().lines.push(text(&line));
+                shared.state.lock().lines.push(text(&line));
                 shared.changed.notify_all();
                 line.clear();
             }
-            shared.state.lock().unwrap().is_closed = true;
+            shared.state.lock().is_closed = true;
             shared.changed.notify_all();
         });
         capture
@@ -128,8 +137,12 @@ impl Capture {
 
     /// Waits for the line with this index. `None` if the stream closes first.
     fn line(&self, index: usize) -> Option<String> {
-        let state = self.state.lock().unwrap();
-        let state = self.changed.wait_while(state, |state| state.lines.len() <= index && !state.is_closed).unwrap();
+        self.line_within(index, Duration::MAX)
+    }
+
+    fn line_within(&self, index: usize, limit: Duration) -> Option<String> {
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| state.lines.len() <= index && !state.is_closed, limit);
         state.lines.get(index).cloned()
     }
 
@@ -139,7 +152,7 @@ impl Capture {
     }
 
     fn text(&self) -> String {
-        self.state.lock().unwrap().lines.concat()
+        self.state.lock().lines.concat()
     }
 }
 
@@ -149,6 +162,8 @@ pub struct Process {
     command: String,
     stdout: Arc<Capture>,
     stderr: Arc<Capture>,
+    /// The number of lines that [`Process::next_line`] has returned.
+    lines_read: usize,
     /// The lines of standard output that were awaited at its start.
     pub announcement: String,
 }
@@ -157,12 +172,42 @@ impl Process {
     /// Starts the command without waiting for it.
     #[track_caller]
     pub fn launch(mut command: Command) -> Self {
-        let mut guard = Guard::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()));
-        let stdout = Capture::start(guard.stdout.take().unwrap());
-        let stderr = Capture::start(guard.stderr.take().unwrap());
+        match Self::try_launch(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())) {
+            Ok(process) => process,
+            Err(error) => panic!("cannot start {command:?}: {error}"),
+        }
+    }
+
+    /// Starts the command with the streams that the caller chose, and captures the piped ones of its output.
+    pub fn try_launch(command: &mut Command) -> io::Result<Self> {
+        let mut guard = Guard(command.spawn()?);
+        let stdout = Capture::start(guard.stdout.take());
+        let stderr = Capture::start(guard.stderr.take());
         let words = [command.get_program()].into_iter().chain(command.get_args());
         let command = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
-        Self { guard, command, stdout, stderr, announcement: String::new() }
+        Ok(Self { guard, command, stdout, stderr, lines_read: 0, announcement: String::new() })
+    }
+
+    /// Waits for the next line of standard output that begins with `prefix`. Fails if the process exits, or prints
+    /// nothing for `limit`.
+    pub fn next_line(&mut self, prefix: &str, limit: Duration) -> io::Result<String> {
+        while let Some(line) = self.stdout.line_within(self.lines_read, limit) {
+            self.lines_read += 1;
+            if line.starts_with(prefix) {
+                return Ok(line);
+            }
+        }
+        let why = match self.try_wait()? {
+            Some(status) => format!("ended with {status}"),
+            None => format!("did not answer within {limit:?}"),
+        };
+        Err(io::Error::other(format!("`{}` {why}; try again with FLEXLOG_LOG=info", self.command)))
+    }
+
+    /// Waits for its exit. Fails after `limit`.
+    pub fn exit_within(&mut self, limit: Duration) -> io::Result<ExitStatus> {
+        let exit = poll(limit, EXIT_POLL_INTERVAL, || self.try_wait().transpose());
+        exit.map_err(|_| io::Error::other(format!("`{}` did not exit within {limit:?}", self.command)))?
     }
 
     /// Starts a server, and waits for this many lines, of which the first must begin with `ready`. Otherwise waits for
@@ -259,7 +304,7 @@ impl DerefMut for Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if std::thread::panicking() && !self.log().is_empty() {
             eprintln!("--- the log of `{}`:\n{}", self.command, last_lines(&self.log(), LINES_SHOWN));
         }
     }

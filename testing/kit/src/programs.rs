@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
+
+use parking_lot::Mutex;
 
 /// The path of the `flexlog` command of this build, or the one that `FLEXLOG_PROGRAM` names.
 pub fn binary() -> &'static str {
@@ -37,7 +39,7 @@ pub(crate) fn profile_folder() -> PathBuf {
 
 fn built(path: PathBuf, target: &[&str]) -> PathBuf {
     static BUILDING: Mutex<()> = Mutex::new(());
-    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _building = BUILDING.lock();
     if !path.exists() {
         let mut build = Command::new(env!("CARGO"));
         build.arg("build").args(target).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));

@@ -1,6 +1,19 @@
 //! The comparison of a shard's stores, by the reports of `flexlog verify --json`.
 
+use std::path::Path;
+use std::process::Command;
+
 use serde_json::Value;
+
+use crate::{binary, json_lines, outcome};
+
+/// Runs `flexlog verify` on the store of a stopped replica, and returns its report.
+pub(crate) fn verify(store: &Path) -> Value {
+    let mut command = Command::new(binary());
+    command.arg("verify").arg(store).arg("--json");
+    let output = outcome(command, "").unwrap_or_else(|output| panic!("{}: {output}", store.display()));
+    json_lines(&output).pop().unwrap()["replicas"][0].clone()
+}
 
 /// Asserts that the members of a shard hold the same records of each untrimmed color: the same first and last sequence
 /// number, and the same count.

@@ -1,7 +1,8 @@
 //! Limits how many heavy tests of one executable run at once, so that they do not starve each other.
 
 use std::num::NonZero;
-use std::sync::{Condvar, Mutex, PoisonError};
+
+use parking_lot::{Condvar, Mutex};
 
 static BUSY_CORES: Mutex<usize> = Mutex::new(0);
 static RELEASED: Condvar = Condvar::new();
@@ -29,15 +30,15 @@ fn core_count() -> usize {
 
 fn reserve(cores: usize) -> Turn {
     let total = core_count();
-    let busy = BUSY_CORES.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut busy = RELEASED.wait_while(busy, |busy| *busy + cores > total).unwrap_or_else(PoisonError::into_inner);
+    let mut busy = BUSY_CORES.lock();
+    RELEASED.wait_while(&mut busy, |busy| *busy + cores > total);
     *busy += cores;
     Turn { cores }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *BUSY_CORES.lock().unwrap_or_else(PoisonError::into_inner) -= self.cores;
+        *BUSY_CORES.lock() -= self.cores;
         RELEASED.notify_all();
     }
 }

@@ -48,14 +48,22 @@ pub fn until<C: Check>(what: &str, check: impl FnMut() -> C) -> C::Value {
 
 /// Repeats `check` until it succeeds. Fails the test after `limit`.
 #[track_caller]
-pub fn until_within<C: Check>(limit: Duration, what: &str, mut check: impl FnMut() -> C) -> C::Value {
+pub fn until_within<C: Check>(limit: Duration, what: &str, check: impl FnMut() -> C) -> C::Value {
+    match poll(limit, POLL_INTERVAL, check) {
+        Ok(value) => value,
+        Err(state) => panic!("waited {limit:?} for '{what}': {state}"),
+    }
+}
+
+/// Repeats `check` after each `interval` until it succeeds. After `limit` it returns the last state as the error.
+pub fn poll<C: Check>(limit: Duration, interval: Duration, mut check: impl FnMut() -> C) -> Result<C::Value, String> {
     let start = Instant::now();
     loop {
-        match check().into_result() {
-            Ok(value) => return value,
-            Err(state) => assert!(start.elapsed() < limit, "waited {limit:?} for '{what}': {state}"),
+        let outcome = check().into_result();
+        if outcome.is_ok() || start.elapsed() >= limit {
+            return outcome;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(interval);
     }
 }
 

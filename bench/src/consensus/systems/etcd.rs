@@ -5,35 +5,37 @@ use std::cell::Cell;
 use async_trait::async_trait;
 use bytes::Bytes;
 use etcd_client::{Client, CompactionOptions, DeleteOptions, KvClient, WatchOptions, WatchStream};
+use flexlog_testkit::etcd::Members;
+use rustix::process::Pid;
 
 use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
-use crate::servers::Process;
+use crate::measure::folder_in;
 
 /// Three members, and a connection to each.
 pub(crate) struct Etcd {
     clients: Vec<KvClient>,
     leader: usize,
     next_key: Cell<u64>,
-    etcd: crate::etcd::Etcd,
+    etcd: Members,
 }
 
 impl Etcd {
     pub(in crate::consensus) async fn start(parent: &str, network: &Network) -> Outcome<Self> {
-        let etcd = crate::etcd::Etcd::start_at(parent, &network.endpoints(REPLICAS)?, &network.endpoints(REPLICAS)?)?;
-        let (clients, leader) = once_it_serves(Kind::Etcd.name(), async || connect(&etcd.members).await).await?;
+        let etcd = Members::start(folder_in(parent)?, &network.endpoints(REPLICAS)?, &network.endpoints(REPLICAS)?)?;
+        let (clients, leader) = once_it_serves(Kind::Etcd.name(), async || connect(&etcd.urls).await).await?;
         Ok(Self { clients, leader, next_key: Cell::new(0), etcd })
     }
 }
 
 /// Connects to all members, and finds the leader.
-async fn connect(members: &[Process]) -> Outcome<(Vec<KvClient>, usize)> {
+async fn connect(urls: &[String]) -> Outcome<(Vec<KvClient>, usize)> {
     let mut clients = Vec::new();
     let mut leader = None;
-    for (nth, member) in members.iter().enumerate() {
-        let mut client = Client::connect([&member.address], None).await?;
+    for (nth, url) in urls.iter().enumerate() {
+        let mut client = Client::connect([url], None).await?;
         let status = client.status().await?;
         if status.header().is_some_and(|header| header.member_id() == status.leader()) {
             leader = Some(nth);
@@ -49,8 +51,8 @@ impl System for Etcd {
         Kind::Etcd.name()
     }
 
-    fn servers(&self) -> Vec<&Process> {
-        self.etcd.members.iter().collect()
+    fn servers(&self) -> Vec<Pid> {
+        self.etcd.group.pids()
     }
 
     async fn append(&self, payload: &Bytes) -> Outcome<u64> {
@@ -67,7 +69,7 @@ impl System for Etcd {
     }
 
     async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
-        let mut client = Client::connect([&self.etcd.members[self.leader].address], None).await?;
+        let mut client = Client::connect([&self.etcd.urls[self.leader]], None).await?;
         let mut watch = client.watch("", Some(WatchOptions::new().with_all_keys())).await?;
         if !watch.message().await?.is_some_and(|response| response.created()) {
             return Err("the watch was not created".into());
@@ -76,7 +78,7 @@ impl System for Etcd {
     }
 
     fn gateway(&self) -> Option<Gateway> {
-        Some(Gateway::Etcd)
+        Some(Gateway::Etcd(self.etcd.urls.clone()))
     }
 }
 

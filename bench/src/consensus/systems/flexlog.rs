@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flexlog_client::{Client, Epoch, Event, Log, Record, SeqNum, Subscription, ViewNumber};
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::PositionInfo;
+use rustix::process::Pid;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -17,7 +18,6 @@ use crate::cluster::{Cluster, PositionSpec, Setup, Transport, client_builder};
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
 use crate::nodes::Nodes;
-use crate::servers::Process;
 
 /// A metric that only the node that leads the metadata exports. No status names that node.
 const METADATA_LEADER_METRIC: &str = "flexlog_placement_risks";
@@ -178,10 +178,10 @@ impl System for FlexLog {
         }
     }
 
-    fn servers(&self) -> Vec<&Process> {
+    fn servers(&self) -> Vec<Pid> {
         match &self.servers {
-            Servers::Nodes(nodes) => nodes.processes.iter().collect(),
-            Servers::Topology(cluster) => cluster.processes().collect(),
+            Servers::Nodes(nodes) => nodes.group.pids(),
+            Servers::Topology(cluster) => cluster.group.pids(),
         }
     }
 

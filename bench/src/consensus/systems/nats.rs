@@ -9,16 +9,17 @@ use async_nats::jetstream::stream::{self, ClusterInfo, StorageType, Stream};
 use async_nats::jetstream::{self, Context};
 use async_trait::async_trait;
 use bytes::Bytes;
+use flexlog_testkit::group::Group;
+use flexlog_testkit::{Endpoint, free_addresses};
 use futures::StreamExt as _;
+use rustix::process::Pid;
 use tempfile::TempDir;
 
 use super::{Gateway, Peer, REPLICAS, Subscriber, System, once_it_serves};
 use crate::Outcome;
-use crate::cluster::{Endpoint, free_addresses};
 use crate::consensus::lineup::Kind;
 use crate::consensus::network::Network;
 use crate::measure::folder_in;
-use crate::servers::Process;
 
 /// The name of the stream, and its subject.
 pub(crate) const STREAM: &str = "bench";
@@ -27,8 +28,9 @@ pub(crate) const STREAM: &str = "bench";
 pub(crate) struct Nats {
     kind: Kind,
     connections: Connections,
-    /// Each with the address for clients.
-    servers: Vec<Process>,
+    servers: Group,
+    /// Of each server.
+    for_clients: Vec<Endpoint>,
     /// Of each server.
     websockets: Vec<String>,
     _folder: TempDir,
@@ -51,9 +53,9 @@ impl Nats {
         let folder = folder_in(parent)?;
         let for_clients = network.endpoints(REPLICAS)?;
         let for_routes = network.endpoints(REPLICAS)?;
-        let websockets = free_addresses(REPLICAS)?;
+        let websockets = free_addresses(REPLICAS);
         let routes: Vec<_> = for_routes.iter().map(|route| format!("nats://{}", route.advertised)).collect();
-        let mut servers = Vec::new();
+        let servers = Group::default();
         for (nth, (Endpoint { listen, advertised }, route)) in for_clients.iter().zip(&for_routes).enumerate() {
             let (host, port) = listen.split_once(':').ok_or("an address has a port")?;
             let mut text = format!("websocket {{ listen: \"{}\", no_tls: true }}\n", websockets[nth]);
@@ -72,21 +74,20 @@ impl Nats {
                 .arg(folder.path().join(nth.to_string()))
                 .args(["--cluster_name", "bench", "--cluster", &format!("nats://{}", route.listen)])
                 .args(["--cluster_advertise", &route.advertised, "--routes", &other_routes.join(",")]);
-            let mut server = Process::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))
+            servers
+                .spawn(servers.add_slot(listen), command.stderr(Stdio::null()))
                 .map_err(|error| format!("{} cannot be started: {error}", program.display()))?;
-            server.address.clone_from(advertised);
-            servers.push(server);
         }
-        let connections = once_it_serves(kind.name(), async || connect(&servers).await).await?;
-        Ok(Self { kind, connections, servers, websockets, _folder: folder })
+        let connections = once_it_serves(kind.name(), async || connect(&for_clients).await).await?;
+        Ok(Self { kind, connections, servers, for_clients, websockets, _folder: folder })
     }
 }
 
 /// Connects to all servers and makes the stream. Fails until all replicas follow its leader.
-async fn connect(servers: &[Process]) -> Outcome<Connections> {
+async fn connect(servers: &[Endpoint]) -> Outcome<Connections> {
     let mut contexts = Vec::new();
     for server in servers {
-        contexts.push(jetstream::new(async_nats::connect(&server.address).await?));
+        contexts.push(jetstream::new(async_nats::connect(&server.advertised).await?));
     }
     let config = stream::Config {
         name: STREAM.to_owned(),
@@ -114,8 +115,8 @@ impl System for Nats {
         self.kind.name()
     }
 
-    fn servers(&self) -> Vec<&Process> {
-        self.servers.iter().collect()
+    fn servers(&self) -> Vec<Pid> {
+        self.servers.pids()
     }
 
     async fn append(&self, payload: &Bytes) -> Outcome<u64> {
@@ -130,7 +131,7 @@ impl System for Nats {
     /// The fastest consumer: pushed to, unreplicated, in memory and without acknowledgements, as an ordered consumer
     /// is, and on the stream's leader.
     async fn subscribe(&self) -> Outcome<Box<dyn Subscriber>> {
-        let client = async_nats::connect(&self.servers[self.leader()].address).await?;
+        let client = async_nats::connect(&self.for_clients[self.leader()].advertised).await?;
         let stream = jetstream::new(client.clone()).get_stream(STREAM).await?;
         let create = async || -> Outcome<push::Messages> {
             let config = push::Config {

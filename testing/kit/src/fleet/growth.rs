@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::{Fleet, SHARDS, binary};
+use crate::topology::Topology;
 
 /// The number of guests: the leaf, its two replicas, and the additional replica.
 pub const GUESTS: usize = 4;
@@ -36,32 +37,18 @@ impl Fleet {
         self.growth.borrow().replicas.contains(&replica)
     }
 
-    /// Whether the slot has a process.
-    pub fn is_started(&self, at: usize) -> bool {
-        self.slots.borrow()[at].child.is_some()
+    /// The slot of the additional replica of a permanent shard.
+    pub(super) fn guest_of(&self, shard: usize) -> Option<usize> {
+        let (_, host) = self.growth.borrow().shards?;
+        (host == shard).then(|| self.guests().end - 1)
     }
 
-    fn guest_replica(&self, nth: usize) -> String {
-        let slot = &self.slots.borrow()[self.count() + nth];
-        format!("[[shard.replica]]\nid = {}\naddress = \"{}\"\n", slot.replica.unwrap(), slot.address)
-    }
-
-    /// The topology text for the additional replica of a permanent shard.
-    pub(super) fn guest_of(&self, shard: usize) -> String {
-        let shards = self.growth.borrow().shards.filter(|(_, host)| *host == shard);
-        shards.map(|_| self.guest_replica(GUESTS - 1)).unwrap_or_default()
-    }
-
-    /// The topology text for the guests' leaf and shard.
-    pub(super) fn guest_shard(&self) -> String {
-        let Some((shard, _)) = self.growth.borrow().shards else { return String::new() };
-        let (leaf, address) = (self.name(self.count()), self.slots.borrow()[self.count()].address.clone());
-        format!(
-            "[[sequencer]]\nname = \"{leaf}\"\nparent = \"inner\"\naddress = \"{address}\"\n\
-             [[shard]]\nid = {shard}\nleaf = \"{leaf}\"\nmin_view = 2\n{}{}",
-            self.guest_replica(1),
-            self.guest_replica(2)
-        )
+    /// Adds the guests' leaf and shard.
+    pub(super) fn describe_guest_shard(&self, topology: &mut Topology) {
+        let Some((shard, _)) = self.growth.borrow().shards else { return };
+        let leaf = self.guests().start;
+        topology.sequencer(&self.name(leaf), &self.slots.borrow()[leaf].address, Some("inner"), None);
+        self.describe_shard(topology, shard, [leaf + 1, leaf + 2]);
     }
 
     /// Makes the next change add guests, one of them to the shard with the zero-based index `host`. Returns the id of
@@ -69,12 +56,11 @@ impl Fleet {
     pub fn invite(&self, host: usize) -> usize {
         let (guests, mut growth) = (self.guests(), self.growth.borrow_mut());
         growth.rounds += 1;
-        let (shard, slots) = (SHARDS + growth.rounds, &mut self.slots.borrow_mut()[guests]);
+        let shard = SHARDS + growth.rounds;
         growth.shards = Some((shard, host + 1));
-        slots[0].name = format!("leaf-{shard}");
-        for slot in &mut slots[1..] {
-            slot.replica = Some(self.next_replica.replace(self.next_replica.get() + 1));
-            growth.replicas.extend(slot.replica);
+        self.rename(guests.start, format!("leaf-{shard}"));
+        for at in guests.skip(1) {
+            growth.replicas.insert(self.assign_replica(at));
         }
         shard
     }
@@ -87,7 +73,7 @@ impl Fleet {
     /// Kills the removed guests if they are still running, and deletes their folders.
     pub fn clear_guests(&self) {
         for at in self.guests() {
-            self.slots.borrow_mut()[at].child.take().unwrap().kill();
+            self.group.kill(at);
             let _ = fs::remove_dir_all(self.data(at));
         }
     }

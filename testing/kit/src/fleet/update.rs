@@ -18,14 +18,14 @@ impl Fleet {
 
     /// The command that starts a slot's process with the first release.
     pub fn as_released(&self, at: usize) -> Command {
-        let mut command = self.command(at, self.released.as_ref().unwrap().to_str().unwrap());
+        let mut command = self.command_in(at, self.released.as_ref().unwrap().to_str().unwrap());
         command.args(words(&self.name(at))).arg(self.file.with_extension("released"));
         command
     }
 
     /// The slot of the named process.
     pub fn slot(&self, name: &str) -> usize {
-        (0..self.count()).find(|at| self.name(*at) == name).unwrap()
+        self.find(name).unwrap()
     }
 
     /// The data folder of a slot, by the path that its process uses.

@@ -1,13 +1,12 @@
 //! Waiting for the placement of a cluster of nodes, and checking its result.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use serde_json::Value;
 
 use super::{Nodes, name};
-use crate::{assert_same_records, binary, json_lines, outcome};
+use crate::stores::{assert_same_records, verify};
 
 impl Nodes {
     /// A node's entry in `node ls --json`.
@@ -101,11 +100,4 @@ impl Nodes {
 
 fn entry(list: &Value, node: usize) -> Option<&Value> {
     list["nodes"].as_array()?.iter().find(|entry| entry["name"] == name(node))
-}
-
-fn verify(store: &Path) -> Value {
-    let mut command = Command::new(binary());
-    command.arg("verify").arg(store).arg("--json");
-    let output = outcome(command, "").unwrap_or_else(|output| panic!("{}: {output}", store.display()));
-    json_lines(&output).pop().unwrap()["replicas"][0].clone()
 }
