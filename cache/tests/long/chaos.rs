@@ -21,7 +21,7 @@ use crate::process::{SITE, Server, succeeds};
 use crate::rig::{SECRET, eventually, read, site_url, status, token, wait_for_counter, with_timeout};
 
 const SITES: usize = 3;
-const CACHES: usize = 6;
+pub const CACHES: usize = 6;
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
@@ -121,7 +121,7 @@ fn read_and_check(tx: &mut Txn<'_, '_>) -> Result<Vec<i64>, Stop> {
 }
 
 /// Returns the number of committed transactions, and of moves to another site.
-async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, should_stop: &AtomicBool) -> (i64, usize) {
+pub async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, should_stop: &AtomicBool) -> (i64, usize) {
     let (mut rng, mut committed, mut moves) = (StdRng::seed_from_u64(seed), 0, 0);
     loop {
         let builder = Cache::builder().fixed_token(token(&index.to_string(), &["/"], &["/"])).disk(&disk).capacity(2);
@@ -168,6 +168,16 @@ async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, should_st
     }
 }
 
+/// Checks that a cache comes to see each user's commits once, and returns the objects on which all sites must agree.
+pub async fn final_state(cache: &Cache, committed: &[i64]) -> Value {
+    wait_for_counter(cache, "shared/sum", committed.iter().sum()).await;
+    assert_eq!(read(cache, read_and_check).await, committed);
+    let state = |tx: &mut Txn<'_, '_>| {
+        Ok(json!([tx.set("shared/set").get()?, tx.map("shared/seen").entries()?, tx.register("shared/last").get()?]))
+    };
+    read(cache, state).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_sites_converge_and_apply_each_commit_once() {
     let (seconds, seed) = (setting("FLEXLOG_CHAOS_SECONDS", 15), setting("FLEXLOG_CHAOS_SEED", 1));
@@ -212,16 +222,7 @@ async fn three_sites_converge_and_apply_each_commit_once() {
             .open()
             .await
             .unwrap();
-        wait_for_counter(&cache, "shared/sum", committed.iter().sum()).await;
-        assert_eq!(read(&cache, read_and_check).await, committed);
-        let state = |tx: &mut Txn<'_, '_>| {
-            Ok(json!([
-                tx.set("shared/set").get()?,
-                tx.map("shared/seen").entries()?,
-                tx.register("shared/last").get()?
-            ]))
-        };
-        states.push(read(&cache, state).await);
+        states.push(final_state(&cache, &committed).await);
         let log =
             with_timeout("the log", flexlog_client::Client::connect(center.inner.address.to_string())).await.unwrap();
         let history = log.color("cache").await.unwrap();

@@ -11,6 +11,7 @@ mod editing;
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/issuer.rs"]
 mod issuer;
+mod on_serve;
 mod operator;
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/process.rs"]

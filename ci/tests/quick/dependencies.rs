@@ -45,6 +45,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("functions/tests/quick/http/blocked.rs", "a function that races a callee against a durable sleep"),
     ("functions/tests/quick/runtime.rs", "functions that hold a slot during a durable sleep"),
     ("functions/tests/long/chaos.rs", "how long faults last, and how far apart they are"),
+    ("functions/tests/long/on_serve.rs", "the pace of users"),
     ("cache/tests/long/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
     ("cache/tests/common/rig.rs", "the pace at which a condition is looked at"),
     ("edge/node/tests/long/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),

@@ -1,9 +1,6 @@
 //! Three applications run at 100 requests a second on real processes, while workers, the log and the store are killed
 //! and frozen. Their final state equals that of a run without faults.
 
-#[path = "../../../examples/applications.rs"]
-mod applications;
-
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +13,7 @@ use flexlog_testkit::{free_port, memory_folder};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-use self::applications::{DATA, NAMES, SETUP, Tables};
+use crate::applications::{self, DATA, NAMES, SETUP, Tables};
 
 const REQUESTS: u64 = 3000;
 /// Turns this executable into a worker. It holds the addresses of the log and the store.

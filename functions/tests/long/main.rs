@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout, reason = "a test that panics has failed")]
 
+#[cfg(feature = "local")]
+#[path = "../../../examples/applications.rs"]
+mod applications;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 #[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/cells.rs"]
@@ -11,6 +14,8 @@ mod cells;
 mod chaos;
 #[cfg(feature = "local")]
 mod handlers;
+#[cfg(feature = "local")]
+mod on_serve;
 #[cfg(feature = "local")]
 mod operators;
 #[cfg(feature = "local")]

@@ -11,6 +11,7 @@ use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use flexlog_client::Client;
@@ -32,6 +33,8 @@ pub const MAX_PARTITIONABLE: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one connection attempt. It is short, so that a client soon tries another node.
 const CONNECT: Duration = Duration::from_secs(2);
+/// The operations that a load completes between two faults. It exceeds those that can be in flight at a fault.
+const OPERATIONS_BETWEEN_FAULTS: u64 = 10;
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -296,6 +299,28 @@ impl Nodes {
     pub fn kill(&self, node: usize) {
         self.assert_running();
         self.group.kill(node);
+    }
+
+    /// Kills and restarts each node in turn, under a load that counts its `completed` operations. The load must make
+    /// progress after each step. While the first node is down, `restart_client` restarts the log's client process.
+    pub fn kill_in_turn(&self, completed: &AtomicU64, mut restart_client: impl FnMut()) {
+        let wait_for_progress = |when: &str| {
+            let target = completed.load(Ordering::Relaxed) + OPERATIONS_BETWEEN_FAULTS;
+            self.wait_until(&format!("progress {when}"), || completed.load(Ordering::Relaxed) >= target);
+        };
+        wait_for_progress("before any fault");
+        for node in self.all() {
+            self.kill(node);
+            wait_for_progress(&format!("without {}", name(node)));
+            if node == 0 {
+                restart_client();
+                wait_for_progress("after the client's restart");
+            }
+            self.restart(node);
+            self.wait_until_ready(node);
+            self.wait_until_settled();
+            wait_for_progress(&format!("after the return of {}", name(node)));
+        }
     }
 
     /// Sends SIGTERM to these nodes at once, and asserts that they exit cleanly.

@@ -25,6 +25,8 @@ use crate::fixture::{APPS, Fixture, Process, deploy, edge, request, run, until};
 const KEYS: u32 = 12;
 const USERS: u64 = 9;
 const TICKET_USERS: u64 = 3;
+/// The options of a primary.
+pub const SETTINGS: [&str; 3] = ["--allow-pause", "--checkpoint-kib", "64"];
 
 #[derive(Deserialize)]
 struct Receipt {
@@ -33,15 +35,16 @@ struct Receipt {
 }
 
 #[derive(Default)]
-struct World {
-    edges: Mutex<Vec<String>>,
+pub struct World {
+    pub edges: Mutex<Vec<String>>,
     clock: AtomicU64,
-    is_stopped: AtomicBool,
+    pub is_stopped: AtomicBool,
     speculated: AtomicU64,
+    pub acknowledged_writes: AtomicU64,
 }
 
 /// A call, as its user has observed it.
-struct Attempt {
+pub struct Attempt {
     name: String,
     called: u64,
     answer: Option<(u64, String)>,
@@ -54,6 +57,11 @@ impl World {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
 
+    fn any_edge(&self, rng: &mut StdRng) -> String {
+        let edges = self.edges.lock();
+        edges[rng.random_range(0..edges.len())].clone()
+    }
+
     /// Makes a call. One with an idempotency key is sent three times, to random edges.
     fn call(&self, name: String, (read, write): (&[String], &[String]), rng: &mut StdRng) -> Attempt {
         let body = json!({ "name": name, "read": read, "write": write, "declare": rng.random_bool(0.6) }).to_string();
@@ -61,7 +69,7 @@ impl World {
         let headers = if has_key { format!("idempotency-key: the key of the call {name}\r\n") } else { String::new() };
         let mut attempted = Attempt { name, called: self.now(), answer: None, is_in_doubt: false };
         for _ in 0..if has_key { 3 } else { 1 } {
-            let edge = self.edges.lock()[rng.random_range(0..3)].clone();
+            let edge = self.any_edge(rng);
             match request(&edge, "POST /d/step", &headers, body.as_bytes()) {
                 Some(response) if response.status == 200 => {
                     self.speculated.fetch_add(response.is_speculative().into(), Ordering::Relaxed);
@@ -73,10 +81,13 @@ impl World {
                 _ => attempted.is_in_doubt = true,
             }
         }
+        if attempted.answer.is_some() && !write.is_empty() {
+            self.acknowledged_writes.fetch_add(1, Ordering::Relaxed);
+        }
         attempted
     }
 
-    fn user(&self, user: u64, seed: u64) -> Vec<Attempt> {
+    pub fn user(&self, user: u64, seed: u64) -> Vec<Attempt> {
         let mut rng = StdRng::seed_from_u64(seed ^ (user << 48));
         let mut calls = Vec::new();
         while !self.is_stopped.load(Ordering::SeqCst) {
@@ -96,12 +107,47 @@ impl World {
         let mut calls = Vec::new();
         while !self.is_stopped.load(Ordering::SeqCst) {
             let name = format!("{user}-{:06}", calls.len());
-            let edge = self.edges.lock()[rng.random_range(0..3)].clone();
+            let edge = self.any_edge(&mut rng);
             let response = request(&edge, &format!("POST /{}/take", tickets::DOMAIN), "", name.as_bytes());
             calls.push((name, response.map(|response| response.status)));
             sleep(Duration::from_millis(rng.random_range(0..100)));
         }
         calls
+    }
+
+    /// Checks that the calls are linearizable, by what a new primary finds in the log. The caller has killed all earlier
+    /// edges and primaries, so no copy of a call is left.
+    pub fn check(&self, primary: &Process, mut attempted: Vec<Attempt>, seed: u64) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let last = edge(primary.address(), &["--allow-pause"]);
+        *self.edges.lock() = vec![last.address().to_owned()];
+        let keys: Vec<_> = (0..KEYS).map(|key| format!("k{key}")).collect();
+        let read_all = || {
+            Some(self.call(format!("end-{}", self.now()), (&keys, &[]), &mut rng)).filter(|end| end.answer.is_some())
+        };
+        attempted.push(until("all keys are read", read_all));
+        let count = attempted.len();
+        let mut in_doubt = 0;
+        let committed = |Attempt { name, called, answer, is_in_doubt }| {
+            let (returned, receipt) = match answer {
+                Some((returned, receipt)) => (Some(returned), receipt),
+                None => {
+                    in_doubt += u32::from(is_in_doubt);
+                    let read_receipt =
+                        || Some(last.post(&format!("/d/value/receipt/{name}"))).filter(|found| found.status < 500);
+                    let found = Some(until("a receipt is read", read_receipt)).filter(|found| found.status == 200)?;
+                    assert!(is_in_doubt, "{name} has committed, and its user was told that nothing was written");
+                    (None, found.body)
+                }
+            };
+            let Receipt { reads, writes } = serde_json::from_str(&receipt).unwrap();
+            Some(Call { name, called, returned, reads, writes })
+        };
+        let calls: Vec<Call> = attempted.into_iter().filter_map(committed).collect();
+        let speculated = self.speculated.load(Ordering::Relaxed);
+        println!("{count} calls, {} committed, {speculated} valid at an edge, {in_doubt} in doubt", calls.len());
+        check(&calls).unwrap();
+        assert!(speculated > 0 && calls.iter().any(|call| !call.writes.is_empty()));
     }
 }
 
@@ -117,11 +163,10 @@ fn calls_are_linearizable_under_faults() {
     let mut fixture = Fixture::new();
     let mut rng = StdRng::seed_from_u64(seed);
     let world = World::default();
-    let settings = ["--allow-pause", "--checkpoint-kib", "64"];
     // An address of its own for each, so that no other socket takes the port while it is down.
     let [high, low] = (std::process::id() as u16).to_be_bytes();
     let mut primaries: Vec<_> =
-        (1..=2).map(|index| fixture.primary_at(&format!("127.{high}.{low}.{index}:0"), &settings)).collect();
+        (1..=2).map(|index| fixture.primary_at(&format!("127.{high}.{low}.{index}:0"), &SETTINGS)).collect();
     let addresses: Vec<_> = primaries.iter().map(|primary| primary.address().to_owned()).collect();
     let all = addresses.join(",");
     deploy(&all, "d", APPS, &["--allow-pause"]).unwrap();
@@ -141,7 +186,7 @@ fn calls_are_linearizable_under_faults() {
         ticket_calls.push((name, Some(status)));
         (status == 200).then_some(())
     });
-    let mut attempted: Vec<Attempt> = std::thread::scope(|scope| {
+    let attempted: Vec<Attempt> = std::thread::scope(|scope| {
         let world = &world;
         let users: Vec<_> = (0..USERS).map(|user| scope.spawn(move || world.user(user, seed))).collect();
         let ticket_users: Vec<_> =
@@ -172,7 +217,7 @@ fn calls_are_linearizable_under_faults() {
                     assert!(signal == Signal::KILL || status.success(), "{status}: {log}");
                     sleep(Duration::from_millis(millis));
                     // The faults go on while it compiles.
-                    primaries.insert(primary, fixture.launch_primary(&addresses[primary], &settings));
+                    primaries.insert(primary, fixture.launch_primary(&addresses[primary], &SETTINGS));
                     fault
                 }
                 4..6 => {
@@ -226,45 +271,16 @@ fn calls_are_linearizable_under_faults() {
     edges.iter_mut().chain(&mut primaries).for_each(Process::assert_running);
     primaries.iter_mut().for_each(|primary| primary.wait_until_ready());
     let differs: f64 = primaries.iter().map(|primary| primary.metric("differs")).sum();
-    // The check uses what a new primary finds in the log. No copy of a call outlives the old ones.
     drop((edges, primaries));
-    let primary = fixture.primary(&settings);
-    let last = edge(primary.address(), &["--allow-pause"]);
-    *world.edges.lock() = vec![last.address().to_owned(); 3];
-    let keys: Vec<_> = (0..KEYS).map(|key| format!("k{key}")).collect();
-    let read_all =
-        || Some(world.call(format!("end-{}", world.now()), (&keys, &[]), &mut rng)).filter(|end| end.answer.is_some());
-    attempted.push(until("all keys are read", read_all));
-    let count = attempted.len();
-    let mut in_doubt = 0;
-    let committed = |Attempt { name, called, answer, is_in_doubt }| {
-        let (returned, receipt) = match answer {
-            Some((returned, receipt)) => (Some(returned), receipt),
-            None => {
-                in_doubt += u32::from(is_in_doubt);
-                let read_receipt =
-                    || Some(last.post(&format!("/d/value/receipt/{name}"))).filter(|found| found.status < 500);
-                let found = Some(until("a receipt is read", read_receipt)).filter(|found| found.status == 200)?;
-                assert!(is_in_doubt, "{name} has committed, and its user was told that nothing was written");
-                (None, found.body)
-            }
-        };
-        let Receipt { reads, writes } = serde_json::from_str(&receipt).unwrap();
-        Some(Call { name, called, returned, reads, writes })
-    };
-    let calls: Vec<Call> = attempted.into_iter().filter_map(committed).collect();
-    let speculated = world.speculated.load(Ordering::Relaxed);
-    println!(
-        "{count} calls, {} committed, {speculated} valid at an edge, {in_doubt} in doubt; {faults:?}",
-        calls.len()
-    );
-    check(&calls).unwrap();
+    let primary = fixture.primary(&SETTINGS);
+    println!("{faults:?}");
+    world.check(&primary, attempted, seed);
     tickets::check(primary.address(), &ticket_calls);
-    assert!(differs == 0.0 && speculated > 0 && calls.iter().any(|call| !call.writes.is_empty()));
+    assert_eq!(differs, 0.0);
 }
 
 /// Stops the users when it is dropped, even if injecting a fault panics.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -12,5 +12,6 @@ mod compilation;
 mod fixture;
 mod lifecycle;
 mod modules;
+mod on_serve;
 mod primaries;
 mod timers;
