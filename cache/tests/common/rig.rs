@@ -82,6 +82,15 @@ pub async fn status(cache: &Cache, is_wanted: impl Fn(&Status) -> bool) -> Statu
     eventually("a status", async || Some(cache.status()).filter(&is_wanted)).await
 }
 
+/// Waits until a cache reports a problem with this text. On a busy machine a timeout may come first.
+pub async fn problem(cache: &Cache, text: &str) {
+    let check = async || match cache.status().problem {
+        Some(problem) if problem.contains(text) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    flexlog_testkit::wait::eventually(text, check).await;
+}
+
 pub async fn event(events: &mut Events, is_wanted: impl Fn(&Event) -> bool) -> Event {
     loop {
         let event = with_timeout("an event", events.next()).await.unwrap();

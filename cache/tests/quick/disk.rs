@@ -7,7 +7,7 @@ use flexlog_cache::{OpenError, Stop};
 use flexlog_testkit::proxy::Wire;
 use redb::{ReadableTable, TableDefinition};
 
-use crate::rig::{Rig, read, status, token, wait_for_counter, write};
+use crate::rig::{Rig, problem, read, status, token, wait_for_counter, write};
 
 #[tokio::test]
 async fn objects_and_unsent_writes_survive_restarts_and_apply_once() {
@@ -54,8 +54,7 @@ async fn another_user_can_neither_send_nor_read_a_disk() {
 
     rig.sites[0].site_proxy.set(Wire::Open);
     let bob = rig.builder(&[0]).fixed_token(token("bob", &["/"], &["/"])).disk(&file).open().await.unwrap();
-    let problem = status(&bob, |status| status.problem.is_some()).await.problem.unwrap();
-    assert!(problem.contains("the token is of 'bob', and this cache of 'ann'"), "{problem}");
+    problem(&bob, "the token is of 'bob', and this cache of 'ann'").await;
     assert_eq!(bob.transact(|tx| tx.counter("n").get()).await.unwrap_err(), Stop::Denied("n".into()));
     assert_eq!(bob.close().await.unsent, 1);
     let _ann = rig.builder(&[0]).disk(&file).open().await.unwrap();

@@ -9,7 +9,7 @@ use flexlog_cache::{Cache, Event, Refusal, Site, SiteConfig, Stop, json};
 use flexlog_testkit::proxy::Wire;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 
-use crate::rig::{Rig, SECRET, event, read, rights, status, token, wait_for_counter, with_timeout, write};
+use crate::rig::{Rig, SECRET, event, problem, read, rights, status, token, wait_for_counter, with_timeout, write};
 
 #[tokio::test]
 async fn a_right_to_a_name_does_not_cover_longer_names() {
@@ -76,8 +76,8 @@ async fn an_expiring_token_is_renewed_and_a_bad_one_is_explained() {
         (token("ann", &["/x"], &[]), "'/x'"),
     ] {
         let cache = rig.builder(&[0]).fixed_token(token).open().await.unwrap();
-        let problem = status(&cache, |status| status.is_offline).await.problem.unwrap();
-        assert!(problem.contains(expected), "{problem}");
+        status(&cache, |status| status.is_offline).await;
+        problem(&cache, expected).await;
     }
 }
 
@@ -151,8 +151,8 @@ async fn a_site_speaks_tls_to_caches_that_trust_it() {
     let trusting = Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
     write(&Cache::builder().site(site.url()).tls(trusting).open().await.unwrap(), |tx| tx.counter("n").add(1)).await;
     let untrusting = Cache::builder().site(site.url()).open().await.unwrap();
-    let problem = status(&untrusting, |status| status.is_offline).await.problem.unwrap();
-    assert!(problem.contains("certificate"), "{problem}");
+    status(&untrusting, |status| status.is_offline).await;
+    problem(&untrusting, "certificate").await;
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use flexlog_client::Client;
 use flexlog_functions::{CallError, Functions, Mode, Postgres, Worker};
 use flexlog_testkit::database::Database;
 use flexlog_testkit::process::Process;
-use flexlog_testkit::{free_port, memory_folder};
+use flexlog_testkit::{Seeded, chaos_seed, free_port, memory_folder};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
@@ -103,8 +103,11 @@ fn applications_end_as_they_do_without_crashes() {
     };
     let functions = runtime.block_on(async { set_up(worker(&address, &database).await).await });
     let load = runtime.spawn(run(functions, Duration::from_millis(10)));
+    let seed = chaos_seed();
+    println!("FLEXLOG_CHAOS_SEED={seed}");
+    let mut seeded = Seeded::new(seed);
     for fault in 0..12 {
-        std::thread::sleep(Duration::from_millis(rand::random_range(500..1500)));
+        std::thread::sleep(Duration::from_millis(500 + seeded.below(1000)));
         match fault % 6 {
             0 => {
                 workers[fault / 6].kill();

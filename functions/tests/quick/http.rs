@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use flexlog_functions::{Ctx, Fun, Keyed};
 use serde_json::{Value, json};
@@ -49,10 +50,13 @@ async fn functions_are_called_by_http() {
     assert_eq!(served.ask("POST /account.add/ann", &once, "5"), (200, json!(5)));
     assert_eq!(served.ask("POST /account.add/ann", &once, "5"), (200, json!(5)));
     served.refuses("POST /account.add/ann", &once, "6", 409, &["idempotency key", "another input"]);
-    let (status, begun) = served.ask("POST /account.add/ann?wait=no&after=1s", &[], "5");
+    let (status, begun) = served.ask("POST /account.add/ann?wait=no&after=1d", &[], "5");
     let id = begun["id"].as_str().unwrap();
     assert_eq!((status, served.ask(&format!("GET /calls/{id}?wait=no"), &[], "")), (202, (202, begun.clone())));
+    let sent = Instant::now();
+    let id = served.begin("/account.add/ann?after=1s", &[], "5");
     assert_eq!(served.ask(&format!("GET /calls/{id}"), &[], ""), (200, json!(10)));
+    assert!(sent.elapsed() >= Duration::from_millis(990), "the call was not delayed");
     assert_eq!(served.ask(&format!("GET /calls/{id}?wait=no"), &[], ""), (200, json!(10)));
 
     for (answer, status, ended) in

@@ -169,9 +169,11 @@ fn deleting_a_domain_logs_no_warning() {
     let standby = fixture.primary(&["--site", "far"]);
     let edge = edge(leader.address(), &[]);
     let nodes = [&leader, &standby, &edge];
+    let mut round = 0;
     // On an overloaded machine timeouts cause real warnings, so one deletion without any is enough.
     until("a deletion logs no warning", || {
-        let domain = format!("d{}", rand::random::<u32>());
+        round += 1;
+        let domain = format!("domain{round:06}");
         let field = format!(r#"domain="{domain}""#);
         import(leader.address(), &domain, &export_of(&[])).ok()?;
         until("the standby has the domain", || {

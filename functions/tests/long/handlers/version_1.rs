@@ -11,7 +11,7 @@ use flexlog_testkit::{require, until};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::mock::{self, Port, in_turn, listed, result, version_1, version_1_routes};
+use super::mock::{self, Port, counted, in_turn, listed, result, version_1, version_1_routes};
 use super::{begin, command, request, serve};
 use crate::served::{ADD, add, assert_has, start};
 
@@ -106,9 +106,9 @@ async fn an_outage_shortens_no_sleep_and_uses_up_no_try() {
     });
     let served = start(|worker| worker.on_http(RUN, &port.url())).await;
     let id = mock::begin(&served, "run", &Value::Null);
-    assert_has(&listed(&served, "which has failed 4 times"), &["refused"]);
+    assert_has(&counted(&served, "which has failed ", 4), &["refused"]);
     port.open(routes.clone()).await;
-    assert_has(&listed(&served, "failure 3"), &["refused"]);
+    assert_has(&counted(&served, "failure ", 3), &["refused"]);
     port.open(routes).await;
     assert_eq!(result(&served, &id), (200, json!("paid")));
     let times = times.lock();

@@ -6,7 +6,7 @@ use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{free_port, require, until};
 use serde_json::json;
 
-use super::mock::{self, KEY, Mock, listed, manifest, result};
+use super::mock::{self, KEY, Mock, counted, listed, manifest, result};
 use super::{begin, command, request, serve, serve_command};
 use crate::served::{assert_has, start};
 
@@ -41,9 +41,9 @@ async fn an_outage_is_shown_and_uses_up_no_attempt() {
     let served = start(|worker| worker.deployment(&mock.url())).await;
     mock.state.lock().closes = true;
     let paying = mock::begin(&served, "run", &json!([[{ "effect": { "name": "pay", "retry": { "attempts": 1 } } }]]));
-    assert_has(&listed(&served, "failure 3"), &["refused"]);
+    assert_has(&counted(&served, "failure ", 3), &["refused"]);
     let starting = mock::begin(&served, "run", &json!([]));
-    listed(&served, "which has failed 3 times");
+    counted(&served, "which has failed ", 3);
     mock.open().await;
     assert_eq!(result(&served, &paying), (200, json!(["mock", [1]])));
     assert_eq!(result(&served, &starting).0, 200);
@@ -113,7 +113,7 @@ async fn a_handler_behind_a_buffering_nginx_is_used_without_streaming() {
     // The first 502 may hide an attempt that was made. The later ones use up none.
     mock.state.lock().closes = true;
     let paying = mock::begin(&served, "run", &json!([[{ "effect": { "name": "pay", "retry": { "attempts": 2 } } }]]));
-    assert_has(&listed(&served, "failure 3"), &["502"]);
+    assert_has(&counted(&served, "failure ", 3), &["502"]);
     mock.open().await;
     assert_eq!(result(&served, &paying), (200, json!(["mock", [2]])));
 }

@@ -103,9 +103,21 @@ pub fn result(served: &Served, id: &str) -> (u16, Value) {
 
 /// Waits until the list of calls has this text.
 pub fn listed(served: &Served, text: &str) -> String {
-    until(text, || {
+    list_when(served, text, |calls| calls.contains(text))
+}
+
+/// Waits until the list of calls has `label` before a number of at least `least`. A poll could miss an exact count.
+pub fn counted(served: &Served, label: &str, least: u32) -> String {
+    let number = |rest: &str| rest.split([':', ' ']).next()?.parse::<u32>().ok();
+    list_when(served, &format!("{label}{least} or more"), |calls| {
+        calls.split(label).skip(1).filter_map(number).any(|count| count >= least)
+    })
+}
+
+fn list_when(served: &Served, what: &str, holds: impl Fn(&str) -> bool) -> String {
+    until(what, || {
         let calls = served.ask("GET /_/calls", &[], "").1.to_string();
-        if calls.contains(text) { Ok(calls) } else { Err(calls) }
+        if holds(&calls) { Ok(calls) } else { Err(calls) }
     })
 }
 

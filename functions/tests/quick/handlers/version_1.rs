@@ -12,7 +12,7 @@ use flexlog_testkit::until;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::mock::{KEY, begin, in_turn, listed, mac, result, version_1};
+use super::mock::{KEY, begin, counted, in_turn, listed, mac, result, version_1};
 use crate::served::{ADD, Served, add, assert_has, serve, start};
 
 const RUN: Fun<Value, Value> = Fun::new("run");
@@ -137,7 +137,7 @@ async fn an_outage_behind_a_proxy_is_explained_and_uses_up_one_try() {
     let served = start(|worker| worker.on_http(RUN, &url).blocked_timeout(Duration::ZERO)).await;
     let id = begin(&served, "run", &Value::Null);
     served.refuses(&format!("GET /calls/{id}"), &[], "", 503, &["502", "repair the handler"]);
-    listed(&served, "failure 3");
+    counted(&served, "failure ", 3);
     is_down.store(false, Relaxed);
     assert_eq!(until("it ends", || Some(result(&served, &id)).filter(|(status, _)| *status != 503)).1, "paid");
 }
@@ -208,17 +208,24 @@ async fn code_that_changes_during_a_call_repeats_no_effect() {
 async fn a_retry_asks_the_repaired_code() {
     let is_repaired = Arc::new(AtomicBool::new(false));
     let repaired = Arc::clone(&is_repaired);
-    let url = version_1(move |request| match answers(&request).len() {
-        0 => r#"{"do": [{"sleep": 0}, {"sleep": 0.2}]}"#,
-        1 if repaired.load(Relaxed) => r#"{"do": [{"sleep": 0.2}]}"#,
-        1 => r#"{"do": []}"#,
-        _ => r#"{"done": "ok"}"#,
+    let url = version_1(move |request| {
+        let waits = json!({ "await": request["answers"][0]["done"] });
+        let reply = match answers(&request).len() {
+            0 => json!({ "do": [{ "promise": {} }] }),
+            1 => json!({ "do": [{ "sleep": 0 }, waits] }),
+            2 if repaired.load(Relaxed) => json!({ "do": [waits] }),
+            2 => json!({ "do": [] }),
+            _ => json!({ "done": "ok" }),
+        };
+        reply.to_string()
     });
     let served = start_with(&url.await).await;
     let id = begin(&served, "run", &Value::Null);
     listed(&served, "contradicts an earlier reply");
     is_repaired.store(true, Relaxed);
     served.functions.retry(id.parse().unwrap(), 1, None).await.unwrap();
+    listed(&served, &format!("promise {id}-1"));
+    assert_eq!(served.ask(&format!("POST /promises/{id}-1"), &[], r#"{"done": null}"#).0, 204);
     assert_eq!(result(&served, &id), (200, json!("ok")));
 }
 

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use flexlog_objects::{Credentials, Environment, ErrorKind, Location, Objects, Settings};
+use flexlog_testkit::wait::PATIENCE;
 use suite::{conforms, kind, names};
 
 #[test]
@@ -44,7 +45,7 @@ fn settings(endpoint: &str) -> Settings {
     Settings {
         credentials: Some(Credentials { key_id: "a".to_owned(), secret: "b".to_owned(), session_token: None }),
         endpoint: Some(endpoint.to_owned()),
-        timeout: Duration::from_secs(1),
+        timeout: PATIENCE,
         ..Settings::default()
     }
 }
@@ -54,8 +55,10 @@ fn open(address: &str, settings: &Settings, env: &[(&str, &str)]) -> Result<Obje
 }
 
 fn scripted(answers: Vec<Option<(u16, String)>>) -> (Objects, thread::JoinHandle<Vec<String>>) {
+    // Only silence may time out: a retry of a slow request would take the next answer.
+    let timeout = if answers.contains(&None) { Duration::from_secs(3) } else { PATIENCE };
     let (url, requests) = service(answers);
-    (open("s3://bucket", &settings(&url), &[]).unwrap(), requests)
+    (open("s3://bucket", &Settings { timeout, ..settings(&url) }, &[]).unwrap(), requests)
 }
 
 fn says(status: u16, body: &str) -> Option<(u16, String)> {

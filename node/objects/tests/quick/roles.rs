@@ -32,12 +32,7 @@ impl Role {
                 Self::Instance => ("FLEXLOG_INSTANCE_CREDENTIALS", "1"),
             },
         ];
-        open(
-            "s3://b",
-            &Settings { credentials: None, timeout: flexlog_testkit::wait::PATIENCE, ..settings(bucket) },
-            &env,
-        )
-        .unwrap()
+        open("s3://b", &Settings { credentials: None, ..settings(bucket) }, &env).unwrap()
     }
 
     /// The responses that issue the key `id`, which expires in `year`.
