@@ -13,7 +13,7 @@ use flexlog_testkit::{memory_folder, program, until};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::served::{assert_has, serve};
+use crate::served::serve;
 use crate::support::ask;
 
 fn worker(data: &Path, url: &str) -> Process {
@@ -125,7 +125,7 @@ async fn requests_fail_with_the_reason_while_the_store_or_the_log_is_silent() {
             threads.map(|thread| thread.join().unwrap().unwrap())
         });
         assert!(replies.iter().all(|(status, _)| *status == 503), "{what}: {replies:?}");
-        assert_has(&replies[0].1, &["\"id\":", "GET /calls/"]);
+        crate::served::assert_has(&replies[0].1, &["\"id\":", "GET /calls/"]);
         assert_eq!([status("GET /ready"), status("GET /health"), status("GET /_/calls")], [503, 200, 200], "{what}");
 
         kill_process(pid, Signal::CONT).unwrap();
