@@ -97,9 +97,13 @@ pub(crate) fn ready(address: &str) {
     let _ = writeln!(out, "ready {address}").and_then(|()| out.flush());
 }
 
-/// This program again, with these arguments.
+/// This program again, with these arguments. `FLEXLOG_PROGRAM` names another program for the subcommand `flexlog`.
 pub(crate) fn again(args: &[&str]) -> Outcome<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
+    let (program, args) = match (args, std::env::var_os("FLEXLOG_PROGRAM")) {
+        (["flexlog", rest @ ..], Some(other)) => (other.into(), rest),
+        _ => (std::env::current_exe()?, args),
+    };
+    let mut command = Command::new(program);
     command.args(args);
     Ok(command)
 }
