@@ -82,7 +82,7 @@ pub use self::ports::{Endpoint, free_addresses, free_port};
 pub use self::programs::{binary, example, program, tool};
 #[cfg(feature = "process")]
 pub use self::server::Server;
-pub use self::skip::{chaos_duration, chaos_seed, is_exhaustive, require, rounds, skipped};
+pub use self::skip::{chaos_duration, chaos_seed, first_seed, is_exhaustive, require, rounds, skipped};
 #[cfg(feature = "cluster")]
 pub use self::stores::assert_same_records;
 pub use self::turns::{exclusive_turn, turn};

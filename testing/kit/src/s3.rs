@@ -31,7 +31,7 @@ impl S3Server {
     /// Starts a server, and waits until it serves. Reports the test as skipped if `minio` is not installed.
     pub fn start() -> Option<Self> {
         if tool("minio").is_none() {
-            skipped("`minio` is not installed: install conda-forge's minio-server, as .ci/run does");
+            skipped("`minio` is not installed: install conda-forge's minio-server, as ci/tools does");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

@@ -34,6 +34,11 @@ pub fn rounds(all: usize) -> usize {
     if is_exhaustive() { all } else { all / 10 }
 }
 
+/// The first seed of a simulation: `FLEXLOG_SEED` in an [exhaustive](is_exhaustive) run that has one, otherwise 0.
+pub fn first_seed() -> u64 {
+    if is_exhaustive() { number_in("FLEXLOG_SEED").unwrap_or(0) } else { 0 }
+}
+
 /// The time for which a chaos test injects faults: `FLEXLOG_CHAOS_SECONDS`, or else `default_seconds`.
 pub fn chaos_duration(default_seconds: u64) -> Duration {
     Duration::from_secs(number_in("FLEXLOG_CHAOS_SECONDS").unwrap_or(default_seconds))

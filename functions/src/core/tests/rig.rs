@@ -414,7 +414,8 @@ pub fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Checked {
 /// Checks that a script passes with this many seeds, or those of `SEEDS` or `SEED`, and finds each planted bug.
 pub fn holds(rig: impl Fn(u64) -> Rig, seeds: u64, without: &[Bug], script: fn(&mut Rig) -> Checked) {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    for seed in number("SEED").map_or(0..number("SEEDS").unwrap_or(seeds), |seed| seed..seed + 1) {
+    let first = flexlog_testkit::first_seed();
+    for seed in number("SEED").map_or(first..first + number("SEEDS").unwrap_or(seeds), |seed| seed..seed + 1) {
         assert_eq!(rig(seed).check(script), Ok(()), "SEED={seed}");
     }
     for bug in without {

@@ -194,7 +194,8 @@ fn histories_are_linearizable_under_faults() {
         (_, Ok(all)) if all == "1" => 20,
         _ => 3,
     };
-    for seed in 0..seeds {
+    let first = flexlog_testkit::first_seed();
+    for seed in first..first + seeds {
         assert_eq!(run(seed, false), [""; 0], "seed {seed}");
     }
 }
