@@ -97,9 +97,12 @@ async fn an_outage_shortens_no_sleep_and_uses_up_no_try() {
         if request.get("run").is_some() {
             return r#"{"done": "paid"}"#.to_owned();
         }
-        asked.lock().push(Instant::now());
-        // The next request after the sleep is repeated to test the code, and the effect follows that.
-        if asked.lock().len() == 3 && !has_closed.swap(true, Relaxed) {
+        let has_slept = request["answers"] != json!([]);
+        let follows_sleep = matches!(asked.lock().last(), Some((true, _)));
+        asked.lock().push((has_slept, Instant::now()));
+        // After the sleep the first request is repeated to test the code, and the effect follows that. Their number
+        // is not fixed, since a replay adds requests.
+        if follows_sleep && !has_slept && !has_closed.swap(true, Relaxed) {
             closing.close();
         }
         in_turn(&request, &[json!({ "sleep": 0.5 }), json!({ "run": { "name": "pay", "tries": 1 } })])
@@ -112,7 +115,8 @@ async fn an_outage_shortens_no_sleep_and_uses_up_no_try() {
     port.open(routes).await;
     assert_eq!(result(&served, &id), (200, json!("paid")));
     let times = times.lock();
-    assert!(times[1] - times[0] >= Duration::from_millis(490), "{times:?}");
+    let (_, woken) = times.iter().find(|(has_slept, _)| *has_slept).unwrap();
+    assert!(*woken - times[0].1 >= Duration::from_millis(490), "{times:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
