@@ -10,8 +10,10 @@ use flexlog_protocol::api::{
     StagedReport,
 };
 use flexlog_protocol::net::{ClientConnection, Connect};
+use flexlog_protocol::transfer::{Ask, Command, Finish};
 use flexlog_protocol::{
-    Append, Assign, ClusterId, Color, Condition, Note, Record, SeqNum, SessionId, ShardId, Tag, Token, limits, wire,
+    Append, Assign, ClusterId, Color, Condition, Epoch, Note, Record, SeqNum, SessionId, ShardId, Tag, Token, limits,
+    wire,
 };
 use uuid::Uuid;
 
@@ -125,6 +127,19 @@ fn on_tmpfs() -> tempfile::TempDir {
 
 fn on_disk() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("flexlog-test-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+#[tokio::test]
+async fn an_invalid_command_from_within_the_process_does_not_reach_the_leader() {
+    let folder = on_tmpfs();
+    let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+    let client = flexlog_client::Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
+    let shard = client.find_shards().await.unwrap()[0];
+    // The color would continue in an epoch that it has used.
+    let end = SeqNum::new(Epoch(2), 0);
+    let finish = Finish { color: Color(1), attempt: 1, own_end: end, end, next: Epoch(2), trim: None };
+    let error = client.ask_shard(shard, Ask::Command(Command::Finish(finish))).await.unwrap_err();
+    assert!(error.to_string().contains("this request at a replica"), "{error}");
 }
 
 #[tokio::test]
