@@ -118,24 +118,25 @@ pub struct Ticket {
 /// Completed appends: each waiter, with the first sequence number or the failure.
 pub type AppendOutcomes<A> = Vec<(A, Result<SeqNum, AppendFailure>)>;
 
-/// Completed operations and subscription deliveries.
+/// [`Outcomes`] with internal answers.
+#[doc(hidden)]
 #[derive(Debug)]
-pub struct Completed<A, C, S, R = Answer> {
+pub struct Completed<A, C, S> {
     /// Appends.
     pub appends: AppendOutcomes<A>,
     /// Calls, with the node's answer.
-    pub calls: Vec<(C, Result<R, CallFailure>)>,
+    pub calls: Vec<(C, Result<Answer, CallFailure>)>,
     /// Deliveries to subscriptions, in order.
     pub deliveries: Vec<(S, Delivery)>,
 }
 
-impl<A, C, S, R> Default for Completed<A, C, S, R> {
+impl<A, C, S> Default for Completed<A, C, S> {
     fn default() -> Self {
         Self { appends: Vec::new(), calls: Vec::new(), deliveries: Vec::new() }
     }
 }
 
-impl<A, C, S, R> Completed<A, C, S, R> {
+impl<A, C, S> Completed<A, C, S> {
     /// Whether there are no outcomes or deliveries.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -4,10 +4,32 @@ use flexlog_protocol::Time;
 use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::internal::{Extends, with_released};
 
-use super::{Completed, Core, NodeId, To};
+use super::{AppendOutcomes, CallFailure, Completed, Core, Delivery, NodeId, To};
 
 /// Completed operations and subscription deliveries.
-pub type Outcomes<A, C, S> = Completed<A, C, S, Answer>;
+#[derive(Debug)]
+pub struct Outcomes<A, C, S> {
+    /// Appends.
+    pub appends: AppendOutcomes<A>,
+    /// Calls, with the node's answer.
+    pub calls: Vec<(C, Result<Answer, CallFailure>)>,
+    /// Deliveries to subscriptions, in order.
+    pub deliveries: Vec<(S, Delivery)>,
+}
+
+impl<A, C, S> Default for Outcomes<A, C, S> {
+    fn default() -> Self {
+        Self { appends: Vec::new(), calls: Vec::new(), deliveries: Vec::new() }
+    }
+}
+
+impl<A, C, S> Outcomes<A, C, S> {
+    /// Whether there are no outcomes or deliveries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.appends.is_empty() && self.calls.is_empty() && self.deliveries.is_empty()
+    }
+}
 
 impl<A, C, S: Clone> Core<A, C, S> {
     /// Closes the sessions that have no pending appends and a member at `node`, and appends the requests for that to

@@ -15,7 +15,7 @@ use flexlog_engine::access::caller::{Action, Caller, Credential};
 use flexlog_engine::access::lanes::{Lanes, Verdict};
 use flexlog_engine::access::requirement::Requirement;
 use flexlog_engine::access::tag_shares::{TagShares, TagSlots};
-use flexlog_protocol::decoded::DecodedRequest;
+use flexlog_protocol::internal::Request;
 use flexlog_protocol::quota::second_attempt;
 use flexlog_protocol::{Append, Color, Condition, Note, Record, SeqNum, Token};
 use flexlog_tree_config::access::{Change, Limit, Policy, Role, Subject};
@@ -105,8 +105,8 @@ impl Sent {
         Color(self.color as u64)
     }
 
-    fn read(&self) -> DecodedRequest {
-        DecodedRequest::Read { id: self.serial, color: self.color(), number: SeqNum::MIN, wait_micros: 0 }
+    fn read(&self) -> Request {
+        Request::Read { id: self.serial, color: self.color(), number: SeqNum::MIN, wait_micros: 0 }
     }
 
     #[allow(clippy::expect_used, reason = "the records are within all bounds")]
@@ -117,7 +117,7 @@ impl Sent {
             Operation::Read => return Demand::of_request(principal, name, &self.read()),
             Operation::Decide(decision) => {
                 let note = Note::Decide { decision, commit: true };
-                let request = DecodedRequest::Note { id: self.serial, shard: decision.shard, note };
+                let request = Request::Note { id: self.serial, shard: decision.shard, note };
                 return Demand::of_request(principal, None, &request);
             }
             Operation::Append => None,
