@@ -53,8 +53,7 @@ impl Client {
 
     /// Sends a request to a member of a shard whose addresses are known. It is in flight before the future is awaited.
     pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<api::Answer, StatusError>> {
-        // Decoding validates a command before it reaches the log, and a connection within the process would skip that.
-        let request = move |id| ShardRequest { shard, ask }.to_request(id).into();
+        let request = move |id| AuxRequest::Shard(Box::new(ShardRequest { shard, ask })).with_id(id);
         let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
         async {
             let answer = answer.await.and_then(|answer| answer.into_released().ok_or(CallError::Unexpected));

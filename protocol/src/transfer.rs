@@ -103,6 +103,16 @@ pub struct Finish {
     pub trim: Option<SeqNum>,
 }
 
+impl Finish {
+    /// Whether the color continues in a later epoch than all of its numbers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let is_below = |number: SeqNum| number.epoch() < self.next;
+        self.own_end <= self.end && is_below(self.end) && self.trim.is_none_or(is_below)
+    }
+}
+
 /// The part of a shard that an image covers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {

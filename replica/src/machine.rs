@@ -17,7 +17,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags, StagedQuery};
 use flexlog_protocol::internal::{AuxRequest, PeerMessage, Request, ToLeader};
 use flexlog_protocol::media::Recovered;
-use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::transfer::{Ask, Command, Phase};
 use flexlog_protocol::{Color, Epoch, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
@@ -290,7 +290,11 @@ impl Replica {
             AuxRequest::Shard(request) if request.shard != self.io.shard => {
                 self.io.fail(requester, Failure::NoSuchShard(request.shard));
             }
-            AuxRequest::Shard(request) => self.exports.on_request(requester, request.ask, &mut self.io),
+            AuxRequest::Shard(request) => match request.ask {
+                // A request from within the process has not passed the decoder, which makes the same check.
+                Ask::Command(Command::Finish(finish)) if !finish.is_valid() => self.refuse_unsupported(requester),
+                ask => self.exports.on_request(requester, ask, &mut self.io),
+            },
             AuxRequest::Malformed(_) => self.refuse_unsupported(requester),
             // The server answers these itself.
             AuxRequest::Value { .. }

@@ -5,7 +5,6 @@ use prost::Message as _;
 
 use super::convert::{Wire, ensure};
 use super::{WireError, proto};
-use crate::ids::SeqNum;
 use crate::peer::Range;
 use crate::transfer::{Ask, ColorImage, Command, Finish, Image, Phase, PhaseChange, Scope, ShardRequest, TagState};
 
@@ -27,9 +26,7 @@ wire! { TagState { tag, last, trim } }
 wire! { Finish { color, attempt, own_end, end, next, trim }, check: check_finish }
 
 fn check_finish(finish: &Finish) -> Result<(), WireError> {
-    let is_below = |number: SeqNum| number.epoch() < finish.next;
-    let is_sound = finish.own_end <= finish.end && is_below(finish.end) && finish.trim.is_none_or(is_below);
-    ensure(is_sound, "an imported color must continue in a later epoch than all of its numbers")
+    ensure(finish.is_valid(), "an imported color must continue in a later epoch than all of its numbers")
 }
 
 wire! {
@@ -117,7 +114,7 @@ mod tests {
     use super::*;
     use crate::api::Request;
     use crate::limits::{MAX_AUX_BYTES, MAX_TAG_BYTES};
-    use crate::{Color, Epoch, ShardId, Tag, Token};
+    use crate::{Color, Epoch, SeqNum, ShardId, Tag, Token};
 
     #[test]
     fn largest_command_fits_into_a_request_and_all_round_trip() {
