@@ -13,13 +13,18 @@ pub use flexlog_testkit::wait::until;
 use flexlog_testkit::{process, program};
 use tempfile::TempDir;
 
-pub const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench/edge/apps.wasm");
 pub const ANY: &str = "127.0.0.1:0";
 
 /// The committed module, or a rebuilt one.
 pub fn hotel() -> String {
     let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hotel/hotel.wasm");
     std::env::var("FLEXLOG_HOTEL").unwrap_or_else(|_| committed.to_owned())
+}
+
+/// The committed module of the benchmarks, or a rebuilt one.
+pub fn apps() -> String {
+    let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench/edge/apps.wasm");
+    std::env::var("FLEXLOG_APPS").unwrap_or_else(|_| committed.to_owned())
 }
 
 pub fn command(args: &[&str]) -> Command {

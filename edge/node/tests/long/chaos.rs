@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::fixture::{APPS, Fixture, Process, deploy, edge, request, run, until};
+use crate::fixture::{Fixture, Process, apps, deploy, edge, request, run, until};
 
 const KEYS: u32 = 12;
 const USERS: u64 = 9;
@@ -169,7 +169,7 @@ fn calls_are_linearizable_under_faults() {
         (1..=2).map(|index| fixture.primary_at(&format!("127.{high}.{low}.{index}:0"), &SETTINGS)).collect();
     let addresses: Vec<_> = primaries.iter().map(|primary| primary.address().to_owned()).collect();
     let all = addresses.join(",");
-    deploy(&all, "d", APPS, &["--allow-pause"]).unwrap();
+    deploy(&all, "d", apps(), &["--allow-pause"]).unwrap();
     deploy(&all, tickets::DOMAIN, fixture.file("tickets.wasm", &tickets::module()), &[]).unwrap();
     let new_edge = |index: usize| edge(&all, &["--allow-pause", "--rtt", ["2ms", "20ms", "70ms"][index]]);
     let mut edges: Vec<Process> = (0..3).map(new_edge).collect();
@@ -247,7 +247,7 @@ fn calls_are_linearizable_under_faults() {
                 }
                 10 => run(&["move", "d", "--to", &addresses[primary], "--primary", &all])
                     .map_or("move refused", |_| "moved"),
-                _ => deploy(&all, "d", APPS, &["--allow-pause"]).map_or("deployment refused", |_| "deployed"),
+                _ => deploy(&all, "d", apps(), &["--allow-pause"]).map_or("deployment refused", |_| "deployed"),
             };
             if faults.is_empty() {
                 start = Instant::now();

@@ -5,7 +5,7 @@ use flexlog_testkit::nodes::Nodes;
 use flexlog_testkit::{exclusive_turn, free_addresses, memory_folder};
 
 use crate::chaos::{SETTINGS, StopOnDrop, World};
-use crate::fixture::{APPS, Fixture, deploy, edge};
+use crate::fixture::{Fixture, apps, deploy, edge};
 
 const USERS: u64 = 4;
 const SEED: u64 = 1;
@@ -17,7 +17,7 @@ fn calls_are_linearizable_while_nodes_are_killed() {
     let fixture = Fixture { log: None, address: nodes.addresses(), folder: memory_folder() };
     let address = free_addresses(1).remove(0);
     let mut primary = fixture.primary_at(&address, &SETTINGS);
-    deploy(&address, "d", APPS, &["--allow-pause"]).unwrap();
+    deploy(&address, "d", apps(), &["--allow-pause"]).unwrap();
     let mut edges = ["2ms", "20ms"].map(|rtt| edge(&address, &["--allow-pause", "--rtt", rtt]));
     let world = &World::default();
     for edge in &edges {

@@ -7,7 +7,7 @@ use flexlog_testkit::binary;
 use rustix::process::Signal;
 
 use crate::fixture::{
-    ANY, APPS, Fixture, Process, deploy, edge, free_rooms, greeter, hotel, put_room, run, status, until,
+    ANY, Fixture, Process, apps, deploy, edge, free_rooms, greeter, hotel, put_room, run, status, until,
 };
 
 fn is_trimmed(fixture: &Fixture, color: &str) -> bool {
@@ -80,7 +80,7 @@ fn writes_are_pushed_to_edges_unless_that_is_turned_off() {
         let primary = fixture.primary(&["--allow-pause", "--push-kib", kib]);
         let at = primary.address();
         let edge = edge(at, &["--allow-pause"]);
-        deploy(at, "d", APPS, &["--allow-pause"]).unwrap();
+        deploy(at, "d", apps(), &["--allow-pause"]).unwrap();
         let is_ever_current = (0..5).any(|counter| {
             edge.warm(&format!("/d/read/{counter}/0")).assert_matches(200, "0");
             run(&["put", "d", &format!("counter/{counter}"), "7", "--primary", at]).unwrap();
@@ -96,7 +96,7 @@ fn a_key_that_is_written_during_the_primarys_run_is_cached_with_its_new_value() 
     let primary = fixture.primary(&["--allow-pause"]);
     let at = primary.address();
     let edge = edge(at, &["--allow-pause"]);
-    deploy(at, "d", APPS, &["--allow-pause"]).unwrap();
+    deploy(at, "d", apps(), &["--allow-pause"]).unwrap();
     edge.warm("/d/read/other/0");
     assert!((0..3).any(|counter| {
         std::thread::scope(|scope| {
