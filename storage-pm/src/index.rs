@@ -191,16 +191,9 @@ impl Index {
         }
     }
 
-    /// Trims a tag up to `upto`. Returns whether that removed any record, by trimming its last tag.
-    pub(crate) fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
-        let index = self.color(color);
-        let removed = index.untag(|tagged| tagged.trim_tag(tag, upto));
-        for number in &removed {
-            if let Some(stored) = index.loc_mut(*number) {
-                stored.0 |= REMOVED;
-            }
-        }
-        !removed.is_empty()
+    /// Trims a tag up to `upto`. Returns the records that have no tag left.
+    pub(crate) fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> Vec<SeqNum> {
+        self.color(color).untag(|tagged| tagged.trim_tag(tag, upto))
     }
 
     /// Forgets the numbers of `color` up to and including `upto`. Returns whether the trim point advanced.
@@ -491,7 +484,10 @@ mod tests {
         index.forget(C, n(1, 93), Loc::new(8, 93));
         assert_eq!(of(&index), Some(Some(n(1, 83))));
         index.tag(C, n(1, 84), &tag(3));
-        assert!(index.trim_tag(C, &tag(3), n(1, 84)) && !index.trim_tag(C, &tag(3), n(1, 84)));
+        for number in index.trim_tag(C, &tag(3), n(1, 84)) {
+            index.void(C, number, 1);
+        }
+        assert_eq!(index.trim_tag(C, &tag(3), n(1, 84)), []);
         // Record 84 still has its other tag.
         assert!(!index.any(C, n(1, 83), n(1, 83)) && index.any(C, n(1, 84), n(1, 84)));
         assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_removed), "a removed record stays readable");

@@ -106,7 +106,7 @@ impl<D: Device> ReplicaStore<D> {
         self.header_at(entry).is_none_or(|header| matches!(header.kind, Kind::Repaired | Kind::Copied))
     }
 
-    fn header_at(&self, entry: u64) -> Option<Header> {
+    pub(super) fn header_at(&self, entry: u64) -> Option<Header> {
         Header::peek(&self.bytes(entry, ENTRY_HEADER, ENTRY_HEADER).ok()?)
     }
 

@@ -9,6 +9,8 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 
 use super::ReplicaStore;
+use crate::index::Loc;
+use crate::layout::Kind;
 use crate::offload::MovingRecord;
 
 /// A request to remove records.
@@ -28,7 +30,12 @@ impl<D: Device> ReplicaStore<D> {
         while let Some((_, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
             match removal {
                 Removal::Tag { color, tag, upto } => {
-                    self.since.trims += u64::from(self.index.trim_tag(color, &tag, upto));
+                    for number in self.index.trim_tag(color, &tag, upto) {
+                        if !self.may_hide_damage(color, number) {
+                            self.index.void(color, number, 1);
+                            self.since.trims += 1;
+                        }
+                    }
                 }
                 Removal::Void { color, first, count } => {
                     self.index.void(color, first, count);
@@ -36,6 +43,14 @@ impl<D: Device> ReplicaStore<D> {
                 }
             }
         }
+    }
+
+    /// Whether a record may be the repair of one in an SSD file. It must then stay even if it is removed: the damaged
+    /// copy has no readable tags, so readers would take it for a live record.
+    fn may_hide_damage(&self, color: Color, number: SeqNum) -> bool {
+        let is_repair = |loc: Loc| self.header_at(loc.entry()).is_none_or(|header| header.kind == Kind::Repaired);
+        self.offload.as_ref().is_some_and(|offload| offload.tier.highest(color) >= Some(number))
+            && self.index.find(color, number).is_some_and(is_repair)
     }
 
     /// Drops a segment's removed records from the index. The segment must have no others.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::common::{append, open_tiered, options, read_all, token};
 use crate::each_device::{assign, entry, fence_and_wait, n};
 use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
-use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
+use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Tag, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::inspect::{Depth, SegmentState, examine};
 use flexlog_storage_pm::ssd::{Folder, SimFolder};
@@ -458,4 +458,30 @@ fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
     world.work();
     world.restart();
     world.check();
+}
+
+#[test]
+fn a_tag_trim_does_not_bring_back_the_damage_that_a_repair_hides() {
+    let mut world = World::new(1);
+    let (color, tag) = (Color(7), Tag::new("tag").unwrap());
+    let record = Record::with_tags("a record that is damaged in its file", vec![tag.clone()]).unwrap();
+    let move_everything = |world: &mut World| {
+        for _ in 0..300 {
+            world.append();
+            world.work();
+        }
+    };
+    world.store.copy(color, n(0), std::slice::from_ref(&record)).unwrap();
+    move_everything(&mut world);
+    for name in world.files() {
+        let bytes = world.folder.contents(&name).unwrap();
+        if let Some(at) = bytes.windows(record.payload().len()).position(|window| window == &record.payload()[..]) {
+            world.folder.damage(&name, at, b"X");
+        }
+    }
+    assert!(world.store.repair(color, n(0), &record).unwrap());
+    world.store.trim_tag(color, &tag, n(0));
+    move_everything(&mut world);
+    let read = world.store.read_through(Query::new(color, n(0)..n(1)), &mut Vec::new());
+    assert!(read.is_ok(), "{read:?}");
 }
