@@ -113,7 +113,10 @@ impl<V: Default> TagMap<V> {
         self.slots.get(id as usize).filter(|slot| slot.place != FREE)
     }
 
-    fn bytes_of(&self, id: TagId) -> &[u8] {
+    /// The bytes of the tag with this id, without a copy; empty if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_of(&self, id: TagId) -> &[u8] {
         let place = self.slot(id).map_or(0, |slot| slot.place);
         let (at, len) = ((place >> 8) as usize, (place & 0xff) as usize);
         let chunk = self.bytes.0.get(at / Chunks::<u8>::LEN);

@@ -4,6 +4,7 @@
 //! too, since the store recovers them itself.
 
 use bytes::Bytes;
+use flexlog_protocol::limits::MAX_TAG_BYTES;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
@@ -40,7 +41,7 @@ struct StateBytes {
     /// The last lsn of each remembered leader epoch, as flattened pairs of epoch and lsn.
     #[prost(uint64, repeated, tag = "6")]
     runs: Vec<u64>,
-    /// The tags that have a last number.
+    /// The tags that have a last number, in any order. [`put_tag`] writes this field and the next.
     #[prost(message, repeated, tag = "7")]
     tags: Vec<TagBytes>,
     /// The trim points of tags.
@@ -182,9 +183,50 @@ struct ColorBytes {
     own_counts: Vec<u32>,
 }
 
-/// Encodes the state as of the log's commit.
-pub(crate) fn encode(state: &State) -> Bytes {
-    let State { log, sessions, colors, tags, undecided, decisions, phases } = state;
+/// Encodes checkpoints. It reuses the last one's memory, since page faults cost more than the encoding of many tags.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    last: Bytes,
+}
+
+impl Encoder {
+    /// Encodes the state as of the log's commit.
+    pub(crate) fn encode(&mut self, state: &State) -> Bytes {
+        let mut bytes = std::mem::take(&mut self.last).try_into_mut().map(Vec::from).unwrap_or_default();
+        bytes.clear();
+        bytes.extend_from_slice(&without_tags(state).encode_to_vec());
+        state.tags.for_each_committed(None, |color, tag, last| put_tag(&mut bytes, 7, color, tag, last));
+        state.tags.for_each_trim_point(|color, tag, point| put_tag(&mut bytes, 8, color, tag, point));
+        bytes.shrink_to_fit();
+        self.last = bytes.into();
+        self.last.clone()
+    }
+}
+
+/// Appends a [`TagBytes`] as an element of a `field` of [`StateBytes`], without allocating.
+///
+/// ```text
+/// field << 3 | 2, length | 0x08, color (varint) | 0x12, length, tag | 0x19, number (8 bytes)
+/// ```
+#[inline]
+fn put_tag(into: &mut Vec<u8>, field: u8, color: Color, tag: &[u8], number: SeqNum) {
+    const { assert!(11 + 2 + MAX_TAG_BYTES + 9 < 0x80, "each length is one byte") };
+    let start = into.len();
+    into.extend_from_slice(&[field << 3 | 2, 0, 0x08]);
+    let mut rest = color.0;
+    while rest >= 0x80 {
+        into.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    into.extend_from_slice(&[rest as u8, 0x12, tag.len() as u8]);
+    into.extend_from_slice(tag);
+    into.push(0x19);
+    into.extend_from_slice(&number.to_raw().to_le_bytes());
+    into[start + 1] = (into.len() - start - 2) as u8;
+}
+
+fn without_tags(state: &State) -> StateBytes {
+    let State { log, sessions, colors, tags: _, undecided, decisions, phases } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -195,13 +237,6 @@ pub(crate) fn encode(state: &State) -> Bytes {
     let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| encode_color(color, state)).collect();
     colors.sort_unstable_by_key(|color| color.color);
     let runs = log.committed_runs().into_iter().flat_map(|(epoch, last)| [u64::from(epoch.0), last.0]).collect();
-    let tag = |(color, tag, last): (Color, Tag, SeqNum)| TagBytes {
-        color: color.0,
-        tag: tag.as_bytes().clone(),
-        last: last.to_raw(),
-    };
-    let tag_trims = tags.trim_points().into_iter().map(tag).collect();
-    let tags = tags.committed().into_iter().map(tag).collect();
     let pending = |(color, first, count, decision): (Color, SeqNum, u32, Token)| PendingRangeBytes {
         color: color.0,
         first: first.to_raw(),
@@ -216,14 +251,12 @@ pub(crate) fn encode(state: &State) -> Bytes {
         sessions,
         colors,
         runs,
-        tags,
-        tag_trims,
+        tags: Vec::new(),
+        tag_trims: Vec::new(),
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
     }
-    .encode_to_vec()
-    .into()
 }
 
 fn encode_session(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes {
@@ -328,8 +361,8 @@ fn decode_color(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
 }
 
 /// Decodes the checkpoint that was written at `upto`.
-pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
-    let state = StateBytes::decode(bytes).map_err(|error| RestoreError(error.to_string()))?;
+pub(crate) fn decode(upto: Lsn, bytes: &Bytes) -> Result<State, RestoreError> {
+    let state = StateBytes::decode(bytes.clone()).map_err(|error| RestoreError(error.to_string()))?;
     if state.version != VERSION {
         return Err(RestoreError(format!("its checkpoint has version {}, this is version {VERSION}", state.version)));
     }
@@ -363,7 +396,11 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
         number: ViewNumber(view.number),
         members: view.members.into_iter().map(ReplicaId).collect(),
     });
-    let tag = |bytes: TagBytes| Ok((Color(bytes.color), decode_tag(bytes.tag)?, SeqNum::from_raw(bytes.last)));
+    // `Tags` copies the bytes, so these may be slices of the checkpoint.
+    let tag = |bytes: TagBytes| {
+        let tag = Tag::new(bytes.tag).map_err(|error| RestoreError(error.to_string()))?;
+        Ok((Color(bytes.color), tag, SeqNum::from_raw(bytes.last)))
+    };
     let tag_list = |list: Vec<TagBytes>| list.into_iter().map(tag).collect::<Result<Vec<_>, RestoreError>>();
     let tags = Tags::restore(tag_list(state.tags)?, tag_list(state.tag_trims)?);
     let decision =
@@ -374,7 +411,8 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
     let undecided =
         Undecided::restore(state.waiting.into_iter().map(pending).collect::<Result<Vec<_>, RestoreError>>()?);
     let decided = |bytes: DecisionBytes| Ok((decision(&bytes.decision)?, bytes.commit));
-    let decisions = Decisions(state.decisions.into_iter().map(decided).collect::<Result<_, RestoreError>>()?);
+    let decisions =
+        Decisions::restore(state.decisions.into_iter().map(decided).collect::<Result<Vec<_>, RestoreError>>()?);
     let (pairs, odd) = state.runs.as_chunks::<2>();
     let runs: Vec<LogEnd> = pairs.iter().map(|[epoch, last]| (Epoch(*epoch as u32), Lsn(*last))).collect();
     if !odd.is_empty() || runs.last().is_some_and(|(_, last)| *last != upto) {
@@ -419,5 +457,38 @@ mod tests {
         assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
         let incomplete = ColorBytes { nexts: vec![], ..encode_color(color, &state) };
         assert!(decode_color(incomplete).is_err());
+    }
+
+    #[test]
+    fn tags_are_encoded_as_the_released_message() {
+        for color in [0, 1, 127, 128, 1 << 40, u64::MAX] {
+            for len in [0, 1, MAX_TAG_BYTES] {
+                let tag = Bytes::from(vec![0xff; len]);
+                let of = |number| [(Color(color), Tag::new(tag.clone()).unwrap(), SeqNum::from_raw(number))];
+                let state = State { tags: Tags::restore(of(u64::MAX - 1), of(0)), ..State::default() };
+                let message = |last| vec![TagBytes { color, tag: tag.clone(), last }];
+                let expected =
+                    StateBytes { tags: message(u64::MAX - 1), tag_trims: message(0), ..without_tags(&state) };
+                assert_eq!(StateBytes::decode(Encoder::default().encode(&state)), Ok(expected));
+            }
+        }
+    }
+
+    #[test]
+    fn many_tags_are_encoded_unsorted_into_the_same_memory() {
+        for count in [1000, 10_000] {
+            let all =
+                (0..count).rev().map(|at| (Color(1), Tag::new(format!("{at:05}")).unwrap(), SeqNum::from_raw(at)));
+            let state = State { tags: Tags::restore(all.clone(), all), ..State::default() };
+            let mut encoder = Encoder::default();
+            let in_use = encoder.encode(&state);
+            let address = encoder.encode(&state).as_ptr();
+            let bytes = encoder.encode(&state);
+            assert_eq!((bytes.as_ptr(), &bytes), (address, &in_use));
+            let restored = decode(Lsn(0), &bytes).unwrap();
+            assert_eq!(restored.tags.committed_of(Color(1)), state.tags.committed_of(Color(1)));
+            let StateBytes { tags, tag_trims, .. } = StateBytes::decode(bytes).unwrap();
+            assert!(tags == tag_trims && tags.iter().map(|tag| tag.last).eq((0..count).rev()));
+        }
     }
 }

@@ -9,7 +9,7 @@
 //! An abort is forgotten with the session in its token, since unknown decisions of a closed session are treated as
 //! aborted. A commit is kept until a client confirms that all colors have recorded it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::limits::MAX_DECISIONS;
 use flexlog_protocol::peer::Range;
@@ -17,6 +17,9 @@ use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
 
 /// How long a reader waits for a decision before it gets a `Pending` answer, in microseconds: 1 s.
 const PENDING_MICROS: u64 = 1_000_000;
+
+/// The lowest color and number.
+const LOWEST: (Color, SeqNum) = (Color(0), SeqNum::MIN);
 
 /// Records that wait for a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,13 +37,14 @@ struct PendingRange {
 pub(crate) struct Undecided {
     /// The pending ranges, by color and first number.
     all: BTreeMap<(Color, SeqNum), PendingRange>,
-    /// Some range has no start time yet.
-    has_new: bool,
+    by_decision: BTreeSet<(Token, (Color, SeqNum))>,
+    /// The ranges that are not overdue, by their start time. Those without one come first.
+    timers: BTreeSet<(Option<Time>, (Color, SeqNum))>,
 }
 
 impl Undecided {
     pub(crate) fn restore(list: impl IntoIterator<Item = (Color, SeqNum, u32, Token)>) -> Self {
-        let mut undecided = Self { has_new: true, ..Self::default() };
+        let mut undecided = Self::default();
         list.into_iter().for_each(|(color, first, count, decision)| undecided.add(color, first, count, decision));
         undecided
     }
@@ -60,12 +64,29 @@ impl Undecided {
 
     /// Marks `count` numbers of `color`, starting at `first`, as pending.
     pub(crate) fn add(&mut self, color: Color, first: SeqNum, count: u32, decision: Token) {
-        self.all.insert((color, first), PendingRange { count, decision, since: None, is_overdue: false });
-        self.has_new = true;
+        self.insert((color, first), PendingRange { count, decision, since: None, is_overdue: false });
     }
 
+    /// Adds or replaces a range.
+    fn insert(&mut self, at: (Color, SeqNum), range: PendingRange) {
+        self.remove(at);
+        self.all.insert(at, range);
+        self.by_decision.insert((range.decision, at));
+        if !range.is_overdue {
+            self.timers.insert((range.since, at));
+        }
+    }
+
+    fn remove(&mut self, at: (Color, SeqNum)) -> Option<PendingRange> {
+        let range = self.all.remove(&at)?;
+        self.by_decision.remove(&(range.decision, at));
+        self.timers.remove(&(range.since, at));
+        Some(range)
+    }
+
+    /// Whether some range has no start time yet.
     pub(crate) fn has_new(&self) -> bool {
-        self.has_new
+        self.timers.first().is_some_and(|(since, _)| since.is_none())
     }
 
     /// The first pending number of `color`, its decision, and whether it is overdue.
@@ -82,84 +103,107 @@ impl Undecided {
 
     /// The colors with records that wait for this decision.
     pub(crate) fn colors_of(&self, decision: Token) -> Vec<Color> {
-        let waiting = self.all.iter().filter(|(_, pending_range)| pending_range.decision == decision);
-        let mut colors: Vec<Color> = waiting.map(|((color, _), _)| *color).collect();
+        let waiting = self.by_decision.range((decision, LOWEST)..).take_while(|(other, _)| *other == decision);
+        let mut colors: Vec<Color> = waiting.map(|(_, (color, _))| *color).collect();
         colors.dedup();
         colors
     }
 
     /// Removes the ranges of `color` that wait for this decision. Returns the first number and length of each.
     pub(crate) fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
-        let of_color = (color, SeqNum::MIN)..=(color, SeqNum::MAX);
-        let resolved = self.all.extract_if(of_color, |_, pending_range| pending_range.decision == decision);
-        resolved.map(|((_, first), pending_range)| (first, pending_range.count)).collect()
+        let of_color = (decision, (color, SeqNum::MIN))..=(decision, (color, SeqNum::MAX));
+        let firsts: Vec<SeqNum> = self.by_decision.range(of_color).map(|(_, (_, first))| *first).collect();
+        firsts.into_iter().filter_map(|first| Some((first, self.remove((color, first))?.count))).collect()
     }
 
     /// Drops the pending numbers of `color` at or below `upto`.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
-        let trimmed: Vec<_> = self.all.extract_if((color, SeqNum::MIN)..=(color, upto), |_, _| true).collect();
-        for ((_, first), pending_range) in trimmed {
+        while let Some((first, ..)) = self.first(color)
+            && first <= upto
+            && let Some(pending_range) = self.remove((color, first))
+        {
             // A trim may cut an append in two.
             let rest =
                 first.plus(pending_range.count).map_or(0, |end| end.to_raw().saturating_sub(upto.above().to_raw()));
             if rest > 0 && rest < u64::from(pending_range.count) {
-                self.all.insert((color, upto.above()), PendingRange { count: rest as u32, ..pending_range });
+                self.insert((color, upto.above()), PendingRange { count: rest as u32, ..pending_range });
             }
         }
     }
 
     /// Starts the timers of new ranges. Returns the colors with a range that has just become overdue.
     pub(crate) fn tick(&mut self, now: Time) -> Vec<Color> {
-        self.has_new = false;
         let mut overdue = Vec::new();
-        for ((color, _), pending_range) in &mut self.all {
-            let since = *pending_range.since.get_or_insert(now);
-            if !pending_range.is_overdue && since.after(PENDING_MICROS) <= now {
-                pending_range.is_overdue = true;
-                overdue.push(*color);
+        while let Some(&(since, at)) = self.timers.first()
+            && since.is_none_or(|since| since.after(PENDING_MICROS) <= now)
+            && let Some(range) = self.all.get_mut(&at)
+        {
+            self.timers.pop_first();
+            if since.is_none() {
+                range.since = Some(now);
+                self.timers.insert((range.since, at));
+            } else {
+                range.is_overdue = true;
+                overdue.push(at.0);
             }
         }
+        overdue.sort_unstable();
         overdue.dedup();
         overdue
     }
 
     /// When the next range becomes overdue in [`Undecided::tick`].
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        let waiting = self.all.values().filter(|pending_range| !pending_range.is_overdue);
-        waiting.filter_map(|pending_range| Some(pending_range.since?.after(PENDING_MICROS))).min()
+        let (since, _) = self.timers.range((Some(Time(0)), LOWEST)..).next()?;
+        since.map(|since| since.after(PENDING_MICROS))
     }
 }
 
-/// The outcome of each decision: `true` for commit.
+/// The recorded decisions, by outcome.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Decisions(pub(crate) BTreeMap<Token, bool>);
+pub(crate) struct Decisions {
+    commits: BTreeSet<Token>,
+    aborts: BTreeSet<Token>,
+}
 
 impl Decisions {
+    pub(crate) fn restore(list: impl IntoIterator<Item = (Token, bool)>) -> Self {
+        let mut decisions = Self::default();
+        for (decision, commit) in list {
+            decisions.decide(decision, commit, true);
+        }
+        decisions
+    }
+
+    /// The commits (`true`) in order, then the aborts.
     pub(crate) fn list(&self) -> impl Iterator<Item = (Token, bool)> {
-        self.0.iter().map(|(decision, commit)| (*decision, *commit))
+        self.commits.iter().map(|it| (*it, true)).chain(self.aborts.iter().map(|it| (*it, false)))
     }
 
     /// Whether the limit on decisions with this outcome is reached. Stored aborts never cause a commit to be refused.
     pub(crate) fn is_full(&self, commit: bool) -> bool {
-        self.0.len() >= MAX_DECISIONS && self.0.values().filter(|outcome| **outcome == commit).count() >= MAX_DECISIONS
+        let stored = if commit { &self.commits } else { &self.aborts };
+        stored.len() >= MAX_DECISIONS
     }
 
     /// Records an outcome unless there is one, and returns the final outcome. `is_open` says whether the decision's
     /// session is open.
     pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
-        if is_open { *self.0.entry(decision).or_insert(commit) } else { self.0.get(&decision) == Some(&true) }
+        if is_open && !self.commits.contains(&decision) && !self.aborts.contains(&decision) {
+            let stored = if commit { &mut self.commits } else { &mut self.aborts };
+            stored.insert(decision);
+        }
+        self.commits.contains(&decision)
     }
 
     /// Forgets a commit that all colors have recorded. An abort is kept while its client may still try to commit.
     pub(crate) fn forget(&mut self, decision: Token) {
-        if self.0.get(&decision) == Some(&true) {
-            self.0.remove(&decision);
-        }
+        self.commits.remove(&decision);
     }
 
     /// Forgets the aborts of a closed session.
     pub(crate) fn close(&mut self, session: SessionId) {
-        self.0.retain(|decision, commit| decision.session != session || *commit);
+        self.aborts.retain(|decision| decision.session != session);
     }
 }
 
@@ -227,5 +271,32 @@ mod tests {
             (vec![], None),
             "a range becomes overdue only once"
         );
+    }
+
+    #[test]
+    fn overdue_ranges_leave_the_timers_and_removed_ones_all_indexes() {
+        for count in [100, 1000] {
+            let mut pending = Undecided::restore((0..count).map(|at| (COLOR, n(2 * at), 2, decision(2, at.into()))));
+            pending.tick(Time(0));
+            pending.add(Color(8), n(0), 2, decision(2, 5));
+            assert_eq!((pending.has_new(), pending.next_deadline()), (true, Some(Time(PENDING_MICROS))));
+            assert_eq!(pending.tick(Time(PENDING_MICROS)), [COLOR]);
+            pending.trim(COLOR, n(10));
+            pending.trim(Color(8), n(0));
+            assert_eq!((pending.timers.len(), pending.next_deadline()), (1, Some(Time(2 * PENDING_MICROS))));
+            assert_eq!(pending.colors_of(decision(2, 5)), [COLOR, Color(8)]);
+            assert_eq!(pending.resolve(Color(8), decision(2, 5)), [(n(1), 1)]);
+            pending.trim(COLOR, SeqNum::MAX);
+            assert_eq!((pending.all.len(), pending.by_decision.len(), pending.timers.len()), (0, 0, 0));
+        }
+    }
+
+    #[test]
+    fn each_outcome_has_its_own_limit() {
+        let mut decisions = Decisions::restore((1..MAX_DECISIONS as u64).map(|seq| (decision(2, seq), false)));
+        decisions.decide(decision(3, 0), true, true);
+        assert!(!decisions.is_full(false));
+        decisions.decide(decision(3, 1), false, true);
+        assert!(decisions.is_full(false) && !decisions.is_full(true));
     }
 }

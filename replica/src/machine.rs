@@ -52,6 +52,7 @@ pub struct Replica {
     puller: Puller,
     donor: Donor,
     repairs: Repairs,
+    checkpoints: checkpoint::Encoder,
     io: Io,
 }
 
@@ -76,6 +77,7 @@ impl Replica {
             puller: Puller::default(),
             donor: Donor::default(),
             repairs: Repairs::default(),
+            checkpoints: checkpoint::Encoder::default(),
             io: Io::new(id, shard, fence),
         };
         let Self { state, io, .. } = &mut replica;
@@ -197,7 +199,8 @@ impl Replica {
                     .into(),
             ),
             Input::CheckpointWanted if self.may_write_checkpoint() => {
-                self.io.persist(Persist::Checkpoint { upto: self.commit(), state: checkpoint::encode(&self.state) });
+                let state = self.checkpoints.encode(&self.state);
+self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             }
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),

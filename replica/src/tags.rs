@@ -8,6 +8,8 @@
 //! Void records do not change a last number, and a trim does not remove one. Wide colors have no last numbers, since no
 //! member knows all of their records.
 
+mod trim_points;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX};
@@ -17,6 +19,7 @@ use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Re
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
+use trim_points::TrimPoints;
 
 /// The actual value that a failed condition found: the tag's last number or the color's next; `None` if there is none.
 pub(crate) type ActualValue = Option<SeqNum>;
@@ -87,11 +90,8 @@ pub(crate) struct Tags {
     conditional_appends: BTreeMap<Lsn, Vec<ConditionalAppend>>,
     /// The conditions of recently committed appends, the newest last.
     recent_conditions: VecDeque<(Start, Guard)>,
-    /// The inclusive trim point of each tag.
-    trims: FxHashMap<Color, BTreeMap<Tag, SeqNum>>,
+    trims: FxHashMap<Color, TrimPoints>,
     trim_count: usize,
-    /// The highest tag trim point of each color.
-    highest_trims: FxHashMap<Color, SeqNum>,
 }
 
 impl Tags {
@@ -104,7 +104,7 @@ impl Tags {
             tags.put(color, &tag, Some(last));
         }
         for (color, tag, upto) in trims {
-            tags.put_trim(color, tag, upto);
+            tags.put_trim(color, &tag, upto);
         }
         tags
     }
@@ -131,7 +131,7 @@ impl Tags {
     /// The number of slots that `color` occupies.
     pub(crate) fn occupied_slots_of(&self, color: Color) -> usize {
         let lasts = self.lasts.get(&color).map_or(0, TagMap::len);
-        lasts.max(self.trims.get(&color).map_or(0, BTreeMap::len))
+        lasts.max(self.trims.get(&color).map_or(0, TrimPoints::len))
     }
 
     pub(crate) fn keyed_colors(&self) -> impl Iterator<Item = Color> {
@@ -274,7 +274,7 @@ impl Tags {
     pub(crate) fn raise_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
         let has_moved = self.trim_point(color, tag) < Some(upto);
         if has_moved {
-            self.put_trim(color, tag.clone(), upto);
+            self.put_trim(color, tag, upto);
         }
         has_moved
     }
@@ -288,18 +288,20 @@ impl Tags {
 
     /// The committed state of a color's tags, sorted.
     pub(crate) fn committed_of(&self, color: Color) -> Vec<TagState> {
-        let mut all: BTreeMap<Tag, (Option<SeqNum>, Option<SeqNum>)> = BTreeMap::new();
-        if let Some(lasts) = self.lasts.get(&color) {
-            all.extend(lasts.iter().filter_map(|(id, last)| Some((lasts.tag(id)?, (Some(*last), None)))));
+        let mut all = Vec::new();
+        self.for_each_committed(Some(color), |_, tag, last| all.push((tag, Some(last), None)));
+        if let Some(trims) = self.trims.get(&color) {
+            all.extend(trims.iter().map(|(tag, point)| (tag, None, Some(point))));
         }
-        for undo in self.undo_log.iter().rev().filter(|undo| undo.color == color) {
-            all.insert(undo.tag.clone(), (undo.last, None));
-        }
-        for (tag, upto) in self.trims.get(&color).into_iter().flatten() {
-            all.entry(tag.clone()).or_default().1 = Some(*upto);
-        }
-        let known = all.into_iter().filter(|(_, state)| *state != (None, None));
-        known.map(|(tag, (last, trim))| TagState { tag, last, trim }).collect()
+        all.sort_unstable_by_key(|(tag, ..)| *tag);
+        let states = all.chunk_by(|a, b| a.0 == b.0).filter_map(|of_tag| {
+            Some(TagState {
+                tag: Tag::new(of_tag.first()?.0.to_vec()).ok()?,
+                last: of_tag.iter().find_map(|(_, last, _)| *last),
+                trim: of_tag.iter().find_map(|(.., trim)| *trim),
+            })
+        });
+        states.collect()
     }
 
     /// Trims a tag up to `upto`, in a color whose trim point is `point`. Returns whether the tag's trim point moved. A
@@ -311,7 +313,7 @@ impl Tags {
                 None => self.committed_last(color, tag) > point,
             };
         if has_moved {
-            self.put_trim(color, tag.clone(), upto);
+            self.put_trim(color, tag, upto);
         }
         has_moved
     }
@@ -319,46 +321,50 @@ impl Tags {
     /// Drops the tag trim points that a trim of `color` up to `upto` has made redundant.
     pub(crate) fn on_color_trimmed(&mut self, color: Color, upto: SeqNum) {
         let Some(trims) = self.trims.get_mut(&color) else { return };
-        let before = trims.len();
-        trims.retain(|_, point| *point > upto);
-        self.trim_count -= before - trims.len();
-        if trims.is_empty() {
+        self.trim_count -= trims.drop_upto(upto);
+        if trims.highest().is_none() {
             self.trims.remove(&color);
-            self.highest_trims.remove(&color);
         }
     }
 
-    fn put_trim(&mut self, color: Color, tag: Tag, upto: SeqNum) {
-        let before = self.trims.entry(color).or_default().insert(tag, upto);
-        self.trim_count += usize::from(before.is_none());
-        let highest = self.highest_trims.entry(color).or_insert(upto);
-        *highest = upto.max(*highest);
+    fn put_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) {
+        self.trim_count += usize::from(self.trims.entry(color).or_default().set(tag, upto));
     }
 
     /// Up to this number, a record that the store lacks may have been trimmed under all of its tags. Members discard
     /// such records at any time, and their tags are then unknown.
     pub(crate) fn may_lack_upto(&self, color: Color) -> Option<SeqNum> {
-        self.highest_trims.get(&color).copied()
+        self.trims.get(&color)?.highest()
     }
 
     /// The inclusive trim point of a tag.
     pub(crate) fn trim_point(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        self.trims.get(&color)?.get(tag).copied()
+        self.trims.get(&color)?.get(tag)
     }
 
     /// Whether a record has tags, and is trimmed under all of them.
     pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
         let Some(trims) = self.trims.get(&color) else { return false };
-        let is_trimmed = |tag| trims.get(tag).is_some_and(|point| number <= *point);
+        let is_trimmed = |tag| trims.get(tag).is_some_and(|point| number <= point);
         !record.tags().is_empty() && record.tags().iter().all(is_trimmed)
     }
 
-    /// The trim points of tags, in order.
+    /// The trim points of tags, in no particular order.
     pub(crate) fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
-        let all = self.trims.iter().flat_map(|(color, tags)| tags.iter().map(|(tag, at)| (*color, tag.clone(), *at)));
-        let mut list: Vec<_> = all.collect();
-        list.sort_unstable();
+        let mut list = Vec::with_capacity(self.trim_count);
+        self.for_each_trim_point(|color, tag, point| {
+            list.extend(Tag::new(tag.to_vec()).map(|tag| (color, tag, point)))
+        });
         list
+    }
+
+    /// Like [`Tags::trim_points`], without copies.
+    pub(crate) fn for_each_trim_point(&self, mut visit: impl FnMut(Color, &[u8], SeqNum)) {
+        for (color, trims) in &self.trims {
+            for (tag, point) in trims.iter() {
+                visit(*color, tag, point);
+            }
+        }
     }
 
     /// Undoes the entries above `upto`.
@@ -384,22 +390,41 @@ impl Tags {
         changed.map_or_else(|| self.last(color, tag), |undo| undo.last)
     }
 
-    /// All committed last numbers, sorted.
-    pub(crate) fn committed(&self) -> Vec<(Color, Tag, SeqNum)> {
-        let mut changed: BTreeMap<(Color, &Tag), Option<SeqNum>> = BTreeMap::new();
+    /// Visits the committed last numbers of one color or of all, in no particular order. The engine waits for this, so
+    /// only the tags of uncommitted entries are hashed or compared.
+    pub(crate) fn for_each_committed<'a>(
+        &'a self,
+        only: Option<Color>,
+        mut visit: impl FnMut(Color, &'a [u8], SeqNum),
+    ) {
         // The committed value is the one before the first change.
-        for undo in self.undo_log.iter().rev() {
-            changed.insert((undo.color, &undo.tag), undo.last);
+        let mut changed = FxHashSet::default();
+        let mut changed_ids: FxHashMap<Color, Vec<TagId>> = FxHashMap::default();
+        for UndoRecord { color, tag, last, .. } in &self.undo_log {
+            if only.is_some_and(|only| only != *color) || !changed.insert((color, tag)) {
+                continue;
+            }
+            changed_ids.entry(*color).or_default().extend(self.lasts.get(color).and_then(|lasts| lasts.find(tag)));
+            if let Some(last) = last {
+                visit(*color, tag.as_bytes(), *last);
+            }
         }
-        let all = self
-            .lasts
-            .iter()
-            .flat_map(|(color, lasts)| lasts.iter().filter_map(|(id, last)| Some((*color, lasts.tag(id)?, *last))));
-        let unchanged = all.filter(|(color, tag, _)| !changed.contains_key(&(*color, tag)));
-        let before = changed.iter().filter_map(|((color, tag), last)| Some((*color, (*tag).clone(), (*last)?)));
-        let mut list: Vec<_> = unchanged.chain(before).collect();
-        list.sort_unstable();
-        list
+        let visit_unchanged = |(color, lasts): (&Color, &'a TagMap<SeqNum>)| {
+            let mut skipped = changed_ids.remove(color).unwrap_or_default();
+            skipped.sort_unstable();
+            let mut skipped = skipped.into_iter().peekable();
+            for id in lasts.ids() {
+                if skipped.next_if_eq(&id).is_none()
+                    && let Some(last) = lasts.get(id)
+                {
+                    visit(*color, lasts.bytes_of(id), *last);
+                }
+            }
+        };
+        match only {
+            Some(color) => self.lasts.get_key_value(&color).into_iter().for_each(visit_unchanged),
+            None => self.lasts.iter().for_each(visit_unchanged),
+        }
     }
 }
 
@@ -432,6 +457,15 @@ mod tests {
     use flexlog_protocol::{Epoch, Position, SessionId, ShardId};
 
     const COLOR: Color = Color(7);
+
+    impl Tags {
+        fn committed(&self) -> Vec<(Color, Tag, SeqNum)> {
+            let mut list = Vec::new();
+            self.for_each_committed(None, |color, tag, last| list.push((color, Tag::new(tag.to_vec()).unwrap(), last)));
+            list.sort_unstable();
+            list
+        }
+    }
 
     fn n(counter: u32) -> SeqNum {
         SeqNum::new(Epoch(1), counter)
@@ -597,5 +631,21 @@ mod tests {
         tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), GuardCheck::After(None));
         tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
+    }
+
+    #[test]
+    fn the_committed_state_of_a_color_is_sorted() {
+        let lasts = [(COLOR, tag("c"), n(3)), (COLOR, tag("a"), n(1)), (Color(8), tag("x"), n(1))];
+        let mut tags = Tags::restore(lasts, [(COLOR, tag("c"), n(2)), (COLOR, tag("b"), n(0))]);
+        tags.number(Lsn(1), COLOR, n(4), &marks(&["d", "c"], None), GuardCheck::After(None));
+        tags.forget(Lsn(2), Color(8), &tag("x"), n(1));
+        let state = |name, last: Option<u32>, trim: Option<u32>| TagState {
+            tag: tag(name),
+            last: last.map(n),
+            trim: trim.map(n),
+        };
+        let expected = [state("a", Some(1), None), state("b", None, Some(0)), state("c", Some(3), Some(2))];
+        assert_eq!(tags.committed_of(COLOR), expected);
+        assert_eq!(tags.committed_of(Color(8)), [state("x", Some(1), None)]);
     }
 }

@@ -80,13 +80,13 @@ impl Donor {
     }
 
     /// Answers the snapshot requests that the commit has reached.
-    pub(crate) fn send_snapshots(&mut self, state: &State, io: &mut Io) {
+    pub(crate) fn send_snapshots(&mut self, state: &State, encoder: &mut checkpoint::Encoder, io: &mut Io) {
         let upto = state.log.commit();
         for SnapshotRequest { peer, copy, runs, .. } in
             self.snapshot_requests.extract_if(.., |it| it.min_commit <= upto)
         {
             let same = state.log.common_prefix_end(&runs);
-            let mut rest = checkpoint::encode(state);
+            let mut rest = encoder.encode(state);
             // The encoding is never empty, since it includes the version.
             while !rest.is_empty() {
                 let piece = rest.split_to(rest.len().min(SNAPSHOT_CHUNK_BYTES));
