@@ -258,6 +258,13 @@ impl ShardLeader {
         }
     }
 
+    /// [`Status::last`], without the scan of all sessions that a status needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_lsn(&self) -> Lsn {
+        if let Role::Leading(leading) = &self.role { leading.last_lsn() } else { self.status().last }
+    }
+
     /// The last LSN that a member or the learner has acknowledged. `None` until the log is chosen.
     #[must_use]
     pub fn acked(&self, replica: ReplicaId) -> Option<Lsn> {

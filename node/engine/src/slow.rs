@@ -109,7 +109,7 @@ impl<S: LogStore> Engine<S> {
         for (shard, leader) in self.cores.iter_mut().flat_map(|cores| &mut cores.leaders) {
             let probes = self.probes.entry(*shard).or_default();
             if probes.is_due(now) {
-                probes.update(now, leader.status().last, &leader.view().members, |member| leader.acked(member));
+                probes.update(now, leader.last_lsn(), &leader.view().members, |member| leader.acked(member));
                 let slow = probes.persistently_slow(now, leader.view().number);
                 if let Some(slow) = slow.filter(|slow| leader.drop_slow(now, slow.replica)) {
                     let Slow { replica, micros, others_micros } = slow;

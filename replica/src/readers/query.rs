@@ -245,7 +245,7 @@ pub(crate) struct Queries {
     all: FxHashMap<u64, Query>,
     last_id: u64,
     pub(crate) by_color: ByColor<u64>,
-    counts: FxHashMap<ConnId, usize>,
+    by_connection: FxHashMap<ConnId, BTreeSet<u64>>,
     deadlines: BTreeSet<(Time, u64)>,
 }
 
@@ -259,7 +259,7 @@ impl Queries {
         let id = self.last_id;
         self.deadlines.insert((query.deadline, id));
         self.by_color.add(query.color, id);
-        *self.counts.entry(query.caller.0).or_default() += 1;
+        self.by_connection.entry(query.caller.0).or_default().insert(id);
         self.all.insert(id, query);
         id
     }
@@ -268,8 +268,11 @@ impl Queries {
         let query = self.all.remove(&id)?;
         self.deadlines.remove(&(query.deadline, id));
         self.by_color.remove(query.color, id);
-        if let Some(count) = self.counts.remove(&query.caller.0).filter(|count| *count > 1) {
-            self.counts.insert(query.caller.0, count - 1);
+        if let Some(ids) = self.by_connection.get_mut(&query.caller.0) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.by_connection.remove(&query.caller.0);
+            }
         }
         Some(query)
     }
@@ -304,7 +307,7 @@ impl Queries {
     }
 
     pub(super) fn count_of(&self, conn: ConnId) -> usize {
-        self.counts.get(&conn).copied().unwrap_or_default()
+        self.by_connection.get(&conn).map_or(0, BTreeSet::len)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -317,11 +320,41 @@ impl Queries {
     }
 
     pub(super) fn disconnect(&mut self, conn: ConnId) {
-        let ids: Vec<u64> = self.all.iter().filter(|(_, query)| query.caller.0 == conn).map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| _ = self.remove(id));
+        for id in self.by_connection.remove(&conn).unwrap_or_default() {
+            self.remove(id);
+        }
     }
 
     pub(crate) fn validate(&self) -> Validity {
         ensure(self.all.len() == self.deadlines.len(), "each query has one deadline")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disconnect_removes_only_the_queries_of_its_connection() {
+        let mut queries = Queries::default();
+        for conn in [1, 2, 1] {
+            queries.insert(Query {
+                caller: (ConnId(conn), 0),
+                color: Color(1),
+                kind: QueryKind::Tail,
+                tag: None,
+                client_deadline: Time(0),
+                deadline: Time(conn),
+                tail: None,
+                requested: None,
+                searched_upto: SeqNum::MIN,
+                skips: 0,
+            });
+        }
+        assert_eq!(queries.count_of(ConnId(1)), 2);
+        queries.disconnect(ConnId(1));
+        assert_eq!((queries.by_color.get(Color(1)), queries.next_deadline()), (vec![2], Some(Time(2))));
+        queries.remove(2);
+        assert!(queries.by_connection.is_empty());
     }
 }

@@ -126,6 +126,10 @@ impl Leading {
         self.tokens.sessions() >= MAX_SESSIONS && self.tokens.evictable(now).is_none()
     }
 
+    pub(super) fn last_lsn(&self) -> Lsn {
+        self.log.last()
+    }
+
     pub(super) fn acked(&self, slot: usize) -> Lsn {
         self.log.acked(slot)
     }

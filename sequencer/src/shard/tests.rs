@@ -175,6 +175,7 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     assert_eq!(rig.flush(), entries(13, vec![Body::NewView(view())], 10));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leader.status().pending, 2);
+    assert_eq!(rig.leader.last_lsn(), rig.leader.status().last);
 
     // Complete tokens wait, and so do tails.
     rig.receive(B, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
