@@ -4,6 +4,10 @@
 //! merges adjacent writes, and ends with one fdatasync. The caller never waits for the disk. Reads check the queue and
 //! the worker's current batch before the file, which they reach through a mapping as long as that works.
 //!
+//! Waking the worker and being woken by it adds a quarter to a fast sync. So `wait` writes a batch itself if the worker
+//! has not taken it, and `fence` does not wake the worker for a caller that has waited at once the last time. In case
+//! that caller does not wait now, the worker polls.
+//!
 //! An error of the worker is final: after a failed fdatasync the disk's content is unknown. The exception is a full
 //! disk: the worker waits for space, and then writes the whole batch again. Even allocated ranges can lack space on
 //! copy-on-write file systems (btrfs, also with `nocow` once there is a snapshot) and thin volumes.
@@ -15,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
@@ -24,6 +28,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::mmap::ReadMap;
 use super::space::{allocate, fill_holes, write_in_place, write_zeros};
+use super::spacing::Spacing;
 use super::{AreaFile, Failure};
 use crate::log::is_full;
 
@@ -49,6 +54,10 @@ impl Run {
 
 /// The interval between retries on a full disk.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A call that follows another within this time has not waited for anything, such as a client.
+const AT_ONCE: Duration = Duration::from_micros(50);
+/// How often the worker looks for a batch that was left for `wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum preallocation. The worker allocates as much beyond the device's length as was written since the opening,
 /// so that growing does not wait for the disk. This does not extend the file, or the next opening would take it for
 /// part of the area.
@@ -105,9 +114,21 @@ impl Batch {
 
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
+/// A fenced batch.
+struct Job {
+    fence: u64,
+    batch: Arc<Batch>,
+    /// Whether it was written during the previous fence.
+    was_waiting: bool,
+}
+
 #[derive(Default)]
 struct WorkerState {
-    job: Option<(u64, Arc<Batch>)>,
+    job: Option<Job>,
+    /// A job was left for `wait` since the worker last looked.
+    should_poll: bool,
+    /// The worker will look for a job without being woken.
+    is_polling: bool,
     stop: bool,
     error: Failure,
     /// The disk has no space for the worker's current batch.
@@ -118,8 +139,10 @@ struct WorkerState {
 #[derive(Default)]
 struct Shared {
     state: Mutex<WorkerState>,
-    /// Signals a job or a stop request to the worker, and a finished job to waiting threads.
+    /// Signals a job or a stop request to the worker.
     changed: Condvar,
+    /// Signals a finished job to `wait`.
+    finished: Condvar,
     done: AtomicU64,
     failed: AtomicBool,
     /// The device's length.
@@ -150,6 +173,13 @@ pub struct FileDevice {
     in_flight: Option<Arc<Batch>>,
     spare: Batch,
     started: u64,
+    /// When the last fence was started, until the caller waits for it.
+    started_at: Option<Instant>,
+    /// Whether the caller has waited for the last fence at once.
+    has_waited: bool,
+    /// When the caller learned that the last fence was complete, unless it has waited for that.
+    completed_at: Option<Instant>,
+    writer: Arc<Mutex<Writer>>,
     shared: Arc<Shared>,
     worker: Option<JoinHandle<()>>,
 }
@@ -175,16 +205,25 @@ impl FileDevice {
         }
         let map = Mutex::new(ReadMap::new(&area, limit).ok());
         let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), map, ..Shared::default() });
+        let writer = Arc::new(Mutex::new(Writer { area: area.clone(), limit, written: 0, zeroed: 0 }));
         let worker = {
-            let area = area.clone();
+            let writer = Arc::clone(&writer);
             let shared = Arc::clone(&shared);
-            std::thread::Builder::new()
-                .name("flexlog-disk".to_owned())
-                .spawn(move || run_worker(area, &shared, limit))?
+            std::thread::Builder::new().name("flexlog-disk".to_owned()).spawn(move || run_worker(&writer, &shared))?
         };
-        let queue = Batch::default();
-        let spare = Batch::default();
-        Ok(Self { area, queue, in_flight: None, spare, started: 0, shared, worker: Some(worker) })
+        Ok(Self {
+            area,
+            queue: Batch::default(),
+            in_flight: None,
+            spare: Batch::default(),
+            started: 0,
+            started_at: None,
+            has_waited: false,
+            completed_at: None,
+            writer,
+            shared,
+            worker: Some(worker),
+        })
     }
 
     fn recycle_batch(&mut self) {
@@ -238,26 +277,43 @@ impl Device for FileDevice {
         let batch = Arc::new(std::mem::replace(&mut self.queue, std::mem::take(&mut self.spare)));
         self.started += 1;
         self.in_flight = Some(Arc::clone(&batch));
-        self.shared.state.lock().job = Some((self.started, batch));
-        self.shared.changed.notify_all();
+        // The log buffers small writes until a fence, so only the fence's time shows when they were made.
+        let was_waiting = self.completed_at.take().is_some_and(|at| at.elapsed() < AT_ONCE);
+        let mut state = self.shared.state.lock();
+        state.job = Some(Job { fence: self.started, batch, was_waiting });
+        state.should_poll = std::mem::take(&mut self.has_waited) && state.wake.is_none();
+        let is_left_for_wait = state.should_poll && state.is_polling;
+        drop(state);
+        if !is_left_for_wait {
+            self.shared.changed.notify_all();
+        }
+        self.started_at = Some(Instant::now());
         Ok(FenceId(self.started))
     }
 
     fn fenced(&mut self) -> io::Result<FenceId> {
         self.shared.check()?;
         let done = self.shared.done.load(Ordering::Acquire);
-        if done == self.started {
+        if done == self.started && self.in_flight.is_some() {
+            self.completed_at = self.started_at.map(|_| Instant::now());
             self.recycle_batch();
         }
         Ok(FenceId(done))
     }
 
     fn wait(&mut self, fence: FenceId) -> io::Result<()> {
+        if let Some(at) = self.started_at.take_if(|_| fence.0 >= self.started) {
+            self.has_waited = at.elapsed() < AT_ONCE;
+        }
+        let job = self.shared.state.lock().job.take_if(|job| job.fence <= fence.0);
+        if let Some(job) = job {
+            self.writer.lock().execute(job, &self.shared);
+        }
         let mut state = self.shared.state.lock();
         while self.shared.done.load(Ordering::Acquire) < fence.0.min(self.started)
             && !self.shared.failed.load(Ordering::Acquire)
         {
-            self.shared.changed.wait(&mut state);
+            self.shared.finished.wait(&mut state);
         }
         drop(state);
         self.shared.check()
@@ -309,17 +365,51 @@ impl Drop for FileDevice {
     }
 }
 
-fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
-    let mut written = 0;
-    let mut zeroed = 0;
-    loop {
-        let job = {
-            let mut state = shared.state.lock();
-            shared.changed.wait_while(&mut state, |state| state.job.is_none() && !state.stop);
-            state.job.take()
-        };
-        let Some((fence, batch)) = job else { return };
-        written += batch.bytes.len() as u64;
+fn run_worker(writer: &Mutex<Writer>, shared: &Shared) {
+    let origin = Instant::now();
+    let mut spacing = Spacing::default();
+    while let Some(job) = next_job(shared) {
+        let bytes = job.batch.bytes.len();
+        let delay = spacing.delay(origin.elapsed(), bytes, job.was_waiting);
+        if !delay.is_zero() {
+            std::thread::sleep(delay);
+        }
+        let start = origin.elapsed();
+        writer.lock().execute(job, shared);
+        let end = origin.elapsed();
+        spacing.synced(end, end - start, bytes);
+    }
+}
+
+/// Waits for a job; `None` once the device is dropped.
+fn next_job(shared: &Shared) -> Option<Job> {
+    let mut state = shared.state.lock();
+    while state.job.is_none() && !state.stop {
+        state.is_polling = std::mem::take(&mut state.should_poll);
+        if state.is_polling {
+            shared.changed.wait_for(&mut state, POLL_INTERVAL);
+        } else {
+            shared.changed.wait(&mut state);
+        }
+    }
+    state.job.take()
+}
+
+/// Makes all writes to the file, for one thread at a time.
+struct Writer {
+    area: AreaFile,
+    limit: u64,
+    /// The bytes written since the opening.
+    written: u64,
+    /// The last result of [`zero_ahead`].
+    zeroed: u64,
+}
+
+impl Writer {
+    /// Writes and syncs a batch, reports the result, and prepares the file for the next.
+    fn execute(&mut self, Job { fence, batch, .. }: Job, shared: &Shared) {
+        let area = &mut self.area;
+        self.written += batch.bytes.len() as u64;
         let result = write_when_possible(&area.file, &batch, shared, &area.path);
         let small_end = batch.runs.last().filter(|_| batch.bytes.len() <= SMALL_BATCH_BYTES).map(Run::end);
         // Release the batch before reporting the fence, so that its memory can be reused.
@@ -335,7 +425,7 @@ fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
             }
             state.wake.clone()
         };
-        shared.changed.notify_all();
+        shared.finished.notify_all();
         if let Some(wake) = wake {
             wake();
         }
@@ -343,9 +433,9 @@ fn run_worker(mut area: AreaFile, shared: &Shared, limit: u64) {
             return;
         }
         area.len = shared.len.load(Ordering::Acquire);
-        allocate_ahead(&area, shared, limit, written.min(MAX_PREALLOCATION));
+        allocate_ahead(area, shared, self.limit, self.written.min(MAX_PREALLOCATION));
         if let Some(end) = small_end {
-            zeroed = zero_ahead(&area, end, zeroed);
+            self.zeroed = zero_ahead(area, end, self.zeroed);
         }
     }
 }
@@ -359,7 +449,7 @@ fn zero_ahead(area: &AreaFile, end: u64, zeroed: u64) -> u64 {
     }
     let from = if is_near { zeroed } else { end.next_multiple_of(4096) };
     let to = from + ZEROED_AHEAD;
-    // Only this thread writes, so a hole stays one. If the zeros fail, the next sync or the log's own write reports it.
+    // Only the `Writer` writes, so a hole stays one. If the zeros fail, the next sync or the log's own write reports it.
     if to <= area.len && area.has_hole(from, ZEROED_AHEAD) && area.check_medium().is_ok() {
         let _ = write_zeros(&area.file, from, to);
     }
@@ -424,6 +514,33 @@ mod tests {
         device.wait(fence).unwrap();
         device.fenced().unwrap();
         device
+    }
+
+    #[test]
+    fn waiting_needs_no_worker() {
+        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let mut device = filled(folder.path());
+        device.shared.state.lock().stop = true;
+        device.shared.changed.notify_all();
+        device.worker.take().unwrap().join().unwrap();
+        device.write(0, &[b"new"]).unwrap();
+        let fence = device.fence().unwrap();
+        device.wait(fence).unwrap();
+        assert_eq!(device.fenced().unwrap(), fence);
+        assert!(std::fs::read(&device.area.path).unwrap().starts_with(b"new"));
+    }
+
+    #[test]
+    fn a_fence_completes_if_the_expected_wait_does_not_come() {
+        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let mut device = filled(folder.path());
+        for _ in 0..20 {
+            device.has_waited = true;
+            let fence = device.fence().unwrap();
+            let Shared { state, finished, done, .. } = &*device.shared;
+            let is_pending = |_: &mut WorkerState| done.load(Ordering::Acquire) < fence.0;
+            assert!(!finished.wait_while_for(&mut state.lock(), is_pending, Duration::from_secs(60)).timed_out());
+        }
     }
 
     #[test]

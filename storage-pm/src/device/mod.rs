@@ -25,6 +25,7 @@ mod pmem2_sys;
 mod sigbus;
 pub mod sim;
 mod space;
+mod spacing;
 
 pub(crate) use area::{AreaFile, Failure};
 pub use file::FileDevice;
@@ -90,6 +91,14 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
         FsKind::Dax if cfg!(feature = "pmem2") => DeviceKind::Pmem2,
         FsKind::Dax | FsKind::Disk => DeviceKind::File,
     })
+}
+
+/// Whether the existing area in `folder` is on a disk, rather than in memory or persistent memory.
+#[doc(hidden)]
+#[must_use]
+pub fn is_on_disk(folder: &Path) -> bool {
+    let area = folder.join(AREA);
+    area.is_file() && File::open(area).and_then(|file| fs_kind(&file)).is_ok_and(|kind| kind == FsKind::Disk)
 }
 
 /// An anonymous temporary file in `folder`, because only regular files report DAX. Falls back to the folder itself.
