@@ -171,6 +171,11 @@ impl<D: Device> Log<D> {
         self.base + u64::from(self.next.offset)
     }
 
+    /// The store's format version.
+    pub(crate) fn version(&self) -> u32 {
+        self.superblock.version
+    }
+
     pub(crate) fn segment_bytes(&self) -> u64 {
         u64::from(self.segment_bytes)
     }

@@ -26,10 +26,12 @@ use crate::codec::StagedMeta;
 use crate::index::Loc;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, LogAddress};
 use crate::segments::Spans;
-use crate::ssd::{self, SsdError, Tier};
+use crate::ssd::{self, Changes, NextStep, Removal, SsdError, Tier};
 
 /// The delay before trimmed space is reclaimed, and before an abandoned move is retried: 1 s, in microseconds.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
+/// The number of removals that are passed to the tier even if no file has their colors.
+const REMOVALS_PER_STEP: usize = 1024;
 /// Operators' log filters name this target.
 const LOG_TARGET: &str = "flexlog_storage_pm::tiers";
 /// The memory overhead of a cached record, in bytes.
@@ -114,8 +116,8 @@ pub(crate) struct Batch {
 pub(crate) enum Outcome {
     /// The records are in a file that the manifest lists, except those of the segments in `skipped_slots`.
     Moved { skipped_slots: Vec<usize> },
-    /// Space was reclaimed.
-    Reclaimed { bytes: u64 },
+    /// A step of maintenance has freed `bytes`.
+    Maintained { bytes: u64, next: NextStep },
     /// The SSD is out of space.
     Full(String),
     /// The job was abandoned without changing anything, for example because its file could not be read back.
@@ -130,14 +132,17 @@ pub(crate) struct Offload {
     pub(crate) tier: Tier,
     /// The running job, and the channel for its outcome.
     running: Option<(Batch, Receiver<Outcome>)>,
-    /// The durable trim points, by color. Only these may be reclaimed, since a crash cannot bring the space back.
-    trims: FxHashMap<Color, SeqNum>,
+    /// The durable trims and removals that the tier does not know yet.
+    changes: Changes,
     /// Trims that may not be durable yet, each with the end of the log when it was requested.
     pending_trims: VecDeque<(LogAddress, Color, SeqNum)>,
-    /// Records were trimmed since space was last reclaimed.
-    needs_reclaim: bool,
-    /// The earliest time of the next reclaim.
-    reclaim_at: Time,
+    /// The tier may have work to do.
+    needs_maintenance: bool,
+    /// The start of the last step of maintenance, and the earliest time of the next.
+    maintained_at: Time,
+    maintain_at: Time,
+    /// The last job was a move.
+    has_just_moved: bool,
     /// After a failed move, the earliest time of the next one.
     pause_until: Option<Time>,
     /// The reason why the last move failed. Cleared when a move succeeds or space is reclaimed.
@@ -152,14 +157,17 @@ impl Drop for Offload {
 
 impl Offload {
     /// `trims` are the durable trim points.
-    pub(crate) fn new(tier: Tier, trims: FxHashMap<Color, SeqNum>) -> Self {
+    pub(crate) fn new(tier: Tier, segment_bytes: u64, trims: FxHashMap<Color, SeqNum>) -> Self {
+        tier.set_segment_bytes(segment_bytes);
         Self {
+            needs_maintenance: !tier.is_empty(),
             tier,
             running: None,
-            trims,
+            changes: Changes { trims, removals: Vec::new() },
             pending_trims: VecDeque::new(),
-            needs_reclaim: true,
-            reclaim_at: Time::default(),
+            maintained_at: Time::default(),
+            maintain_at: Time::default(),
+            has_just_moved: false,
             pause_until: None,
             move_error: None,
         }
@@ -168,6 +176,24 @@ impl Offload {
     /// The reason why the last move failed, if it still applies.
     pub(crate) fn move_error(&self) -> Option<&str> {
         self.move_error.as_deref()
+    }
+
+    pub(crate) fn enable_compression(&mut self) {
+        self.tier.enable_compression();
+        self.request_maintenance();
+    }
+
+    /// Lets the tier look for files that can be rewritten now.
+    fn request_maintenance(&mut self) {
+        self.needs_maintenance |= !self.tier.is_empty();
+    }
+
+    /// Registers a durable removal.
+    pub(crate) fn remove(&mut self, removal: Removal) {
+        let (color, _) = removal.numbers();
+        self.changes.removals.push(removal);
+        self.needs_maintenance |=
+            self.changes.removals.len() >= REMOVALS_PER_STEP || self.tier.highest(color).is_some();
     }
 
     /// Registers a trim up to `upto`, requested when the log ended at `address`.
@@ -184,16 +210,22 @@ impl Offload {
     /// Applies the pending trims that are durable, given that the log is durable below `durable`.
     pub(crate) fn apply_durable_trims(&mut self, durable: LogAddress) {
         while let Some((_, color, upto)) = self.pending_trims.pop_front_if(|(address, ..)| *address <= durable) {
-            let point = self.trims.entry(color).or_insert(upto);
+            let point = self.changes.trims.entry(color).or_insert(upto);
             *point = (*point).max(upto);
-            self.needs_reclaim |= self.tier.highest(color).is_some();
+            self.needs_maintenance |= self.tier.highest(color).is_some();
         }
     }
 
     /// Drops the trim points of colors that no file has.
     pub(crate) fn remove_colors(&mut self, colors: &FxHashSet<Color>) {
-        self.trims.retain(|color, _| !colors.contains(color));
+        self.tier.forget_colors(colors.iter().copied());
+        self.changes.trims.retain(|color, _| !colors.contains(color));
+        self.changes.removals.retain(|removal| !colors.contains(&removal.numbers().0));
         self.pending_trims.retain(|(_, color, _)| !colors.contains(color));
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_busy() && self.has_just_moved
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -202,8 +234,8 @@ impl Offload {
 
     /// The time of the next wake-up that the background work needs.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        let reclaim = self.needs_reclaim.then_some(self.reclaim_at);
-        reclaim.into_iter().chain(self.pause_until).min().filter(|_| self.running.is_none())
+        let maintenance = self.needs_maintenance.then_some(self.maintain_at);
+        maintenance.into_iter().chain(self.pause_until).min().filter(|_| self.running.is_none())
     }
 
     /// Whether a move may start. None may while a trim is not durable: the trimmed records would not move, but would be
@@ -229,12 +261,22 @@ impl Offload {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
                 self.move_error = Some(why.clone());
             }
-            Outcome::Moved { .. } => self.move_error = None,
-            Outcome::Reclaimed { bytes } if *bytes > 0 => {
-                self.pause_until = None;
+            Outcome::Moved { .. } => {
                 self.move_error = None;
+                self.request_maintenance();
             }
-            Outcome::Reclaimed { .. } | Outcome::Failed(_) => {}
+            Outcome::Maintained { bytes, next } => {
+                if *bytes > 0 {
+                    self.pause_until = None;
+                    self.move_error = None;
+                }
+                self.needs_maintenance |= *next != NextStep::Never;
+                if *next == NextStep::Soon {
+                    // Rest for as long as the step took, to leave half of the disk and of a core to others.
+                    self.maintain_at = self.maintain_at.min(now.after(now.0.saturating_sub(self.maintained_at.0)));
+                }
+            }
+            Outcome::Failed(_) => {}
         }
         Some((batch, outcome))
     }
@@ -256,7 +298,9 @@ impl Offload {
         segment_bytes: u64,
         sources: Vec<Source>,
         upto: Lsn,
+        is_paced: bool,
     ) -> Background {
+        self.has_just_moved = true;
         let tier = self.tier.clone();
         let records = Arc::clone(&batch.records);
         self.start(batch, move || {
@@ -272,7 +316,18 @@ impl Offload {
             if generations.is_empty() {
                 return Outcome::Moved { skipped_slots };
             }
-            let added = tier.add(&mut records.iter().filter(is_kept).filter_map(found), upto, generations);
+            let add = || {
+                tier.add_with(
+                    &mut records.iter().filter(is_kept).filter_map(found),
+                    upto,
+                    generations.clone(),
+                    is_paced,
+                )
+            };
+            let added = match add() {
+                Err(SsdError::Full { .. }) if tier.abandon_rewrites() => add(),
+                added => added,
+            };
             let mut spare = SPARE_BUFFERS.lock();
             spare.extend(segments.into_values().map(|(_, bytes)| bytes));
             spare.truncate(MAX_SEGMENTS_PER_MOVE);
@@ -280,22 +335,26 @@ impl Offload {
         })
     }
 
-    /// Returns the job that reclaims trimmed space, if there is any and it is due.
-    pub(crate) fn start_reclaim(&mut self, now: Time) -> Option<Background> {
-        if !self.needs_reclaim || now < self.reclaim_at {
-            return None;
-        }
-        self.needs_reclaim = false;
-        self.reclaim_at = now.after(PAUSE_MICROS);
-        if self.tier.is_empty() {
-            return None;
-        }
+    pub(crate) fn is_maintenance_due(&self, now: Time) -> bool {
+        self.needs_maintenance && self.maintain_at <= now
+    }
+
+    pub(crate) fn has_just_moved(&self) -> bool {
+        self.has_just_moved
+    }
+
+    /// Returns the job that does one step of [`Tier::maintain`].
+    pub(crate) fn start_maintenance(&mut self, now: Time, live_segments: Vec<u32>, is_behind: bool) -> Background {
+        self.needs_maintenance = false;
+        self.has_just_moved = false;
+        self.maintained_at = now;
+        self.maintain_at = now.after(PAUSE_MICROS);
         let tier = self.tier.clone();
-        let trims = self.trims.clone();
-        Some(self.start(Batch::default(), move || match tier.trim(&|color| trims.get(&color).copied()) {
-            Ok(reclaimed) => Outcome::Reclaimed { bytes: reclaimed.bytes },
+        let changes = std::mem::take(&mut self.changes);
+        self.start(Batch::default(), move || match tier.maintain(changes, live_segments, is_behind) {
+            Ok((bytes, next)) => Outcome::Maintained { bytes, next },
             Err(error) => outcome_of(error),
-        }))
+        })
     }
 
     /// Returns a deferred read of the SSD files.

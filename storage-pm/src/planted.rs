@@ -11,6 +11,20 @@ pub(crate) enum Bug {
     TruncationIgnored,
     /// Recovery takes an intact head segment as proof that the segment before it is intact.
     OnlyHeadChecked,
+    /// Files are merged while their source segments exist, under the highest `upto`.
+    MergeForgetsSources,
+    /// A rewrite deletes its inputs before the manifest lists its outputs.
+    InputsRemovedBeforeManifest,
+    /// A rewrite drops the record after a trim point.
+    RewriteDropsFirstLiveRecord,
+    /// A rewrite drops damaged records that are not repaired.
+    RewriteHidesDamage,
+    /// A rewrite is completed although a trim has removed one of its inputs.
+    RewriteOutlivesInput,
+    /// A rewrite uses the space that is kept for appends.
+    RewriteTakesReserve,
+    /// A tag file lacks the tags of a file that it covers.
+    TagFileOmitsInput,
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.

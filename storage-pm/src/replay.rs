@@ -140,7 +140,9 @@ impl Replayed {
         let mut offsets = Vec::new();
         for AbsentAppend { entry_slot, at, color, first, records } in std::mem::take(&mut self.absent) {
             // Every opening has absent records, and must not wait for the archive.
-            if tier.is_some_and(|tier| tier.may_be_archived(color, first, Span::new(first, records).high.above())) {
+            if tier
+                .is_some_and(|tier| tier.has_or_may_have_archived(color, first..Span::new(first, records).high.above()))
+            {
                 continue;
             }
             for (_, number) in self.missing(tier, color, first, records) {

@@ -284,6 +284,12 @@ impl Segments {
         self.pending_free
     }
 
+    /// The generations of the segments that recovery may read.
+    pub(crate) fn generations(&self) -> Vec<u32> {
+        let used = self.list.iter().filter(|segment| segment.state != SegmentState::Free);
+        used.map(|segment| segment.generation).collect()
+    }
+
     /// The end addresses of the live segments, in log order.
     pub(crate) fn live(&self) -> Vec<LogAddress> {
         let live = self.list.iter().filter(|segment| segment.state == SegmentState::Live);

@@ -39,11 +39,10 @@ use crate::open::{FolderLock, Options};
 use crate::recover::RecoveredLog;
 use crate::replay::Replayed;
 use crate::segments::Span;
-use crate::ssd::Tier;
+use crate::ssd::{Removal, Tier};
 use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS};
 use blockers::Blocker;
 use overflow::Overflow;
-use removal::Removal;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
@@ -104,6 +103,8 @@ pub struct ReplicaStore<D> {
     overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
+    /// Bytes of the area above which they move in any case.
+    move_above: u64,
     /// Caches only records from SSD files. The area is memory or mapped, so a lookup and an insertion would cost about
     /// as much as reading from it.
     cache: Option<Arc<Cache>>,
@@ -147,14 +148,18 @@ impl<D: Device> ReplicaStore<D> {
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
             knows_commits: false,
-            offload: tier.map(|tier| Offload::new(tier, index.trims().collect())),
+            offload: tier.map(|tier| Offload::new(tier, log.segment_bytes(), index.trims().collect())),
             overflow: Overflow::default(),
             high_mark: options.high_mark,
+            move_above: u64::MAX,
             cache: Cache::new(options.cache_bytes),
             log,
             index,
             _lock: lock,
         };
+        if store.is_compressing() {
+            store.enable_compression()?;
+        }
         // Allocate now, so that the first append does not wait. If there is no space, staging reports it.
         store.log.try_provide_free(store.reserve())?;
         // Each opening may use a segment, so without checkpoints restarts alone would fill the area.
@@ -571,16 +576,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.update_checkpoint_need();
         }
         self.overflow_if_blocked(now)?;
-        let Some(offload) = &mut self.offload else { return Ok(None) };
-        offload.apply_durable_trims(durable);
-        if offload.is_busy() {
-            return Ok(None);
-        }
-        if let Some(reclaim) = offload.start_reclaim(now) {
-            return Ok(Some(reclaim));
-        }
-        let may_move = offload.may_move(now);
-        if may_move && (self.is_above_high_mark() || self.is_short_of_space()) { self.start_move() } else { Ok(None) }
+        self.next_job(now)
     }
 
     fn take_damage(&mut self) -> Vec<ReadError> {

@@ -222,7 +222,7 @@ impl Tier {
             next = match result {
                 Ok(()) if records.is_empty() => None,
                 Ok(()) => records.last().and_then(|(last, _)| after(*last)),
-                Err(SsdError::Damaged { number, .. }) => after(number.max(from)),
+                Err(SsdError::Damaged { end, .. }) => Some(end),
                 Err(_) => None,
             };
         }

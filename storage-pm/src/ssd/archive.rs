@@ -11,6 +11,7 @@
 //! to read a block is [`Unavailable`], never damage, since even a missing object may mean a wrong address. Bytes that
 //! do arrive are checked like those of any file.
 
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io::{self, Read};
 use std::ops::Range;
@@ -18,17 +19,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 
 use super::folder::Reading;
 use super::format::{FOOTER, HEADER, file_name};
 use super::manifest::FileMeta;
 
-/// The size of one read from the archive. It takes about as long as reading one block, and most readers continue with
-/// the next.
+/// The size of a read from the archive that continues the previous one. It takes about as long as reading one block.
 pub(super) const CHUNK: u64 = 1 << 20;
 /// The number of chunks cached in memory.
-const CACHED_CHUNKS: usize = 16;
+const CACHED_CHUNKS: usize = 32;
 
 /// The objects of one store. Names contain no separators. Every call MUST end within a bounded time, and its error MUST
 /// name the object and the next step.
@@ -76,8 +75,8 @@ impl Unavailable {
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(super) archive: Arc<dyn Archive>,
-    /// Keyed by file id and chunk offset.
-    chunks: Cache<(u64, u64), Bytes>,
+    /// Each with its file's id and its offset, the newest first.
+    chunks: Mutex<VecDeque<(u64, u64, Bytes)>>,
     /// The error of the last read, until the archive answers again.
     last_error: Mutex<Option<String>>,
     /// Held by the one reader that retries during an outage. The others fail at once, because their threads also serve
@@ -91,7 +90,7 @@ impl Remote {
     pub(super) fn new(archive: Arc<dyn Archive>) -> Self {
         Self {
             archive,
-            chunks: Cache::new(CACHED_CHUNKS),
+            chunks: Mutex::default(),
             last_error: Mutex::default(),
             retry_lock: Mutex::default(),
             strict: false,
@@ -112,17 +111,27 @@ impl Remote {
         *self.last_error.lock() = None;
     }
 
-    fn chunk(&self, id: u64, range: Range<u64>) -> Result<Bytes, Unavailable> {
-        let key = (id, range.start);
-        if let Some(chunk) = self.chunks.get(&key) {
-            return Ok(chunk);
+    /// Bytes from the start of `range` on. A sequential reader gets a whole chunk, up to `limit`.
+    fn chunk(&self, id: u64, mut range: Range<u64>, limit: u64) -> Result<Bytes, Unavailable> {
+        let at = range.start;
+        for (_, start, chunk) in self.chunks.lock().iter().filter(|(of, start, _)| *of == id && *start <= at) {
+            let end = start + chunk.len() as u64;
+            if at < end {
+                return Ok(chunk.slice((at - start) as usize..));
+            }
+            // A reader of a tag skips blocks.
+            if at < end + CHUNK / 8 {
+                range.end = range.end.max(limit.min(at + CHUNK));
+            }
         }
         let acquire = |why| self.retry_lock.try_lock().filter(|_| !self.strict).ok_or(Unavailable(why));
         let _guard = self.last_error().map(acquire).transpose()?;
         let read = self.archive.read(&file_name(id), range).map_err(|error| error.to_string());
         *self.last_error.lock() = read.as_ref().err().cloned();
         let chunk = Bytes::from(read.map_err(Unavailable)?);
-        self.chunks.insert(key, chunk.clone());
+        let mut chunks = self.chunks.lock();
+        chunks.push_front((id, at, chunk.clone()));
+        chunks.truncate(CACHED_CHUNKS);
         Ok(chunk)
     }
 }
@@ -166,10 +175,10 @@ impl Archived {
     fn read_blocks(&self, mut at: u64, mut into: &mut [u8]) -> Result<(), Unavailable> {
         let remote = self.remote.as_ref().ok_or_else(|| Unavailable("no archive was named".to_owned()))?;
         while !into.is_empty() {
-            let start = at / CHUNK * CHUNK;
-            let chunk = remote.chunk(self.id, start..self.bytes.min(start + CHUNK))?;
-            let rest = chunk.get((at - start) as usize..).filter(|rest| !rest.is_empty());
-            let rest = rest.ok_or_else(|| Unavailable("the archive gave too few bytes".to_owned()))?;
+            let rest = remote.chunk(self.id, at..at + into.len() as u64, self.blocks_end)?;
+            if rest.is_empty() {
+                return Err(Unavailable("the archive gave too few bytes".to_owned()));
+            }
             let len = rest.len().min(into.len());
             into[..len].copy_from_slice(&rest[..len]);
             at += len as u64;

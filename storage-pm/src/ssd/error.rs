@@ -48,8 +48,11 @@ pub enum SsdError {
         /// The exclusive end of the affected numbers.
         end: SeqNum,
     },
-    /// The archive did not return the record. This does not imply damage.
-    #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
+    /// The archive did not return the record, or no file descriptor was free. This does not imply damage.
+    #[error(
+        "the record {color}/{number} {}cannot be read now: {source}",
+        if lacks_descriptor(source) { "" } else { "is archived, and " }
+    )]
     Unavailable {
         /// The record's color.
         color: Color,
@@ -172,11 +175,19 @@ pub enum Refusal {
     },
 }
 
+/// Whether a file could not be opened because too many are open.
+pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+    [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
+/// Whether a read error says nothing about the stored bytes.
+pub(crate) fn is_temporary(error: &io::Error) -> bool {
+    lacks_descriptor(error) || super::archive::Unavailable::is(error)
+}
+
 /// Classifies a write error. A lack of space or file descriptors is temporary; any other error is final.
 pub(crate) fn write_error(what: String, source: io::Error) -> SsdError {
-    let no_descriptor =
-        [Errno::MFILE, Errno::NFILE].iter().any(|errno| source.raw_os_error() == Some(errno.raw_os_error()));
-    if no_descriptor || crate::log::is_full(&source) {
+    if lacks_descriptor(&source) || crate::log::is_full(&source) {
         SsdError::Full { what, source }
     } else {
         SsdError::Failed { what, source }

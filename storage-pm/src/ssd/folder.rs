@@ -178,7 +178,9 @@ impl Folder for DirFolder {
     }
 
     fn drop_caches(&self) -> io::Result<()> {
-        for name in self.list()? {
+        // The other files count only if the manifest lists them, which it does only after their sync has succeeded.
+        let is_listed_later = |name: &str| [".ssd", ".stub", ".tags"].iter().any(|suffix| name.ends_with(suffix));
+        for name in self.list()?.into_iter().filter(|name| !is_listed_later(name)) {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             disk::open(&self.path.join(&name)).map_err(named)?;
         }

@@ -1,7 +1,9 @@
-//! The byte layout of an SSD file, version 1.
+//! The byte layout of an SSD file.
 //!
 //! All numbers are little-endian. A file consists of a header, blocks of records, regions and a footer, without gaps.
 //! Records are sorted by (color, number). Decoding trusts nothing: every length is checked against the available bytes.
+//!
+//! # Version 1
 //!
 //! ```text
 //! header                bytes
@@ -64,16 +66,33 @@
 //! The checksums of blocks, record headers and regions continue from a seed: the CRC32C of the store's id and the
 //! file's. Clients do not know it, so no payload can look like a record, and bytes of another file are never accepted.
 //! The checksums of blocks and records also cover their offset, so they are invalid anywhere else.
+//!
+//! # Version 2
+//!
+//! The header, the sources and the footer are the same. What an opening reads is at the end.
+//!
+//! ```text
+//! header
+//! blocks               about 32 KiB before compression; see [`super::block`]
+//! region: blocks       pages, each a table of 128 blocks or of the rest; see [`super::rows`]
+//! region: directory    a table of the pages. The footer has it in place of the filter
+//! region: tags         see [`super::postings`]
+//! region: sources
+//! region: colors       a table of runs. A color has several if records of other files lie between them
+//! footer
+//! ```
 
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
 use flexlog_protocol::record::headers::SECTION_HEAD_BYTES;
 use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
 
+use super::rows::{Key, Row, Sums};
 use crate::layout::{u32_at, u64_at, uuid_at};
 
-/// The format versions that this code reads; it writes the newest. A new version also raises those of the manifest and
-/// the store ([`crate::superblock`]).
-const VERSIONS: Versions = Versions::new(1, 1);
+/// The format versions that this code reads. A new version also raises that of the store ([`crate::superblock`]).
+const VERSIONS: Versions = Versions::new(Format::Plain as u32, Format::Compressed as u32);
+/// Blocks in a page of the block index of version 2.
+pub(crate) const PAGE_ROWS: usize = 128;
 pub(crate) const MAGIC: [u8; 8] = *b"FLEXLOGD";
 pub(crate) const END_MAGIC: [u8; 8] = *b"FLEXLOGE";
 /// Bytes of the header.
@@ -82,7 +101,7 @@ pub(crate) const HEADER: usize = 64;
 pub(crate) const BLOCK_HEADER: usize = 16;
 /// Bytes of a record's header.
 pub(crate) const RECORD_HEADER: usize = 28;
-/// The maximum size of a block with more than one record.
+/// The maximum size of a block of version 1 with more than one record.
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 /// Bytes of a row of the color table.
 pub(crate) const COLOR_ROW: usize = 40;
@@ -111,6 +130,13 @@ const _: () = assert!(HEADER.is_multiple_of(8) && BLOCK_HEADER == 12 + 4 && RECO
 const _: () = assert!(COLOR_ROW == 5 * 8 && BLOCK_ROW == 5 * 8 + 4 + 4 && TAG_HEADER.is_multiple_of(8));
 const _: () = assert!(REGIONS_AT + REGIONS * REGION_ROW + 4 == FOOTER_CRC_AT && FOOTER_CRC_AT + 12 == FOOTER);
 const _: () = assert!(BLOCK_BYTES < MAX_BLOCK && MAX_BLOCK < u32::MAX as usize);
+
+/// The version of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Format {
+    Plain = 1,
+    Compressed = 2,
+}
 
 /// Rounds up to a multiple of 4, the alignment of records.
 pub(crate) const fn padded(len: usize) -> usize {
@@ -142,10 +168,10 @@ pub(crate) enum Invalid {
 }
 
 /// Encodes the header, which identifies the file and its store.
-pub(crate) fn header(store: StoreId, id: u64) -> [u8; HEADER] {
+pub(crate) fn header(format: Format, store: StoreId, id: u64) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&VERSIONS.newest.to_le_bytes());
+    bytes[8..12].copy_from_slice(&(format as u32).to_le_bytes());
     bytes[16..32].copy_from_slice(store.0.as_bytes());
     bytes[32..40].copy_from_slice(&id.to_le_bytes());
     let crc = crc32c(&bytes[..60]);
@@ -202,6 +228,10 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
+    pub(crate) fn key(&self) -> Key {
+        (self.color, self.number)
+    }
+
     /// Encodes the header for the file offset `offset`.
     pub(crate) fn encode(&self, seed: u32, offset: u64) -> [u8; RECORD_HEADER] {
         let mut bytes = [0; RECORD_HEADER];
@@ -250,13 +280,21 @@ pub struct ColorRow {
 }
 
 impl ColorRow {
-    /// Adds a record of `len` bytes to the color table. Records must come in order.
-    pub(crate) fn count(rows: &mut Vec<Self>, color: Color, number: SeqNum, len: u32) {
-        let bytes = u64::from(len);
-        match rows.last_mut().filter(|row| row.color == color) {
-            Some(row) => *row = Self { last: number, records: row.records + 1, bytes: row.bytes + bytes, ..*row },
-            None => rows.push(Self { color, first: number, last: number, records: 1, bytes }),
-        }
+    /// Adds up the runs of each color.
+    pub(crate) fn table(runs: &[Row]) -> Vec<Self> {
+        let row = |runs: &[Row]| {
+            let (color, first) = runs[0].first;
+            let Sums { records, encoded, .. } = Sums::total(runs);
+            Self { color, first, last: runs[runs.len() - 1].last.1, records, bytes: encoded }
+        };
+        runs.chunk_by(|a, b| a.first.0 == b.first.0).map(row).collect()
+    }
+
+    /// The row as a run. Version 1 does not say whether it has duplicates.
+    pub(crate) fn run(&self) -> Row {
+        let sums = Sums { records: self.records, encoded: self.bytes, ..Sums::default() };
+        let len = self.records.saturating_mul(RECORD_HEADER as u64).saturating_add(self.bytes);
+        Row { len, has_duplicates: true, ..Row::new((self.color, self.first), (self.color, self.last), sums) }
     }
 
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
@@ -276,38 +314,19 @@ impl ColorRow {
     }
 }
 
-/// A row of the block index: a block's location and key range.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct BlockRow {
-    pub(crate) first: (Color, SeqNum),
-    pub(crate) last: (Color, SeqNum),
-    pub(crate) offset: u64,
-    pub(crate) len: u32,
-    pub(crate) records: u32,
+/// Encodes a row of the block index of version 1.
+pub(crate) fn put_block_row(row: &Row, into: &mut Vec<u8>) {
+    let counts = row.len | row.sums.records << 32;
+    for word in [row.first.0.0, row.first.1.to_raw(), row.last.0.0, row.last.1.to_raw(), row.offset, counts] {
+        into.extend_from_slice(&word.to_le_bytes());
+    }
 }
 
-impl BlockRow {
-    pub(crate) fn end(&self) -> u64 {
-        self.offset + u64::from(self.len)
-    }
-
-    pub(crate) fn put(&self, into: &mut Vec<u8>) {
-        let words = [self.first.0.0, self.first.1.to_raw(), self.last.0.0, self.last.1.to_raw(), self.offset];
-        words.iter().for_each(|word| into.extend_from_slice(&word.to_le_bytes()));
-        into.extend_from_slice(&self.len.to_le_bytes());
-        into.extend_from_slice(&self.records.to_le_bytes());
-    }
-
-    /// `row` has [`BLOCK_ROW`] bytes.
-    pub(crate) fn decode(row: &[u8]) -> Self {
-        Self {
-            first: (Color(u64_at(row, 0)), SeqNum::from_raw(u64_at(row, 8))),
-            last: (Color(u64_at(row, 16)), SeqNum::from_raw(u64_at(row, 24))),
-            offset: u64_at(row, 32),
-            len: u32_at(row, 40),
-            records: u32_at(row, 44),
-        }
-    }
+/// `row` has [`BLOCK_ROW`] bytes.
+pub(crate) fn decode_block_row(row: &[u8]) -> Row {
+    let key = |at| (Color(u64_at(row, at)), SeqNum::from_raw(u64_at(row, at + 8)));
+    let sums = Sums { records: u32_at(row, 44).into(), ..Sums::default() };
+    Row { offset: u64_at(row, 32), len: u32_at(row, 40).into(), ..Row::new(key(0), key(16), sums) }
 }
 
 /// The location and checksum of a region.
@@ -327,6 +346,7 @@ impl Region {
 /// The decoded footer of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Footer {
+    pub(crate) format: Format,
     pub(crate) id: u64,
     pub(crate) store: StoreId,
     pub(crate) records: u64,
@@ -334,7 +354,8 @@ pub(crate) struct Footer {
     pub(crate) upto: Lsn,
     pub(crate) colors: Region,
     pub(crate) blocks: Region,
-    pub(crate) filter: Region,
+    /// The color filter of version 1, or the directory of version 2.
+    pub(crate) lookup: Region,
     pub(crate) tags: Region,
     pub(crate) sources: Region,
 }
@@ -342,13 +363,13 @@ pub(crate) struct Footer {
 impl Footer {
     pub(crate) fn encode(&self) -> [u8; FOOTER] {
         let mut bytes = [0; FOOTER];
-        bytes[..4].copy_from_slice(&VERSIONS.newest.to_le_bytes());
+        bytes[..4].copy_from_slice(&(self.format as u32).to_le_bytes());
         bytes[8..16].copy_from_slice(&self.id.to_le_bytes());
         bytes[16..32].copy_from_slice(self.store.0.as_bytes());
         bytes[32..40].copy_from_slice(&self.records.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.blocks_end.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.upto.0.to_le_bytes());
-        let regions = [self.colors, self.blocks, self.filter, self.tags, self.sources];
+        let regions = [self.colors, self.blocks, self.lookup, self.tags, self.sources];
         for (nth, region) in regions.iter().enumerate() {
             let at = REGIONS_AT + nth * REGION_ROW;
             bytes[at..at + 8].copy_from_slice(&region.offset.to_le_bytes());
@@ -361,8 +382,7 @@ impl Footer {
         bytes
     }
 
-    /// Decodes the footer of a file of `len` bytes in total, whose header has a known version. The returned regions lie
-    /// within the file.
+    /// Decodes the footer of a file of `len` bytes in total. The returned regions lie within the file.
     pub(crate) fn decode(bytes: &[u8; FOOTER], len: u64) -> Result<Self, Invalid> {
         let good = bytes[FOOTER - 8..] == END_MAGIC
             && VERSIONS.has(u32_at(bytes, 0))
@@ -375,6 +395,7 @@ impl Footer {
             Region { offset: u64_at(bytes, at), len: u64_at(bytes, at + 8), crc: u32_at(bytes, at + 16) }
         };
         let footer = Self {
+            format: if u32_at(bytes, 0) == Format::Plain as u32 { Format::Plain } else { Format::Compressed },
             id: u64_at(bytes, 8),
             store: StoreId(uuid_at(bytes, 16)),
             records: u64_at(bytes, 32),
@@ -382,7 +403,7 @@ impl Footer {
             upto: Lsn(u64_at(bytes, 48)),
             colors: region(0),
             blocks: region(1),
-            filter: region(2),
+            lookup: region(2),
             tags: region(3),
             sources: region(4),
         };
@@ -392,8 +413,12 @@ impl Footer {
     /// Whether the blocks, the regions and the footer are contiguous and fill the file.
     fn fits(&self, len: u64) -> bool {
         let mut at = self.blocks_end;
-        let rows = [COLOR_ROW, BLOCK_ROW, 8, 8, 4];
-        for (region, row) in [self.colors, self.blocks, self.filter, self.tags, self.sources].iter().zip(rows) {
+        let Self { colors, blocks, lookup, tags, sources, .. } = self;
+        let regions = match self.format {
+            Format::Plain => [(colors, COLOR_ROW), (blocks, BLOCK_ROW), (lookup, 8), (tags, 8), (sources, 4)],
+            Format::Compressed => [(blocks, 1), (lookup, 1), (tags, super::postings::PAGE), (sources, 4), (colors, 1)],
+        };
+        for (region, row) in regions {
             let Some(end) = region.offset.checked_add(region.len) else { return false };
             if region.offset != at || end > len || !region.len.is_multiple_of(row as u64) {
                 return false;

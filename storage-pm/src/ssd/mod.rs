@@ -7,37 +7,39 @@
 //!
 //! With an [`Archive`], an [`Archiver`] moves the oldest files on to it, and their records are read from there.
 //!
-//! The overhead for 100 million records of 100 bytes in 10,000 colors, in 100 files:
-//!
-//! | | per record | total |
-//! |---|---|---|
-//! | record headers, number of tags, padding on disk | 32 bytes | 3.2 GB |
-//! | block headers and sparse index on disk | 0.5 bytes | 52 MB |
-//! | tag index on disk, for each tag of a record that many share | 8 bytes | 0.8 GB |
-//! | color tables on disk | 0.4 bytes | 40 MB |
-//! | sparse indexes and color tables in memory, if the cache may hold them all | 0.8 bytes | 79 MB |
-//! | filters in memory | | 1.3 MB |
-//! | the highest number of each color, and some 500 bytes a file | | 0.4 MB |
-//!
-//! A read costs one disk read of about 16 KiB for each file that holds part of the answer, and one more if the file's
-//! index is not cached. A read by tag also reads about 8 KiB of the tag index of each file that has the color.
+//! ```text
+//! query ── catalog ── read ──────────── file ── block, rows, postings (format 2); format, tags (format 1)
+//!             │                          │
+//! tier ── reclaim, plan ── rewrite ── merge ── scan
+//!   └──────────────────────────┴── output ── writer ── sink
+//! ```
 
 mod archive;
+mod block;
+mod caches;
+mod catalog;
+mod dead;
 mod error;
 mod file;
 mod filter;
 mod folder;
 mod format;
+mod handles;
 mod manifest;
+mod postings;
 mod query;
 mod read;
+mod rows;
+mod scan;
 mod sim;
+mod sink;
 mod tags;
 mod tier;
 mod writer;
 
 pub use archive::Archive;
 pub(crate) use archive::{Remote, stub_id};
+pub(crate) use dead::Removal;
 pub use error::{Refusal, SsdError};
 pub(crate) use file::local_name;
 pub use file::{Fault, FileIndex, SsdFile};
@@ -49,4 +51,5 @@ pub use sim::SimFolder;
 #[expect(deprecated, reason = "kept for programs that name it")]
 pub use tier::PlantedBug;
 pub use tier::{Archiver, Archiving, Moved, Reclaimed, SPARE, Tier, TierUsage};
+pub(crate) use tier::{Changes, NextStep};
 pub use writer::Writer;

@@ -1,144 +1,200 @@
-//! Reads across all files of the tier. A read by tag finds its numbers in the tag indexes, and reads only those.
+//! Reads across the files of the tier.
+//!
+//! A read takes one stretch after another from the catalog, and opens a file only when it reaches it. Each stretch is
+//! complete by itself, so files may be replaced between two of them.
 
-use std::sync::Arc;
+use std::ops::Range;
 
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 use tracing::warn;
 
-use super::error::{Refusal, SsdError};
-use super::file::{FileIndex, SsdFile};
-use super::read::{self, Cursor, Selection, merge};
-use super::tags::{Part, TagParts};
-use super::tier::Tier;
+use super::catalog::{Entry, Stretch};
+use super::error::SsdError;
+use super::format::Format;
+use super::postings::tag_hash;
+use super::read::{self, Budget, Cursor, Direction, Selection, merge};
+use super::tags::Part;
+use super::tier::{TagLookup, Tier};
 
-/// A file with its indexes.
-type Indexed = (Arc<SsdFile>, Arc<FileIndex>);
-/// Selects the files to search.
-type FileFilter = fn(&SsdFile) -> bool;
+/// The state of one read.
+struct Search<'a> {
+    tier: &'a Tier,
+    color: Color,
+    tag: Option<&'a Tag>,
+    /// The numbers not yet searched.
+    numbers: Range<SeqNum>,
+    direction: Direction,
+    /// Whether it bypasses the caches and the archive.
+    is_local: bool,
+    tag_files: TagLookup,
+}
+
+impl<'a> Search<'a> {
+    fn new(tier: &'a Tier, query: Query<'a>, direction: Direction, is_local: bool) -> Self {
+        let Query { color, tag, from, upto, .. } = query;
+        Self { tier, color, tag, numbers: from..upto, direction, is_local, tag_files: TagLookup::default() }
+    }
+
+    /// The cursors of the next stretch, for up to `most` records.
+    fn next_stretch(&mut self, most: usize) -> Option<Vec<Cursor>> {
+        let Stretch { mut numbers, runs } =
+            self.tier.catalog().stretch(self.color, self.numbers.clone(), self.direction)?;
+        let mut selected = Vec::new();
+        for (run, entry) in runs {
+            let selection = match self.tag {
+                _ if self.is_local && entry.file.meta().archived => None,
+                Some(tag) if run.may_have_tags => self.select(&entry, tag, &mut numbers, most),
+                Some(_) => None,
+                None => Some(Selection::All),
+            };
+            selected.extend(selection.map(|selection| (entry.file, selection)));
+        }
+        match self.direction {
+            Direction::Forward => self.numbers.start = numbers.end,
+            Direction::Backward => self.numbers.end = numbers.start,
+        }
+        let cursor = |(file, selection)| {
+            let mut cursor = Cursor::new(file, self.color, numbers.clone(), selection);
+            if self.is_local {
+                cursor.bypass_cache();
+            } else if self.direction == Direction::Forward {
+                cursor.resume();
+            }
+            cursor
+        };
+        Some(selected.into_iter().map(cursor).collect())
+    }
+
+    /// Looks up a tag in a file's indexes, and shortens `numbers` to what the result covers. Returns `None` if the file
+    /// lacks the tag. If an index is unreadable, the records are searched instead.
+    fn select(&mut self, entry: &Entry, tag: &Tag, numbers: &mut Range<SeqNum>, most: usize) -> Option<Selection> {
+        let file = &entry.file;
+        if file.format() == Format::Compressed {
+            let hash = tag_hash(self.color, tag.as_bytes());
+            let mut postings = file.postings();
+            let is_absent = self.tag_files.rules_out(entry, hash) || matches!(postings.next(hash, 0), Ok(None));
+            return (!is_absent).then(|| Selection::Tag(tag.clone(), Some(postings)));
+        }
+        let load = |part: &Part| file.tag_part(part);
+        let (key, bounds) = ((self.color, tag), (numbers.start, numbers.end));
+        let found = file.tag_parts().and_then(|parts| match self.direction {
+            Direction::Forward => parts.first(key, bounds, most, load),
+            Direction::Backward => parts.last(key, bounds, load).map(Vec::from_iter),
+        });
+        match found {
+            Ok(found) => {
+                let last = *found.last()?;
+                match self.direction {
+                    // The file may have more matches beyond these.
+                    Direction::Forward if found.len() == most => numbers.end = last.above(),
+                    Direction::Forward => {}
+                    Direction::Backward => numbers.start = last,
+                }
+                Some(Selection::Numbers(found))
+            }
+            Err(error) => {
+                warn!(%error, "reading by tag looks at all records of the color");
+                Some(Selection::Tag(tag.clone(), None))
+            }
+        }
+    }
+
+    /// Moves past the nearest number of an error if another file shows that its record lacks the tag. That file's
+    /// cursor has skipped the record, so it could not stand in for the damaged copy.
+    fn skip_repaired(&mut self, error: SsdError) -> Result<(), SsdError> {
+        let (Some(tag), SsdError::Damaged { number, end, .. } | SsdError::Io { number, end, .. }) = (self.tag, &error)
+        else {
+            return Err(error);
+        };
+        let number = if self.direction == Direction::Forward { *number } else { end.below().unwrap_or(*number) };
+        let mut copy = Vec::new();
+        let read = self.tier.read_in(Query::new(self.color, number..number.above()), self.is_local, &mut copy);
+        if read.is_err() || copy.iter().any(|(_, record)| record.has_tag(tag)) {
+            return Err(read.err().filter(|it| matches!(it, SsdError::Unavailable { .. })).unwrap_or(error));
+        }
+        match self.direction {
+            Direction::Forward => self.numbers.start = number.above(),
+            Direction::Backward => self.numbers.end = number,
+        }
+        Ok(())
+    }
+}
 
 impl Tier {
-    /// The files that have numbers of `color` in `from..upto`.
-    fn files_with(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        is_selected: FileFilter,
-    ) -> Result<Vec<Indexed>, SsdError> {
-        let mut files = Vec::new();
-        if self.highest(color).is_none_or(|highest| highest < from) {
-            return Ok(files);
-        }
-        for file in self.snapshot().iter().filter(|file| is_selected(file) && file.may_have(color)) {
-            let index = self.index(file)?;
-            if index.color(color).is_some_and(|row| row.first < upto && row.last >= from) {
-                files.push((file.clone(), index));
-            }
-        }
-        Ok(files)
-    }
-
-    /// The numbers that `lookup` finds in a file's tag index. If the index is damaged, falls back to a scan for the
-    /// tag.
-    fn selection(
-        &self,
-        file: &SsdFile,
-        tag: &Tag,
-        lookup: impl Fn(&TagParts) -> Result<Vec<SeqNum>, SsdError>,
-    ) -> Result<Selection, SsdError> {
-        match self.tag_parts(file).and_then(|parts| lookup(&parts)) {
-            Err(SsdError::Refused(error @ Refusal::Damaged { .. })) => {
-                warn!(%error, "reading by tag looks at all records of the color");
-                Ok(Selection::Tag(tag.clone()))
-            }
-            numbers => numbers.map(Selection::Numbers),
-        }
-    }
-
     /// Reads records in order, skipping numbers that the tier lacks. Returns the exclusive bound up to which it
     /// searched, which is the query's if there are no more records.
     ///
     /// The result may include trimmed records, which callers must filter out.
     ///
     /// # Errors
-    /// `Io`, `Damaged` or `Unavailable` for the first unreadable record; earlier records are in `into`. If a tag index
-    /// is damaged, that record may lack the tag. `Refused` if the indexes of a relevant file are unreadable.
+    /// `Io`, `Damaged` or `Unavailable` for the first unreadable record; earlier records are in `into`. That record may
+    /// lack the query's tag.
     pub fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
-        self.read_in(query, into, |_| true)
+        self.read_in(query, false, into)
     }
 
-    /// Like [`Tier::read`], but skips archived files.
+    /// Like [`Tier::read`], but skips archived files and caches.
     ///
     /// # Errors
     /// As [`Tier::read`].
     pub fn read_local(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
-        self.read_in(query, into, |file| !file.meta().archived)
+        self.read_in(query, true, into)
     }
 
-    /// Whether an archived file's range of `color` overlaps `from..upto`. Does not contact the archive.
-    pub(crate) fn may_be_archived(&self, color: Color, from: SeqNum, upto: SeqNum) -> bool {
-        self.files_with(color, from, upto, |file| file.meta().archived).is_ok_and(|files| !files.is_empty())
+    /// Whether `numbers` lie within a run without gaps, or may be archived. Reads nothing.
+    pub(crate) fn has_or_may_have_archived(&self, color: Color, numbers: Range<SeqNum>) -> bool {
+        let catalog = self.catalog();
+        catalog.overlapping(color, numbers.clone()).any(|run| {
+            let is_dense = run.first.plus(run.records) == Some(run.last.above());
+            is_dense && run.first <= numbers.start && numbers.end <= run.last.above()
+                || catalog.files[&run.file].file.meta().archived
+        })
     }
 
-    fn read_in(
-        &self,
-        query: Query<'_>,
-        into: &mut Vec<(SeqNum, Record)>,
-        is_selected: FileFilter,
-    ) -> Result<SeqNum, SsdError> {
-        let Query { color, tag, from, upto, max_records, .. } = query;
-        let mut cursors = Vec::new();
-        let mut covered = upto;
-        for (file, index) in self.files_with(color, from, upto, is_selected)? {
-            let mut selection = Selection::All;
-            if let Some(tag) = tag {
-                let load = |part: &Part| file.tag_part(part);
-                selection =
-                    self.selection(&file, tag, |parts| parts.first((color, tag), (from, upto), max_records, load))?;
-            }
-            if let Some(last) = selection.numbers().last().filter(|_| selection.numbers().len() == max_records) {
-                // The file may have more matches after these.
-                covered = covered.min(last.above());
-            }
-            cursors.push(Cursor::new(file, index, color, from..upto, selection));
+    fn read_in(&self, query: Query<'_>, is_local: bool, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
+        if query.max_records == 0 {
+            return Ok(query.from.min(query.upto));
         }
-        if covered < upto {
-            cursors.iter_mut().for_each(|cursor| cursor.narrow(from..covered));
+        let mut budget = Budget::of(query);
+        let mut search = Search::new(self, query, Direction::Forward, is_local);
+        while let Some(mut cursors) = search.next_stretch(budget.records) {
+            match merge(&mut cursors, &mut budget, into) {
+                Ok(None) => {}
+                Ok(Some(covered)) => {
+                    if !is_local && covered < query.upto {
+                        let next = into.last().map_or(covered, |(last, _)| last.above());
+                        for cursor in cursors {
+                            cursor.pause(next);
+                        }
+                    }
+                    return Ok(covered);
+                }
+                Err(error) => search.skip_repaired(error)?,
+            }
         }
-        merge(cursors, Query { upto: covered, ..query }, into)
+        Ok(query.upto.max(query.from))
     }
 
     /// The last record of `color` in `from..upto`, even if trimmed. With a `tag`, the last one that carries it.
     ///
     /// # Errors
-    /// `Io` or `Damaged` if it, or a possible later record, is unreadable. `Refused` as in [`Tier::read`].
+    /// `Io`, `Damaged` or `Unavailable` if it, or a possible later record, is unreadable.
     pub fn last(
         &self,
         color: Color,
         tag: Option<&Tag>,
-        mut from: SeqNum,
+        from: SeqNum,
         upto: SeqNum,
     ) -> Result<Option<(SeqNum, Record)>, SsdError> {
-        let mut files = self.files_with(color, from, upto, |_| true)?;
-        let Some(tag) = tag else {
-            let cursor = |(file, index)| Cursor::new(file, index, color, from..upto, Selection::All);
-            return read::last(files.into_iter().map(cursor).collect());
-        };
-        let last_of = |index: &FileIndex| index.color(color).map(|row| row.last);
-        // Search the files with the highest numbers first, since a match there rules out most others.
-        files.sort_by_key(|(_, index)| std::cmp::Reverse(last_of(index)));
-        let mut cursors = Vec::new();
-        for (file, index) in files {
-            if last_of(&index).is_none_or(|last| last < from) {
-                break;
+        let mut search = Search::new(self, Query::new(color, from..upto).with_tag(tag), Direction::Backward, false);
+        while let Some(cursors) = search.next_stretch(1) {
+            match read::last(cursors) {
+                Ok(None) => {}
+                Ok(found) => return Ok(found),
+                Err(error) => search.skip_repaired(error)?,
             }
-            let load = |part: &Part| file.tag_part(part);
-            let selection =
-                self.selection(&file, tag, |parts| parts.last((color, tag), (from, upto), load).map(Vec::from_iter))?;
-            from = selection.numbers().last().copied().unwrap_or(from);
-            cursors.push(Cursor::new(file, index, color, from..upto, selection));
         }
-        read::last(cursors)
+        Ok(None)
     }
 }

@@ -381,6 +381,11 @@ fn not_found(name: &str) -> io::Error {
 }
 
 impl Folder for SimFolder {
+    fn room(&self) -> Option<(u64, u64)> {
+        let state = self.0.lock();
+        state.limit.map(|limit| (limit.saturating_sub(state.used()), limit))
+    }
+
     fn describe(&self) -> String {
         "simulated folder".to_owned()
     }

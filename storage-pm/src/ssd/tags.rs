@@ -1,8 +1,9 @@
-//! The tag index of a file: which numbers of a color carry a tag.
+//! The tag index of a file of format 1: which numbers of a color carry a tag.
 //!
 //! The index is sorted and may be large, so only the offsets of its parts stay in memory. They are computed at the
 //! first lookup. After that, one read of about [`PART_BYTES`] finds the numbers.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -14,6 +15,40 @@ use crate::layout::{u32_at, u64_at};
 
 /// The maximum size of a part.
 const PART_BYTES: usize = 8 << 10;
+
+/// Encodes a tag index. It keeps the tags of one color in a map.
+#[derive(Default)]
+pub(super) struct TagsBuilder {
+    pub(super) bytes: Vec<u8>,
+    tags: BTreeMap<Vec<u8>, Vec<SeqNum>>,
+}
+
+impl TagsBuilder {
+    pub(super) fn add(&mut self, tag: &[u8], number: SeqNum) {
+        match self.tags.get_mut(tag) {
+            // A record may carry a tag twice.
+            Some(numbers) if numbers.last() == Some(&number) => {}
+            Some(numbers) => numbers.push(number),
+            None => drop(self.tags.insert(tag.to_vec(), vec![number])),
+        }
+    }
+
+    pub(super) fn end_color(&mut self, color: Color) {
+        for (tag, numbers) in std::mem::take(&mut self.tags) {
+            put(&mut self.bytes, color.0, &tag, &numbers);
+        }
+    }
+}
+
+fn put(into: &mut Vec<u8>, color: u64, tag: &[u8], numbers: &[SeqNum]) {
+    into.extend_from_slice(&color.to_le_bytes());
+    into.extend_from_slice(&numbers[numbers.len() - 1].to_raw().to_le_bytes());
+    into.extend_from_slice(&(numbers.len() as u32).to_le_bytes());
+    into.extend_from_slice(&(tag.len() as u32).to_le_bytes());
+    into.extend_from_slice(tag);
+    into.resize(into.len().next_multiple_of(8), 0);
+    numbers.iter().for_each(|number| into.extend_from_slice(&number.to_raw().to_le_bytes()));
+}
 
 /// A tag's entry in the tag index.
 pub(super) struct TagEntry<'a> {
@@ -194,16 +229,6 @@ mod tests {
 
     fn n(counter: u32) -> SeqNum {
         SeqNum::new(Epoch(1), counter)
-    }
-
-    fn put(into: &mut Vec<u8>, color: u64, tag: &[u8], numbers: &[SeqNum]) {
-        into.extend_from_slice(&color.to_le_bytes());
-        into.extend_from_slice(&numbers[numbers.len() - 1].to_raw().to_le_bytes());
-        into.extend_from_slice(&(numbers.len() as u32).to_le_bytes());
-        into.extend_from_slice(&(tag.len() as u32).to_le_bytes());
-        into.extend_from_slice(tag);
-        into.resize(into.len().next_multiple_of(8), 0);
-        numbers.iter().for_each(|number| into.extend_from_slice(&number.to_raw().to_le_bytes()));
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The SSD tier: its list of files, adding a file, and reclaiming space.
+//! The SSD tier: its list of files, and how that changes.
 //!
-//! Readers use a snapshot of the file list, which one job at a time may change. A change is durable in the manifest
+//! Readers use the catalog, which one job at a time may change. A change is durable in the manifest
 //! before readers see it, and a file is durable before the manifest lists it. After a write failure that leaves
 //! durability unknown, the tier accepts no more writes but still serves reads.
 //!
@@ -8,29 +8,44 @@
 //! trims work on a full disk, even without holes.
 
 mod archiver;
-mod compaction;
+mod maintenance;
+mod merge;
+mod output;
+mod plan;
+mod reclaim;
+mod rewrite;
+mod tag_files;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use flexlog_protocol::{Color, Lsn, SeqNum, StoreId};
-use parking_lot::{Mutex, RwLock};
-use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter, sync::Cache, sync::DefaultLifecycle};
-use rustc_hash::FxHashMap;
+use flexlog_planted::planted_bug;
+use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, limits};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::{info, warn};
 
 use super::archive::stub_id;
-use super::error::{Refusal, SsdError, write_error};
-use super::file::{Fault, FileIndex, SsdFile, Trims, local_name};
+use super::caches::Caches;
+use super::catalog::{Catalog, Condition, Entry, Run};
+use super::dead::Dead;
+use super::error::{Refusal, SsdError};
+use super::file::{Fault, SsdFile, local_name};
 use super::folder::Folder;
-use super::format::{file_id, file_name};
+use super::format::{Format, file_id};
+use super::handles::{Handle, Handles};
 use super::manifest::{FileMeta, MANIFEST, Manifest, path};
-use super::tags::TagParts;
-use super::writer::{Writer, temporary};
+use super::rows::{ALL_KEYS, Row, Sums};
+use super::writer::WriteOptions;
 pub use archiver::{Archiver, Archiving};
-use compaction::TrimPoints;
+use maintenance::Maintenance;
+pub(crate) use maintenance::{Changes, NextStep};
+use output::Output;
+use plan::{Settings, Sizes};
+use tag_files::tag_file_id;
+pub(super) use tag_files::{TagFile, TagLookup};
 
 /// The name of the file that reserves space for the manifest on a full disk.
 pub const SPARE: &str = "spare";
@@ -87,28 +102,8 @@ pub enum PlantedBug {
     RemovedBeforeManifest,
 }
 
-#[derive(Clone, Debug)]
-struct ByBytes;
-
-impl Weighter<u64, Arc<FileIndex>> for ByBytes {
-    fn weight(&self, _id: &u64, index: &Arc<FileIndex>) -> u64 {
-        index.bytes()
-    }
-}
-
-impl Weighter<u64, Arc<TagParts>> for ByBytes {
-    fn weight(&self, _id: &u64, parts: &Arc<TagParts>) -> u64 {
-        parts.bytes()
-    }
-}
-
-type IndexCache<T> = Cache<u64, Arc<T>, ByBytes>;
-
-/// The cache of tag directories gets this fraction of the index cache's size, in addition to it.
-const TAGS_SHARE: u64 = 4;
-
 /// The state of the one job that may change the tier.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct WriterState {
     next_id: u64,
     /// Whether there is a manifest on the disk.
@@ -117,17 +112,30 @@ struct WriterState {
     spare: usize,
     /// The final error, if a write has failed.
     failed: Option<String>,
+    /// The files that a trim has cut since they were last visited, and where the next visit starts.
+    trimmed: BTreeSet<u64>,
+    next_trimmed: u64,
+    /// The same for removals.
+    unsampled: BTreeSet<u64>,
+    next_sampled: u64,
 }
 
 #[derive(Debug)]
 struct Inner {
     folder: Arc<dyn Folder>,
     store: StoreId,
-    files: RwLock<Arc<Vec<Arc<SsdFile>>>>,
-    highest: RwLock<FxHashMap<Color, SeqNum>>,
-    indexes: IndexCache<FileIndex>,
-    tags: IndexCache<TagParts>,
+    handles: Arc<Handles>,
+    caches: Arc<Caches>,
+    /// The store's thread takes these locks too, so they are never held during I/O.
+    catalog: RwLock<Catalog>,
+    dead: RwLock<Dead>,
+    settings: Mutex<Settings>,
+    usage: Mutex<TierUsage>,
+    /// These are taken in this order, and before those above.
+    maintenance: Mutex<Maintenance>,
     state: Mutex<WriterState>,
+    tag_files: Mutex<Vec<Arc<TagFile>>>,
+    next_tag_file: AtomicU64,
     archiving: Option<Arc<Archiving>>,
 }
 
@@ -173,48 +181,74 @@ impl Tier {
         if manifest.has_archived() && archiving.is_none() {
             return Err(Refusal::NoArchive { file: path(&*folder, MANIFEST) }.into());
         }
-        let mut files = Vec::with_capacity(manifest.files.len());
-        let mut highest = FxHashMap::default();
-        let indexes = index_cache(index_cache_bytes);
-        for meta in manifest.files {
-            let file = SsdFile::open_with(&*folder, store, meta, archiving.as_ref().map(|it| &it.remote))?;
-            let index = file.index()?;
-            raise_highest(&mut highest, &index);
-            indexes.insert(file.meta().id, index);
-            files.push(Arc::new(file));
-        }
         // A crash can leave it short. Like a missing one, it is then written again before the next file.
         let spare = folder.open(SPARE).and_then(|file| file.len()).map_or(0, |len| len as usize);
+        let last_tag_file = names.iter().filter_map(|name| tag_file_id(name)).max().unwrap_or(0);
+        let sizes = Sizes::of(limits::SEGMENT_BYTES);
+        let tier = Self(Arc::new(Inner {
+            handles: Handles::new(folder.clone()),
+            folder,
+            store,
+            caches: Caches::new(index_cache_bytes),
+            catalog: RwLock::default(),
+            dead: RwLock::default(),
+            settings: Mutex::new(Settings { format: Format::Plain, sizes, live_segments: Vec::new() }),
+            usage: Mutex::default(),
+            maintenance: Mutex::default(),
+            state: Mutex::new(WriterState { next_id: manifest.next_id, has_manifest, spare, ..WriterState::default() }),
+            tag_files: Mutex::default(),
+            next_tag_file: last_tag_file.wrapping_add(1).into(),
+            archiving: archiving.map(Arc::new),
+        }));
+        for meta in manifest.files {
+            let opened = tier.open_file(meta)?;
+            tier.update_catalog(&mut tier.0.state.lock(), vec![opened], &[]);
+        }
         // Clean up last, so that a refusal changes nothing.
+        let folder = &*tier.0.folder;
         for name in names {
-            let is_own_name = |name: &str| file_id(name).is_some() || name == MANIFEST;
-            let stale = match id_in(&name) {
-                Some(id) => {
-                    let at = files.binary_search_by_key(&id, |file: &Arc<SsdFile>| file.meta().id);
-                    at.ok().is_none_or(|at| local_name(files[at].meta()) != name)
-                }
-                None => name.strip_suffix(".tmp").is_some_and(is_own_name),
+            let is_own_name = |name: &str| file_id(name).or_else(|| tag_file_id(name)).is_some() || name == MANIFEST;
+            let stale = match (id_in(&name), tag_file_id(&name)) {
+                (Some(id), _) => tier.file(id).is_none_or(|file| local_name(file.meta()) != name),
+                (_, Some(id)) => tier.open_tag_file(id, manifest.next_id).is_err(),
+                _ => name.strip_suffix(".tmp").is_some_and(is_own_name),
             };
             if stale {
                 match folder.remove(&name) {
-                    Ok(()) => info!(file = path(&*folder, &name), "removed what was left of an unfinished move"),
-                    Err(error) => {
-                        warn!(file = path(&*folder, &name), %error, "cannot remove a file that is not needed")
-                    }
+                    Ok(()) => info!(file = path(folder, &name), "removed what was left of an unfinished move"),
+                    Err(error) => warn!(file = path(folder, &name), %error, "cannot remove a file that is not needed"),
                 }
             }
         }
-        let state = WriterState { next_id: manifest.next_id, has_manifest, spare, failed: None };
-        Ok(Self(Arc::new(Inner {
-            folder,
-            store,
-            files: RwLock::new(Arc::new(files)),
-            highest: RwLock::new(highest),
-            indexes,
-            tags: index_cache(index_cache_bytes / TAGS_SHARE),
-            state: Mutex::new(state),
-            archiving: archiving.map(Arc::new),
-        })))
+        tier.count_usage();
+        Ok(tier)
+    }
+
+    /// Reads a file's footer and runs.
+    fn open_file(&self, meta: FileMeta) -> Result<(Entry, Vec<Row>), SsdError> {
+        let Inner { folder, store, handles, caches, archiving, .. } = &*self.0;
+        let handle = handles.handle(&local_name(&meta));
+        let remote = archiving.as_ref().map(|archiving| &archiving.remote);
+        let file = Arc::new(SsdFile::open_in(&**folder, Ok(handle.clone()), caches.clone(), *store, meta, remote)?);
+        let rows = file.runs()?;
+        let (runs, encoded) = (rows.len() as u64, Sums::total(&rows).encoded);
+        Ok((Entry { file, handle, runs, encoded, trimmed: 0, condition: Condition::Normal, tag_file: None }, rows))
+    }
+
+    /// Writes new files in format 2 from now on. The store must first have a version that older programs refuse.
+    #[doc(hidden)]
+    pub fn enable_compression(&self) {
+        self.0.settings.lock().format = Format::Compressed;
+    }
+
+    /// Scales files, runs and blocks to the area's segments.
+    pub(crate) fn set_segment_bytes(&self, bytes: u64) {
+        self.0.settings.lock().sizes = Sizes::of(bytes);
+    }
+
+    fn write_options(&self, is_paced: bool) -> WriteOptions {
+        let settings = self.0.settings.lock();
+        WriteOptions { format: settings.format, block_bytes: settings.sizes.block, is_paced }
     }
 
     /// Whether there is a manifest.
@@ -233,7 +267,7 @@ impl Tier {
 
     fn ensure_manifest(&self, state: &mut WriterState) -> Result<(), SsdError> {
         if !state.has_manifest {
-            self.manifest(state.next_id, &[]).save(&*self.0.folder)?;
+            self.manifest(state, &[], &[]).save(&*self.0.folder)?;
             state.has_manifest = true;
         }
         Ok(())
@@ -258,7 +292,7 @@ impl Tier {
     /// Whether there is no file.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.files.read().is_empty()
+        self.catalog().files.is_empty()
     }
 
     #[doc(hidden)]
@@ -266,45 +300,32 @@ impl Tier {
     #[expect(deprecated, reason = "kept with its argument for programs that name them")]
     pub fn plant(&self, _: Option<PlantedBug>) {}
 
-    pub(super) fn snapshot(&self) -> Arc<Vec<Arc<SsdFile>>> {
-        self.0.files.read().clone()
+    pub(super) fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
+        self.0.catalog.read()
     }
 
-    /// A file's indexes, from the cache or the disk.
-    pub(super) fn index(&self, file: &SsdFile) -> Result<Arc<FileIndex>, SsdError> {
-        self.0.indexes.get_or_insert_with(&file.meta().id, || file.index())
+    fn dead(&self) -> RwLockReadGuard<'_, Dead> {
+        self.0.dead.read()
     }
 
-    /// The directory of a file's tag index, from the cache or the disk.
-    pub(super) fn tag_parts(&self, file: &SsdFile) -> Result<Arc<TagParts>, SsdError> {
-        self.0.tags.get_or_insert_with(&file.meta().id, || file.tag_parts())
+    fn file(&self, id: u64) -> Option<Arc<SsdFile>> {
+        self.catalog().files.get(&id).map(|entry| entry.file.clone())
     }
 
-    /// Like `index`, but does not fill the cache. For callers that visit every file.
-    fn index_uncached(&self, file: &SsdFile) -> Result<Arc<FileIndex>, SsdError> {
-        self.0.indexes.peek(&file.meta().id).map_or_else(|| file.index(), Ok)
-    }
-
-    /// Drops the colors that no file has any more. If an index is unreadable, all colors are kept.
-    fn recompute_highest(&self) {
-        let mut highest = FxHashMap::default();
-        for file in self.snapshot().iter() {
-            let Ok(index) = self.index_uncached(file) else { return };
-            raise_highest(&mut highest, &index);
-        }
-        *self.0.highest.write() = highest;
+    fn set_condition(&self, id: u64, condition: Condition) {
+        self.0.catalog.write().files.entry(id).and_modify(|entry| entry.condition = condition);
     }
 
     /// The highest number of a color in any file; it may be trimmed.
     #[must_use]
     pub fn highest(&self, color: Color) -> Option<SeqNum> {
-        self.0.highest.read().get(&color).copied()
+        self.catalog().highest(color)
     }
 
     /// The files, by id.
     #[must_use]
     pub fn files(&self) -> Vec<FileMeta> {
-        self.snapshot().iter().map(|file| file.meta().clone()).collect()
+        self.catalog().files.values().map(|entry| entry.file.meta().clone()).collect()
     }
 
     /// Writes a file of `records`, which must be in ascending order of (color, number) and committed at `upto`. On
@@ -321,43 +342,131 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
+        self.add_with(records, upto, sources, false)
+    }
+
+    /// Like [`Tier::add`]. A paced file is synced in small parts, which takes longer but delays other syncs less.
+    pub(crate) fn add_with<'a>(
+        &self,
+        records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
+        upto: Lsn,
+        sources: Vec<u32>,
+        is_paced: bool,
+    ) -> Result<FileMeta, SsdError> {
         self.change(|state| {
             // Write the manifest before the first file, so that files without one always indicate a loss.
             self.ensure_manifest(state)?;
             self.ensure_spare(state);
-            let written = self.write(state.next_id, records, upto, sources);
-            self.publish(state, written, self.snapshot().to_vec())
+            let mut output = Output::new(self.write_options(is_paced), upto, sources, Vec::new());
+            let written = output.begin(self, state).and_then(|()| {
+                let (mut color, mut number) = ALL_KEYS.start;
+                for record in records {
+                    let record = record.map_err(|source| SsdError::Source {
+                        what: self.0.folder.describe(),
+                        color,
+                        number,
+                        source,
+                    })?;
+                    (color, number) = (record.color, record.number);
+                    output.add(self, state, (color, number), record.crc, &record.encoded)?;
+                }
+                Ok(())
+            });
+            if let Err(error) = written {
+                output.abandon(self, state);
+                return Err(error);
+            }
+            let repaired = std::mem::take(&mut output.probe.damaged);
+            let meta = self.publish(state, vec![output], &[])?.remove(0);
+            for id in repaired {
+                self.set_condition(id, Condition::NeedsRewrite);
+            }
+            Ok(meta)
         })
     }
 
-    /// Saves a manifest of `files` and the file that was just `written`, or cleans up if either step failed.
+    /// Replaces the files `removed`, which is sorted, by those of `outputs`. After an error that is not final, the
+    /// outputs are gone and nothing has changed.
     fn publish(
         &self,
         state: &mut WriterState,
-        written: Result<FileMeta, SsdError>,
-        mut files: Vec<Arc<SsdFile>>,
-    ) -> Result<FileMeta, SsdError> {
-        let folder = &self.0.folder;
-        let id = state.next_id;
-        let file = written.and_then(|meta| {
-            let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
-            let index = file.index()?;
-            files.push(file.clone());
-            self.manifest(id + 1, &files).save(&**folder)?;
-            Ok((file, index, files))
+        mut outputs: Vec<Output>,
+        removed: &[u64],
+    ) -> Result<Vec<FileMeta>, SsdError> {
+        planted_bug!(InputsRemovedBeforeManifest => for id in removed.iter().filter(|_| !outputs.is_empty()) {
+            self.catalog().files[id].handle.remove();
         });
-        let (file, index, files) = file.inspect_err(|error| {
-            // After a final failure, the manifest on disk may list the file.
+        let saved = outputs.iter_mut().try_for_each(|output| output.cut(self)).and_then(|()| {
+            let metas: Vec<FileMeta> = outputs.iter().flat_map(|output| output.finished.clone()).collect();
+            let added = metas.iter().map(|meta| self.open_file(meta.clone())).collect::<Result<Vec<_>, _>>()?;
+            self.save_manifest(state, &metas, removed)?;
+            Ok((metas, added))
+        });
+        let (metas, added) = saved.inspect_err(|error| {
+            // After a final failure, the manifest on disk may list the files.
             if !matches!(error, SsdError::Failed { .. }) {
-                let _ = folder.remove(&temporary(id));
-                let _ = folder.remove(&file_name(id));
+                for output in outputs {
+                    output.abandon(self, state);
+                }
             }
         })?;
-        state.next_id = id + 1;
-        raise_highest(&mut self.0.highest.write(), &index);
-        self.0.indexes.insert(id, index);
-        *self.0.files.write() = Arc::new(files);
-        Ok(file.meta().clone())
+        self.update_catalog(state, added, removed);
+        if !removed.is_empty() {
+            self.ensure_spare(state);
+        }
+        self.count_usage();
+        Ok(metas)
+    }
+
+    /// Saves the manifest with these changes. One that only removes files may use the space of the spare file.
+    fn save_manifest(&self, state: &mut WriterState, added: &[FileMeta], removed: &[u64]) -> Result<(), SsdError> {
+        let folder = &*self.0.folder;
+        let manifest = self.manifest(state, added, removed);
+        match manifest.save(folder) {
+            Err(SsdError::Full { .. }) if added.is_empty() && state.spare > 0 => {
+                state.spare = 0;
+                if let Err(error) = folder.remove(SPARE) {
+                    warn!(file = path(folder, SPARE), %error, "cannot give up the spare file");
+                }
+                manifest.save(folder)
+            }
+            saved => saved,
+        }
+    }
+
+    /// Shows readers a change that the manifest has, and deletes the removed files. Each color changes at once, but the
+    /// catalog is not locked between two colors, since the store's thread waits for it.
+    fn update_catalog(&self, state: &mut WriterState, added: Vec<(Entry, Vec<Row>)>, removed: &[u64]) {
+        let mut colors: BTreeMap<Color, Vec<Run>> = BTreeMap::new();
+        let mut is_unsampled = false;
+        for file in removed.iter().filter_map(|id| self.file(*id)) {
+            let own = file.runs().map(|runs| runs.iter().map(|run| run.first.0).collect());
+            colors.extend(own.unwrap_or_else(|_| self.catalog().colors()).into_iter().map(|color| (color, Vec::new())));
+            is_unsampled |= state.unsampled.remove(&file.meta().id);
+        }
+        for (entry, runs) in added {
+            let id = entry.file.meta().id;
+            // Trims and removals may have arrived while it was written.
+            if runs.is_empty() || runs.iter().any(|run| self.dead().trim_point(run.first.0) >= Some(run.first.1)) {
+                state.trimmed.insert(id);
+            }
+            if is_unsampled {
+                state.unsampled.insert(id);
+            }
+            for run in &runs {
+                colors.entry(run.first.0).or_default().push(Run::new(&entry.file, run));
+            }
+            self.0.catalog.write().files.insert(id, entry);
+        }
+        for (color, runs) in colors {
+            self.0.catalog.write().replace(color, removed, &runs);
+        }
+        for id in removed {
+            let entry = self.0.catalog.write().files.remove(id);
+            if let Some(entry) = entry {
+                entry.handle.remove();
+            }
+        }
     }
 
     /// Runs a job that changes the tier, under its lock, unless an earlier job ended with a final error.
@@ -373,14 +482,18 @@ impl Tier {
         done
     }
 
-    fn manifest(&self, next_id: u64, files: &[Arc<SsdFile>]) -> Manifest {
-        Manifest { store: self.0.store, next_id, files: files.iter().map(|file| file.meta().clone()).collect() }
+    fn manifest(&self, state: &WriterState, added: &[FileMeta], removed: &[u64]) -> Manifest {
+        let mut files = self.files();
+        files.retain(|meta| removed.binary_search(&meta.id).is_err());
+        files.extend_from_slice(added);
+        files.sort_by_key(|meta| meta.id);
+        Manifest { store: self.0.store, next_id: state.next_id, files }
     }
 
     /// Creates the spare file unless a large enough one exists. Errors are only logged, since nothing depends on its
     /// contents.
     fn ensure_spare(&self, state: &mut WriterState) {
-        let wanted = SPARE_BYTES.max(2 * self.manifest(state.next_id, &self.snapshot()).encode().len());
+        let wanted = SPARE_BYTES.max(2 * self.manifest(state, &[], &[]).encode().len());
         if state.spare > 0 && state.spare >= wanted / 2 {
             return;
         }
@@ -402,117 +515,14 @@ impl Tier {
         }
     }
 
-    /// Writes a file without adding it to the manifest.
-    fn write<'a>(
-        &self,
-        id: u64,
-        records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
-        upto: Lsn,
-        sources: Vec<u32>,
-    ) -> Result<FileMeta, SsdError> {
-        let folder = &self.0.folder;
-        let failed = |error| write_error(path(&**folder, &temporary(id)), error);
-        let mut writer = Writer::new(folder.clone(), id, self.0.store).map_err(failed)?;
-        let mut color = Color(0);
-        let mut number = SeqNum::MIN;
-        for record in records {
-            let source_error =
-                |color, number, source| SsdError::Source { what: folder.describe(), color, number, source };
-            let record = record.map_err(|source| source_error(color, number, source))?;
-            color = record.color;
-            number = record.number;
-            writer.add(color, number, record.crc, &record.encoded).map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => source_error(color, number, error),
-                _ => failed(error),
-            })?;
-        }
-        writer.finish(upto, sources).map_err(failed)
-    }
-
-    /// Reclaims the space of trimmed records: whole files if nothing else is in them, otherwise blocks. Works on a full
-    /// disk, using the space from punching and from the spare file.
-    ///
-    /// # Errors
-    /// `Full`: the disk is full and there was no spare file; blocks may already be freed. `Failed` is final.
-    pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
-        self.change(|state| self.try_trim(state, trim))
-    }
-
-    fn try_trim(&self, state: &mut WriterState, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
-        let mut live = Vec::new();
-        let mut dead = Vec::new();
-        let mut reclaimed = Reclaimed::default();
-        let mut sparse = BTreeMap::new();
-        for file in self.snapshot().iter() {
-            let index = match self.index_uncached(file) {
-                Ok(index) => index,
-                Err(error) => {
-                    warn!(%error, "cannot tell what of a file is trimmed");
-                    live.push(file.clone());
-                    continue;
-                }
-            };
-            // Punch even a file that will be removed, since on a full disk the manifest needs the space.
-            match file.reclaim(&index, trim) {
-                Ok(bytes) => reclaimed.bytes += bytes,
-                Err(error) => warn!(file = file.name(), %error, "cannot give space back"),
-            }
-            let is_dead = file.all_trimmed(&index, trim);
-            if is_dead {
-                dead.push(file.clone());
-            } else {
-                live.push(file.clone());
-            }
-            if !is_dead && self.0.archiving.is_some() {
-                sparse.extend(TrimPoints::if_sparse(&index, trim).map(|points| (file.meta().id, points)));
-            }
-        }
-        if let Some(archiving) = &self.0.archiving {
-            *archiving.sparse.lock() = sparse;
-        }
-        if dead.is_empty() {
-            return Ok(reclaimed);
-        }
-        let folder = &self.0.folder;
-        let manifest = self.manifest(state.next_id, &live);
-        match manifest.save(&**folder) {
-            Err(SsdError::Full { .. }) if state.spare > 0 => {
-                state.spare = 0;
-                if let Err(error) = folder.remove(SPARE) {
-                    warn!(file = path(&**folder, SPARE), %error, "cannot give up the spare file");
-                }
-                manifest.save(&**folder)?;
-            }
-            saved => saved?,
-        }
-        *self.0.files.write() = Arc::new(live);
-        for file in dead {
-            reclaimed.bytes += file.local_bytes();
-            reclaimed.files += 1;
-            self.discard(&file);
-        }
-        self.ensure_spare(state);
-        self.recompute_highest();
-        Ok(reclaimed)
-    }
-
-    /// Removes a file that the manifest no longer lists. If that fails, the next opening does it.
-    fn discard(&self, file: &SsdFile) {
-        self.0.indexes.remove(&file.meta().id);
-        self.0.tags.remove(&file.meta().id);
-        if let Err(error) = self.0.folder.remove(&local_name(file.meta())) {
-            warn!(file = file.name(), %error, "cannot remove a file that is not needed");
-        }
-    }
-
     /// Reads every file and returns the faults, each with the file's full path.
     #[must_use]
     pub fn verify(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Vec<(String, Fault)> {
-        let faults_of = |file: &Arc<SsdFile>| {
+        let faults_of = |file: Arc<SsdFile>| {
             let name = file.name().to_owned();
             file.verify(trim).into_iter().map(move |fault| (name.clone(), fault))
         };
-        self.snapshot().iter().flat_map(faults_of).collect()
+        self.files().iter().filter_map(|meta| self.file(meta.id)).flat_map(faults_of).collect()
     }
 
     /// The available and total bytes of its file system, if known.
@@ -524,37 +534,21 @@ impl Tier {
     /// The tier's usage of disk and memory.
     #[must_use]
     pub fn usage(&self) -> TierUsage {
-        let highest = self.0.highest.read().capacity() * size_of::<(Color, SeqNum)>();
-        let indexes = self.0.indexes.weight() + self.0.tags.weight();
-        let mut usage = TierUsage { index_bytes: highest as u64 + indexes, ..TierUsage::default() };
-        for file in self.snapshot().iter() {
+        let usage = *self.0.usage.lock();
+        TierUsage { index_bytes: usage.index_bytes + self.0.caches.bytes(), ..usage }
+    }
+
+    /// Adds up the usage after a change, so that asking for it costs nothing.
+    fn count_usage(&self) {
+        let bytes = self.0.tag_files.lock().iter().map(|tags| tags.bytes).sum();
+        let catalog = self.catalog();
+        let mut usage = TierUsage { bytes, index_bytes: catalog.run_bytes(), ..TierUsage::default() };
+        for Entry { file, .. } in catalog.files.values() {
             usage.files += 1;
             usage.bytes += file.local_bytes();
             usage.records += file.meta().records;
-            usage.index_bytes += file.resident_bytes();
+            usage.index_bytes += file.resident_bytes() + size_of::<(Entry, Handle)>() as u64;
         }
-        usage
-    }
-}
-
-fn raise_highest(highest: &mut FxHashMap<Color, SeqNum>, index: &FileIndex) {
-    for row in index.colors() {
-        let known = highest.entry(row.color).or_insert(row.last);
-        *known = (*known).max(row.last);
-    }
-}
-
-/// Uses one shard, because the indexes are few and large, and one would often exceed a shard's share of the capacity.
-fn index_cache<T>(bytes: u64) -> IndexCache<T>
-where
-    ByBytes: Weighter<u64, Arc<T>>,
-{
-    let mut options = OptionsBuilder::new();
-    options.shards(1).estimated_items_capacity(64).weight_capacity(bytes);
-    match options.build() {
-        Ok(options) => {
-            Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
-        }
-        Err(_) => Cache::with_weighter(64, bytes, ByBytes),
+        *self.0.usage.lock() = usage;
     }
 }

@@ -1,85 +1,103 @@
-//! Writes sorted records to an SSD file, and makes it durable under its final name.
-//!
-//! The file is written under a temporary name, so a file with its final name is always complete. The writer keeps only
-//! a buffer, the file's indexes and the tags of one color in memory.
+//! Writes sorted records to an SSD file. It keeps only a buffer, the file's tables and its tag index in memory.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flexlog_protocol::checksum::crc32c_append;
-use flexlog_protocol::record::{headers, stored_checksum};
-use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, limits};
+use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::{Color, Lsn, SeqNum, StoreId};
 
+use super::block::{Block, BlockBuilder, MAX_RECORDS};
 use super::filter::Filter;
-use super::folder::{Folder, Writing};
+use super::folder::Folder;
 use super::format::{
-    BLOCK_BYTES, BLOCK_HEADER, BlockRow, ColorRow, Footer, HEADER, MAX_ENCODED, RecordHeader, Region, block_header,
-    file_name, file_seed, header,
+    BLOCK_BYTES, BLOCK_HEADER, ColorRow, Footer, Format, MAX_ENCODED, PAGE_ROWS, RecordHeader, Region, file_name,
+    file_seed, header, put_block_row,
 };
 use super::manifest::FileMeta;
+use super::postings::{Posting, PostingsBuilder, tag_hash};
+use super::rows::{Key, Row, Sums, Tags, encode_table};
+use super::sink::Sink;
+use super::tags::TagsBuilder;
 
-/// The size of the write buffer.
-const BUFFER_BYTES: usize = 256 << 10;
+/// How a file is written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteOptions {
+    pub(super) format: Format,
+    /// Bytes of encoded records in a block of format 2.
+    pub(super) block_bytes: usize,
+    pub(super) is_paced: bool,
+}
 
 /// The writer of one SSD file. If dropped before [`Writer::finish`], it leaves only a temporary file.
 pub struct Writer {
-    folder: Arc<dyn Folder>,
-    file: Box<dyn Writing>,
+    sink: Sink,
+    format: Format,
     store: StoreId,
     id: u64,
     seed: u32,
-    /// Bytes not yet written to the file.
-    buffer: Vec<u8>,
-    /// The number of bytes already written.
-    written: u64,
-    /// The records of the block that is being filled.
-    block: Vec<u8>,
-    block_first: Option<(Color, SeqNum)>,
-    block_records: u32,
-    last: Option<(Color, SeqNum)>,
-    colors: Vec<ColorRow>,
-    blocks: Vec<BlockRow>,
-    /// The tag region, up to the color that is being written.
-    tags: Vec<u8>,
-    /// The tags of that color.
-    color_tags: BTreeMap<Vec<u8>, Vec<SeqNum>>,
+    /// The block that is being filled, its sums, and its size and capacity in bytes.
+    block: BlockBuilder,
+    block_sums: Sums,
+    block_len: usize,
+    block_capacity: usize,
+    /// The index of the block's first run, and of its first posting.
+    block_run: usize,
+    block_posting: usize,
+    runs: Vec<Row>,
+    /// If set, the next record starts a run with this [`Row::has_duplicates`].
+    next_run: Option<bool>,
+    blocks: Vec<Row>,
+    /// The tag index of format 1, and that of format 2.
+    tags: TagsBuilder,
+    postings: Vec<Posting>,
+    /// Bytes of all encoded records, and the entries of the tag index.
+    pub(super) encoded: u64,
+    pub(super) tag_entries: usize,
 }
 
 impl std::fmt::Debug for Writer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Writer(file {}, {} bytes)", self.id, self.written)
+        write!(f, "Writer(file {}, {} bytes)", self.id, self.sink.offset())
     }
 }
 
-/// The temporary name of an unfinished file.
-pub(crate) fn temporary(id: u64) -> String {
-    format!("{}.tmp", file_name(id))
+pub(super) fn damaged((color, number): Key) -> io::Error {
+    let why = format!("the record {color}/{number} is damaged: its checksum does not match");
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 impl Writer {
-    /// Begins file `id` of `store`.
+    /// Begins file `id` of `store`, in format 1.
     ///
     /// # Errors
     /// Those of the file system.
     pub fn new(folder: Arc<dyn Folder>, id: u64, store: StoreId) -> io::Result<Self> {
-        let file = folder.create(&temporary(id))?;
+        Self::create(folder, id, store, WriteOptions { format: Format::Plain, block_bytes: 0, is_paced: false })
+    }
+
+    pub(super) fn create(folder: Arc<dyn Folder>, id: u64, store: StoreId, options: WriteOptions) -> io::Result<Self> {
+        let WriteOptions { format, block_bytes, is_paced } = options;
         Ok(Self {
-            folder,
-            file,
+            sink: Sink::create(folder, file_name(id), &header(format, store, id), is_paced)?,
+            format,
             store,
             id,
             seed: file_seed(store, id),
-            buffer: header(store, id).to_vec(),
-            written: 0,
-            block: Vec::with_capacity(BLOCK_BYTES),
-            block_first: None,
-            block_records: 0,
-            last: None,
-            colors: Vec::new(),
+            block: BlockBuilder::default(),
+            block_sums: Sums::default(),
+            block_len: 0,
+            block_capacity: if format == Format::Plain { BLOCK_BYTES - BLOCK_HEADER } else { block_bytes },
+            block_run: 0,
+            block_posting: 0,
+            runs: Vec::new(),
+            next_run: None,
             blocks: Vec::new(),
-            tags: Vec::new(),
-            color_tags: BTreeMap::new(),
+            tags: TagsBuilder::default(),
+            postings: Vec::new(),
+            encoded: 0,
+            tag_entries: 0,
         })
     }
 
@@ -89,87 +107,178 @@ impl Writer {
     /// `InvalidInput`: the record is out of order. `InvalidData`: it is malformed or fails its checksum. The file is
     /// unchanged in both cases. Other errors are those of the file system.
     pub fn add(&mut self, color: Color, number: SeqNum, crc: u32, encoded: &[u8]) -> io::Result<()> {
-        if self.last.is_some_and(|last| last >= (color, number)) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{color}/{number} is out of order")));
+        let key = (color, number);
+        self.check_order(key)?;
+        if encoded.len() > MAX_ENCODED || stored_checksum(encoded) != crc {
+            return Err(damaged(key));
         }
-        let tags = tags_of(encoded).filter(|_| encoded.len() <= MAX_ENCODED && stored_checksum(encoded) == crc);
-        let Some(tags) = tags else {
-            let why = format!("the record {color}/{number} is damaged: its checksum does not match");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        };
-        let head = RecordHeader { color, number, len: encoded.len() as u32, crc };
-        if self.block_records > 0 && BLOCK_HEADER + self.block.len() + head.stride() > BLOCK_BYTES {
+        let (sums, tags) = Sums::of(encoded).ok_or_else(|| damaged(key))?;
+        let header = RecordHeader { color, number, len: encoded.len() as u32, crc };
+        let len = if self.format == Format::Plain { header.stride() } else { encoded.len() };
+        // A long run ends its last block, so that it is read, punched and copied without the next color's records.
+        let is_long = |run: &Row| run.last.0 != color && run.sums.encoded >= self.block_capacity as u64 / 2;
+        let ends_run = self.format == Format::Compressed && self.runs.last().is_some_and(is_long);
+        if ends_run || self.block_len + len > self.block_capacity || self.block.records.len() == MAX_RECORDS {
             self.end_block()?;
         }
-        if self.colors.last().is_none_or(|row| row.color != color) {
-            self.end_color();
-        }
-        ColorRow::count(&mut self.colors, color, number, head.len);
-        for tag in tags {
-            match self.color_tags.get_mut(tag) {
-                // A record may carry a tag twice.
-                Some(numbers) if numbers.last() == Some(&number) => {}
-                Some(numbers) => numbers.push(number),
-                None => drop(self.color_tags.insert(tag.to_vec(), vec![number])),
+        self.extend_run(key, key, &sums);
+        self.add_tags(key, tags);
+        self.block.push(header, encoded);
+        self.block_sums.add(&sums);
+        self.block_len += len;
+        Ok(())
+    }
+
+    /// Adds an intact block of one color as it is stored. Both files must have format 2.
+    pub(super) fn add_block(&mut self, row: &Row, stored: &Bytes) -> io::Result<()> {
+        debug_assert!(self.format == Format::Compressed && row.has_one_color());
+        self.check_order(row.first)?;
+        self.end_block()?;
+        self.extend_run(row.first, row.last, &row.sums).len += row.len;
+        if row.sums.tagged > 0 {
+            let block = Block::parse_compressed(row, stored);
+            for slot in &block.slots {
+                let parsed = block.intact(slot).and_then(|(_, encoded)| Sums::of(encoded));
+                self.add_tags(slot.keys.start, parsed.ok_or_else(|| damaged(slot.keys.start))?.1);
             }
         }
-        let end = self.block.len() + head.stride();
-        // The current block will start at the end of the buffer.
-        let offset = self.at() + (BLOCK_HEADER + self.block.len()) as u64;
-        self.block.extend_from_slice(&head.encode(self.seed, offset));
-        self.block.extend_from_slice(encoded);
-        self.block.resize(end, 0);
-        self.block_first = self.block_first.or(Some((color, number)));
-        self.block_records += 1;
-        self.last = Some((color, number));
+        let offset = self.sink.offset();
+        self.sink.buffer.extend_from_slice(stored);
+        self.list_block(Row { offset, ..*row })
+    }
+
+    /// Starts a run at the next record. Format 1 has only one for each color.
+    pub(super) fn start_run(&mut self, has_duplicates: bool) {
+        if self.format == Format::Compressed {
+            self.next_run = Some(has_duplicates);
+        }
+    }
+
+    fn check_order(&self, key @ (color, number): Key) -> io::Result<()> {
+        if self.runs.last().is_some_and(|run| run.last >= key) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{color}/{number} is out of order")));
+        }
         Ok(())
     }
 
-    fn at(&self) -> u64 {
-        self.written + self.buffer.len() as u64
+    fn extend_run(&mut self, first: Key, last: Key, sums: &Sums) -> &mut Row {
+        if self.next_run.is_some() || self.runs.last().is_none_or(|run| run.last.0 != first.0) {
+            self.end_run();
+            let has_duplicates = self.next_run.take().unwrap_or(false);
+            self.runs.push(Row { has_duplicates, ..Row::new(first, last, Sums::default()) });
+        }
+        self.encoded += sums.encoded;
+        let at = self.runs.len() - 1;
+        let run = &mut self.runs[at];
+        run.last = last;
+        run.sums.add(sums);
+        run
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.append(&self.buffer)?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(())
+    fn end_run(&mut self) {
+        if let Some(run) = self.runs.last() {
+            self.tags.end_color(run.last.0);
+            self.block.retry_compression();
+        }
+    }
+
+    fn add_tags(&mut self, (color, number): Key, tags: Tags<'_>) {
+        for tag in tags {
+            if self.format == Format::Plain {
+                self.tags.add(tag, number);
+                self.tag_entries += 1;
+            } else {
+                self.postings.push((tag_hash(color, tag), self.blocks.len() as u64));
+            }
+        }
     }
 
     fn end_block(&mut self) -> io::Result<()> {
-        let (Some(first), Some(last)) = (self.block_first.take(), self.last) else { return Ok(()) };
-        let offset = self.at();
-        let head = block_header(self.seed, offset, &self.block, self.block_records);
-        self.buffer.extend_from_slice(&head);
-        self.buffer.extend_from_slice(&self.block);
-        let len = (BLOCK_HEADER + self.block.len()) as u32;
-        self.blocks.push(BlockRow { first, last, offset, len, records: self.block_records });
+        let Some((first, last)) = self.block.records.first().zip(self.block.records.last()) else { return Ok(()) };
+        let mut row = Row::new(first.key(), last.key(), std::mem::take(&mut self.block_sums));
+        row.offset = self.sink.offset();
+        match self.format {
+            Format::Plain => self.block.put_plain(self.seed, row.offset, &mut self.sink.buffer),
+            Format::Compressed => row.crc = self.block.put_compressed(&mut self.sink.buffer),
+        }
+        row.len = self.sink.offset() - row.offset;
+        // The runs share the block in proportion to their bytes.
+        let mut records = &self.block.records[..];
+        for run in &mut self.runs[self.block_run..] {
+            let (own, rest) = records.split_at(records.partition_point(|record| record.key() <= run.last));
+            run.len += own.iter().map(|record| u64::from(record.len)).sum::<u64>() * row.len / row.sums.encoded;
+            records = rest;
+        }
         self.block.clear();
-        self.block_records = 0;
-        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+        self.block_len = 0;
+        self.list_block(row)
     }
 
-    fn end_color(&mut self) {
-        let Some(row) = self.colors.last() else { return };
-        for (tag, numbers) in std::mem::take(&mut self.color_tags) {
-            let last = numbers.last().map_or(0, |last| last.to_raw());
-            self.tags.extend_from_slice(&row.color.0.to_le_bytes());
-            self.tags.extend_from_slice(&last.to_le_bytes());
-            self.tags.extend_from_slice(&(numbers.len() as u32).to_le_bytes());
-            self.tags.extend_from_slice(&(tag.len() as u32).to_le_bytes());
-            self.tags.extend_from_slice(&tag);
-            self.tags.resize(self.tags.len().next_multiple_of(8), 0);
-            numbers.iter().for_each(|number| self.tags.extend_from_slice(&number.to_raw().to_le_bytes()));
-        }
+    fn list_block(&mut self, row: Row) -> io::Result<()> {
+        let mut postings = self.postings.split_off(self.block_posting);
+        postings.sort_unstable();
+        postings.dedup();
+        self.tag_entries += postings.len();
+        self.postings.extend(postings);
+        self.block_posting = self.postings.len();
+        self.block_run = self.runs.len() - 1;
+        self.blocks.push(row);
+        self.sink.spill()
     }
 
     fn region(&mut self, bytes: &[u8]) -> io::Result<Region> {
-        let region = Region { offset: self.at(), len: bytes.len() as u64, crc: crc32c_append(self.seed, bytes) };
-        self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= BUFFER_BYTES {
-            self.flush()?;
+        let region =
+            Region { offset: self.sink.offset(), len: bytes.len() as u64, crc: crc32c_append(self.seed, bytes) };
+        self.sink.buffer.extend_from_slice(bytes);
+        self.sink.spill().map(|()| region)
+    }
+
+    /// Writes the regions of format 1, and returns them in the footer's order.
+    fn plain_regions(&mut self, sources: &[u8]) -> io::Result<[Region; 5]> {
+        let (mut colors, mut blocks, mut filter) = Default::default();
+        for row in ColorRow::table(&self.runs) {
+            row.put(&mut colors);
         }
-        Ok(region)
+        for row in &self.blocks {
+            put_block_row(row, &mut blocks);
+        }
+        Filter::of(self.runs.iter().map(|run| run.first.0)).put(&mut filter);
+        let tags = std::mem::take(&mut self.tags.bytes);
+        Ok([
+            self.region(&colors)?,
+            self.region(&blocks)?,
+            self.region(&filter)?,
+            self.region(&tags)?,
+            self.region(sources)?,
+        ])
+    }
+
+    /// Writes the regions of format 2, and returns them in the footer's order.
+    fn compressed_regions(&mut self, sources: &[u8]) -> io::Result<[Region; 5]> {
+        let mut pages = Vec::new();
+        let mut directory = Vec::new();
+        for rows in self.blocks.chunks(PAGE_ROWS) {
+            let page = encode_table(rows);
+            directory.push(Row {
+                offset: self.sink.offset() + pages.len() as u64,
+                len: page.len() as u64,
+                crc: crc32c_append(self.seed, &page),
+                ..Row::new(rows[0].first, rows[rows.len() - 1].last, Sums::total(rows))
+            });
+            pages.extend(page);
+        }
+        let mut tags = Vec::new();
+        let mut builder = PostingsBuilder::new(self.seed);
+        self.postings.sort_unstable();
+        for posting in std::mem::take(&mut self.postings) {
+            builder.push(posting, &mut tags);
+        }
+        builder.end_page(&mut tags);
+        let pages = self.region(&pages)?;
+        let directory = self.region(&encode_table(&directory))?;
+        let tags = self.region(&tags)?;
+        let sources = self.region(sources)?;
+        Ok([self.region(&encode_table(&self.runs))?, pages, directory, tags, sources])
     }
 
     /// Completes the file, makes it durable, and renames it. `upto` and `sources` are for the manifest.
@@ -178,55 +287,18 @@ impl Writer {
     /// Those of the file system; there is no file then.
     pub fn finish(mut self, upto: Lsn, sources: Vec<u32>) -> io::Result<FileMeta> {
         self.end_block()?;
-        self.end_color();
-        let blocks_end = self.at();
-        let mut colors = Vec::new();
-        let mut blocks = Vec::new();
-        let mut filter = Vec::new();
-        let mut source_bytes = Vec::new();
-        self.colors.iter().for_each(|row| row.put(&mut colors));
-        self.blocks.iter().for_each(|row| row.put(&mut blocks));
-        Filter::of(self.colors.iter().map(|row| row.color)).put(&mut filter);
-        sources.iter().for_each(|source| source_bytes.extend_from_slice(&source.to_le_bytes()));
-        let tags = std::mem::take(&mut self.tags);
-        let footer = Footer {
-            id: self.id,
-            store: self.store,
-            records: self.colors.iter().map(|row| row.records).sum(),
-            blocks_end,
-            upto,
-            colors: self.region(&colors)?,
-            blocks: self.region(&blocks)?,
-            filter: self.region(&filter)?,
-            tags: self.region(&tags)?,
-            sources: self.region(&source_bytes)?,
+        self.end_run();
+        let blocks_end = self.sink.offset();
+        let source_bytes: Vec<u8> = sources.iter().flat_map(|source| source.to_le_bytes()).collect();
+        let [colors, blocks, lookup, tags, region] = match self.format {
+            Format::Plain => self.plain_regions(&source_bytes)?,
+            Format::Compressed => self.compressed_regions(&source_bytes)?,
         };
-        self.buffer.extend_from_slice(&footer.encode());
-        self.flush()?;
-        self.file.sync()?;
-        self.folder.rename(&temporary(self.id), &file_name(self.id))?;
-        self.folder.sync()?;
-        Ok(FileMeta { id: self.id, bytes: self.written, records: footer.records, upto, sources, archived: false })
+        let Self { format, id, store, mut sink, runs, .. } = self;
+        let records = Sums::total(&runs).records;
+        let footer =
+            Footer { format, id, store, records, blocks_end, upto, colors, blocks, lookup, tags, sources: region };
+        sink.buffer.extend_from_slice(&footer.encode());
+        Ok(FileMeta { id, bytes: sink.finish()?, records, upto, sources, archived: false })
     }
-}
-
-const _: () = assert!(HEADER < BUFFER_BYTES);
-
-/// The tags in an encoded record, or `None` if it is malformed.
-pub(crate) fn tags_of(encoded: &[u8]) -> Option<Vec<&[u8]>> {
-    let (count, mut rest) = headers::split_section(Attributes::split(encoded).1)?.1.split_first()?;
-    if usize::from(*count) > limits::MAX_TAGS {
-        return None;
-    }
-    let mut tags = Vec::with_capacity(usize::from(*count));
-    for _ in 0..*count {
-        let (len, after) = rest.split_first()?;
-        let (tag, after) = after.split_at_checked(usize::from(*len))?;
-        if tag.len() > limits::MAX_TAG_BYTES {
-            return None;
-        }
-        tags.push(tag);
-        rest = after;
-    }
-    Some(tags)
 }

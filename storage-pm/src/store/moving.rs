@@ -4,14 +4,15 @@
 use std::io;
 use std::sync::Arc;
 
-use flexlog_protocol::SeqNum;
 use flexlog_protocol::media::{Background, Device, StoreError};
+use flexlog_protocol::{SeqNum, Time};
 use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
 use crate::offload::{Batch, MAX_SEGMENTS_PER_MOVE, MovingRecord, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
+use crate::superblock::WITH_COMPRESSION;
 
 impl<D: Device> ReplicaStore<D> {
     /// The worker that moves SSD files to the archive, if one is configured. One thread should run it for the lifetime
@@ -20,10 +21,70 @@ impl<D: Device> ReplicaStore<D> {
         self.offload.as_ref()?.tier.archiver()
     }
 
+    /// Compresses SSD files from now on, also after later openings, and rewrites the local ones in the background. This
+    /// raises the store's version, so older programs refuse it.
+    ///
+    /// # Errors
+    /// `Failed`, which is final.
+    pub fn enable_compression(&mut self) -> Result<(), StoreError> {
+        self.log.require_version(WITH_COMPRESSION)?;
+        if let Some(offload) = &mut self.offload {
+            offload.enable_compression();
+        }
+        Ok(())
+    }
+
+    /// Whether [`ReplicaStore::enable_compression`] was ever called.
+    #[must_use]
+    pub fn is_compressing(&self) -> bool {
+        self.log.version() >= WITH_COMPRESSION
+    }
+
+    /// Moves records to SSD files once the area holds more than `bytes`, even below the high mark.
+    #[doc(hidden)]
+    pub fn move_above(&mut self, bytes: u64) {
+        self.move_above = bytes;
+    }
+
     /// Whether the area's usage is above the high mark, so that records should move to SSD files.
     pub(super) fn is_above_high_mark(&self) -> bool {
-        let used = self.log.segments.used();
-        self.offload.is_some() && used * 100 > (used + self.log.available()) * usize::from(self.high_mark)
+        self.offload.is_some() && self.log.segments.used() > self.high_segments()
+    }
+
+    /// The high mark in segments.
+    fn high_segments(&self) -> usize {
+        let share = (self.log.segments.used() + self.log.available()) * usize::from(self.high_mark) / 100;
+        let fixed = (self.move_above / self.log.segment_bytes()).max(2);
+        fixed.min(share as u64) as usize
+    }
+
+    /// Whether appends outrun the moves, which should then hurry.
+    fn is_behind(&self) -> bool {
+        self.is_short_of_space() || self.log.segments.used() > self.high_segments() + 4 * MAX_SEGMENTS_PER_MOVE
+    }
+
+    /// Starts the next background job. A due move waits for at most one step of maintenance, and that for one move.
+    pub(super) fn next_job(&mut self, now: Time) -> Result<Option<Background>, StoreError> {
+        let Some(offload) = &mut self.offload else { return Ok(None) };
+        offload.apply_durable_trims(self.log.durable());
+        if offload.is_busy() {
+            return Ok(None);
+        }
+        let is_maintenance_due = offload.is_maintenance_due(now);
+        let yields = is_maintenance_due && offload.has_just_moved();
+        let wants_move = offload.may_move(now) && (self.is_above_high_mark() || self.is_short_of_space());
+        if wants_move
+            && !yields
+            && let Some(job) = self.start_move()?
+        {
+            return Ok(Some(job));
+        }
+        if !is_maintenance_due {
+            return Ok(None);
+        }
+        let is_behind = wants_move && yields && self.is_behind();
+        let live_segments = self.log.segments.generations();
+        Ok(self.offload.as_mut().map(|offload| offload.start_maintenance(now, live_segments, is_behind)))
     }
 
     /// Whether the store has SSD files and knows of nothing that prevents a move.
@@ -34,7 +95,7 @@ impl<D: Device> ReplicaStore<D> {
     /// Whether a move is running, or will start once the entries that number its records are committed and durable.
     pub(super) fn will_move(&self) -> bool {
         let has_records = || self.log.segments.closed(self.log.head()).any(|segment| !segment.stored.is_empty());
-        self.may_move() && (self.offload.as_ref().is_some_and(Offload::is_busy) || has_records())
+        self.may_move() && (self.offload.as_ref().is_some_and(Offload::is_moving) || has_records())
     }
 
     /// The records that the index has in a segment.
@@ -49,7 +110,7 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     /// Selects segments and starts to move their records.
-    pub(super) fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
+    fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
         let max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
         let mut records = Vec::new();
@@ -85,7 +146,8 @@ impl<D: Device> ReplicaStore<D> {
         let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
         let segment_bytes = self.log.segment_bytes();
         let upto = self.committed;
-        Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto)))
+        let is_paced = !self.is_behind();
+        Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto, is_paced)))
     }
 
     /// Applies the outcome of finished background work.
@@ -101,7 +163,7 @@ impl<D: Device> ReplicaStore<D> {
             Outcome::Abandoned(why) => {
                 warn!(why, "a move to SSD was given up and is tried again: records stay in the area meanwhile");
             }
-            Outcome::Moved { .. } | Outcome::Reclaimed { .. } => {}
+            Outcome::Moved { .. } | Outcome::Maintained { .. } => {}
         }
         Ok(())
     }

@@ -4,23 +4,13 @@
 //! may still ask for them. Readers never see them, whichever members have them.
 
 use flexlog_protocol::media::Device;
-#[cfg(doc)]
-use flexlog_protocol::media::LogStore;
-use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
+use flexlog_protocol::{Assign, Body, Color, SeqNum};
 
 use super::ReplicaStore;
 use crate::index::Loc;
 use crate::layout::Kind;
 use crate::offload::MovingRecord;
-
-/// A request to remove records.
-#[derive(Clone, Debug)]
-pub(super) enum Removal {
-    /// A trim of one tag ([`LogStore::trim_tag`]).
-    Tag { color: Color, tag: Tag, upto: SeqNum },
-    /// An append that is void ([`LogStore::void`]).
-    Void { color: Color, first: SeqNum, count: u32 },
-}
+use crate::ssd::Removal;
 
 impl<D: Device> ReplicaStore<D> {
     /// Applies the removals that are durable. Waiting ensures that a crash cannot revive a record that a move has
@@ -28,6 +18,9 @@ impl<D: Device> ReplicaStore<D> {
     pub(super) fn apply_removals(&mut self) {
         let durable = self.log.durable();
         while let Some((_, removal)) = self.pending_removals.pop_front_if(|(address, _)| *address <= durable) {
+            if let Some(offload) = &mut self.offload {
+                offload.remove(removal.clone());
+            }
             match removal {
                 Removal::Tag { color, tag, upto } => {
                     for number in self.index.trim_tag(color, &tag, upto) {

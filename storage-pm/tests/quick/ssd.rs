@@ -299,7 +299,8 @@ fn a_failed_read_names_the_record_and_the_next_one_succeeds() {
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     add(&tier, &run(1, 5, 10), 1).unwrap();
-    folder.fail_read(1);
+    // The first read is that of the block index.
+    folder.fail_read(2);
     match read_one(&tier, 1, n(7)).unwrap_err() {
         SsdError::Io { file, offset, color, number, .. } => {
             assert!(file.ends_with("/0000000001.ssd"));
@@ -396,6 +397,7 @@ fn an_empty_index_cache_costs_a_read_but_loses_no_record() {
     add(&tier, &run(1, 1000, 2000), 2).unwrap();
     assert_eq!(read_all(&tier, 1).unwrap().len(), 2000);
     let ample = Tier::open(Arc::new(folder.clone()), STORE, CACHE).unwrap();
+    assert_eq!(read_all(&ample, 1).unwrap().len(), 2000);
     assert!(ample.usage().index_bytes > tier.usage().index_bytes);
     // With the index cached, a point read costs one read of the file.
     folder.fail_read(2);

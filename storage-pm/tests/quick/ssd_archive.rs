@@ -337,7 +337,7 @@ fn the_oldest_files_above_the_limit_move_and_read_as_before() {
     assert_eq!(tagged(&tier, 1, &Tag::new(vec![0]).unwrap()).unwrap().len(), 171);
     assert_eq!(tier.last(Color(1), None, SeqNum::MIN, n(7)).unwrap().unwrap().0, n(6));
     assert_eq!(tier.verify(&no_trims), []);
-    assert_eq!(archive.state().calls, 3, "each chunk is fetched once");
+    assert_eq!(archive.state().calls, 1 + 3, "after the first block, each chunk is fetched once");
 }
 
 #[test]

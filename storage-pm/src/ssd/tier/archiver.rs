@@ -1,4 +1,4 @@
-//! Moves the oldest files to the archive, [compacts](super::compaction) them, and deletes the objects of removed files.
+//! Moves the oldest files to the archive, [rewrites](super::rewrite) them, and deletes the objects of removed files.
 //!
 //! The archiver runs on its own thread, and holds no lock while it waits for the archive, so moves and trims continue.
 //! It uploads a file, reads it back, makes the stub durable, marks the file as archived in the manifest, and only then
@@ -8,7 +8,7 @@
 //! An object is deleted only once the durable manifest lacks its id. Ids are never reused, so pending deletions need no
 //! record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use flexlog_protocol::checksum::crc32c_append;
 use parking_lot::Mutex;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::Tier;
-use super::compaction::{TrimPoints, live_records};
+use super::rewrite::Rewrite;
 use crate::ssd::archive::{Archive, CHUNK, Remote, stub_name};
+use crate::ssd::catalog::Entry;
 use crate::ssd::error::{SsdError, write_error};
 use crate::ssd::file::SsdFile;
 use crate::ssd::folder::Reading;
@@ -29,8 +30,8 @@ use crate::ssd::manifest::{FileMeta, path};
 
 /// The number of rounds between listings of the archive, which check that it still has every file.
 const ROUNDS_PER_LISTING: u32 = 600;
-/// The maximum number of files that one round compacts. Their successors stay on the disk until the round uploads them.
-const COMPACTIONS_PER_ROUND: usize = 16;
+/// The most rewrites in one round. Their files stay on the disk until the round uploads them.
+const REWRITES_PER_ROUND: usize = 4;
 /// The size of each read when an upload is verified.
 const READ_BACK_BYTES: u64 = 8 * CHUNK;
 
@@ -44,16 +45,14 @@ pub struct Archiving {
     /// A warning about objects that the last listing lacked.
     missing: Mutex<Option<String>>,
     closed: AtomicBool,
-    /// The files that the last trim found to be mostly trimmed, by id.
-    pub(super) sparse: Mutex<BTreeMap<u64, TrimPoints>>,
 }
 
 impl Archiving {
     /// The oldest files move to `archive` while the local files, excluding stubs, take more than `limit` bytes.
     #[must_use]
     pub fn new(archive: Arc<dyn Archive>, limit: u64) -> Self {
-        let (failure, missing, closed, sparse) = Default::default();
-        Self { remote: Arc::new(Remote::new(archive)), limit, failure, missing, closed, sparse }
+        let (failure, missing, closed) = Default::default();
+        Self { remote: Arc::new(Remote::new(archive)), limit, failure, missing, closed }
     }
 }
 
@@ -65,8 +64,6 @@ pub struct Archiver {
     /// The objects' sizes by id, from the last listing and later uploads. `None` if a new listing is needed.
     objects: Option<BTreeMap<u64, u64>>,
     rounds: u32,
-    /// Files that cannot be compacted because of damage, so that they are not downloaded again.
-    damaged: BTreeSet<u64>,
 }
 
 /// The reason why a file was not archived.
@@ -81,13 +78,7 @@ impl Tier {
     /// The worker that moves this tier's files to its archive, if it has one.
     #[must_use]
     pub fn archiver(&self) -> Option<Archiver> {
-        Some(Archiver {
-            tier: self.clone(),
-            archiving: self.0.archiving.clone()?,
-            objects: None,
-            rounds: 0,
-            damaged: BTreeSet::new(),
-        })
+        Some(Archiver { tier: self.clone(), archiving: self.0.archiving.clone()?, objects: None, rounds: 0 })
     }
 
     /// A warning about the archive with the next step, if anything is wrong.
@@ -153,8 +144,7 @@ impl Archiver {
     }
 
     fn check_for_missing(&self, objects: &BTreeMap<u64, u64>) {
-        let files = self.tier.snapshot();
-        let metas = files.iter().map(|file| file.meta());
+        let metas = self.tier.files().into_iter();
         let mut missing = metas.filter(|meta| meta.archived && objects.get(&meta.id) != Some(&meta.bytes));
         *self.archiving.missing.lock() = missing.next().map(|first| {
             format!(
@@ -168,9 +158,9 @@ impl Archiver {
 
     fn delete_dead(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
         // Under the lock, the file list is the durable one. Ids that this store has not assigned yet are left alone.
-        let listed = self.tier.change(|state| Ok((state.next_id, self.tier.snapshot())));
+        let listed = self.tier.change(|state| Ok((state.next_id, self.tier.files())));
         let (next_id, files) = listed.map_err(|error| error.to_string())?;
-        let is_dead = |id: &u64| files.binary_search_by_key(id, |file| file.meta().id).is_err();
+        let is_dead = |id: &u64| files.binary_search_by_key(id, |meta| meta.id).is_err();
         let dead: Vec<u64> = objects.range(..next_id).map(|(id, _)| *id).filter(is_dead).collect();
         for id in dead.into_iter().take_while(|_| !self.is_stopped()) {
             let deleted = self.archive().delete(&file_name(id));
@@ -180,36 +170,25 @@ impl Archiver {
         Ok(())
     }
 
-    /// Rewrites archived files that are mostly trimmed.
-    fn compact(&mut self, objects: &BTreeMap<u64, u64>) -> Result<(), String> {
-        let archiving = Arc::clone(&self.archiving);
-        let points_of = |id| archiving.sparse.lock().get(&id).cloned();
-        // A missing or damaged object must not hold up the others.
-        let is_readable = |meta: &FileMeta| {
-            meta.archived && objects.get(&meta.id) == Some(&meta.bytes) && !self.damaged.contains(&meta.id)
-        };
-        let due: Vec<_> = (self.tier.snapshot().iter().filter(|file| is_readable(file.meta())))
-            .filter_map(|file| Some((Arc::clone(file), points_of(file.meta().id)?)))
-            .take(COMPACTIONS_PER_ROUND)
-            .collect();
-        for (file, points) in due {
-            let id = file.meta().id;
-            let object = file.blocks_location();
-            let failed = |why: String| format!("trimmed records stay in {object}: {why}");
-            let Some(records) = live_records(&file, &points).map_err(|error| failed(error.to_string()))? else {
-                warn!(object, "a damaged object is not compacted: replace the replica to free its space");
-                self.damaged.insert(id);
-                continue;
-            };
-            let rewritten = self.tier.rewrite(&file, records, || points_of(id).filter(|_| !self.is_stopped()));
-            rewritten.map_err(|error| failed(error.to_string()))?;
+    /// Rewrites archived files that are mostly trimmed, or small. The new files are local, and move like any others.
+    fn compact(&self, objects: &BTreeMap<u64, u64>) -> Result<(), String> {
+        // A missing object must not hold up the others.
+        let is_readable = |meta: &FileMeta| meta.archived && objects.get(&meta.id) == Some(&meta.bytes);
+        for _ in 0..REWRITES_PER_ROUND {
+            let Some(plan) = self.tier.plan(is_readable).filter(|_| !self.is_stopped()) else { break };
+            let object = plan.inputs[0].file.blocks_location().to_owned();
+            let failed = |error| format!("trimmed records stay in {object}: {error}");
+            if let Some(rewrite) = Rewrite::begin(&self.tier, plan).map_err(failed)? {
+                rewrite.step(&self.tier, u64::MAX, &|| self.is_stopped()).map_err(failed)?;
+            }
         }
         Ok(())
     }
 
     fn move_oldest(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
         // Collect ids instead of files, because an open file keeps its space after it is removed.
-        let mut sizes: Vec<_> = (self.tier.snapshot().iter().filter(|file| !file.meta().archived))
+        let mut sizes: Vec<_> = (self.tier.catalog().files.values().map(|entry| &entry.file))
+            .filter(|file| !file.meta().archived)
             .map(|file| (file.meta().upto, file.meta().id, file.local_bytes()))
             .collect();
         // A compacted file has a new id and old records.
@@ -221,7 +200,7 @@ impl Archiver {
                 break;
             }
             local -= bytes;
-            let Some(file) = self.tier.snapshot().iter().find(|file| file.meta().id == id).cloned() else { continue };
+            let Some(file) = self.tier.file(id) else { continue };
             // A trim may remove the file at any moment. The next round then deletes the object.
             objects.insert(id, file.meta().bytes);
             match self.move_one(&file) {
@@ -238,7 +217,7 @@ impl Archiver {
         let bytes = file.meta().bytes;
         let unreadable = |why: String| MoveError::Unreadable(format!("{} stays on the disk: {why}", file.name()));
         // A stub with damaged indexes would be refused, so do not waste an upload.
-        file.index().map_err(|error| unreadable(error.to_string()))?;
+        file.tables().map_err(|error| unreadable(error.to_string()))?;
         let mut source = Upload { file: &*file.reading, remaining: 0..bytes, crc: 0, failed: false };
         self.archive().put(&name, &mut source).map_err(|error| match source.failed {
             true => unreadable(error.to_string()),
@@ -271,27 +250,23 @@ impl Archiver {
         let id = file.meta().id;
         let folder = &*tier.0.folder;
         tier.change(|state| {
-            let mut files = tier.snapshot().to_vec();
-            let at = files.iter().position(|listed| listed.meta().id == id);
-            let Some(at) = at.filter(|_| !self.is_stopped()) else { return Ok(()) };
+            let old = tier.catalog().files.get(&id).map(|entry| entry.handle.clone());
+            let Some(old) = old.filter(|_| !self.is_stopped()) else { return Ok(()) };
             let listed = self.write_stub(file).and_then(|()| {
                 let meta = FileMeta { archived: true, ..file.meta().clone() };
-                let archived = SsdFile::open_with(folder, tier.0.store, meta, Some(&self.archiving.remote))?;
-                archived.index()?;
-                files[at] = Arc::new(archived);
-                tier.manifest(state.next_id, &files).save(folder)
+                let (archived, _) = tier.open_file(meta.clone())?;
+                archived.file.tables()?;
+                tier.save_manifest(state, &[meta], &[id]).map(|()| archived)
             });
             // After a final failure, the manifest on disk may need the stub.
             if listed.as_ref().is_err_and(|error| !matches!(error, SsdError::Failed { .. })) {
                 let _ = folder.remove(&stub_name(id));
             }
-            listed?;
-            *tier.0.files.write() = Arc::new(files);
+            let Entry { file: archived, handle, .. } = listed?;
+            tier.0.catalog.write().files.entry(id).and_modify(|entry| (entry.file, entry.handle) = (archived, handle));
             info!(file = file.name(), to = self.archive().describe(&file_name(id)), "archived");
-            // If this fails, the next opening removes the file.
-            if let Err(error) = folder.remove(&file_name(id)) {
-                warn!(file = file.name(), %error, "cannot remove a file that is not needed");
-            }
+            old.remove();
+            tier.count_usage();
             Ok(())
         })
     }

@@ -1,0 +1,116 @@
+//! Which records are dead: trimmed, void, or trimmed under all of their tags. It knows only what is durable, since a
+//! crash cannot bring the space back.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use flexlog_protocol::{Color, SeqNum, Tag};
+use rustc_hash::FxHashMap;
+
+use super::rows::{Key, Sums};
+
+/// A request to remove records without a trim of their color.
+#[derive(Clone, Debug)]
+pub(crate) enum Removal {
+    /// A trim of one tag.
+    Tag { color: Color, tag: Tag, upto: SeqNum },
+    /// An append that is void.
+    Void { color: Color, first: SeqNum, count: u32 },
+}
+
+impl Removal {
+    /// The numbers that it may affect.
+    pub(crate) fn numbers(&self) -> (Color, Range<SeqNum>) {
+        match *self {
+            Self::Tag { color, upto, .. } => (color, SeqNum::MIN..upto.above()),
+            Self::Void { color, first, count } => {
+                (color, first..first.plus(count).unwrap_or(SeqNum::new(first.epoch(), u32::MAX)))
+            }
+        }
+    }
+}
+
+/// The removals above one color's trim point.
+#[derive(Debug, Default)]
+struct Removed {
+    /// Users choose the keys, so the hasher is the standard one.
+    tags: std::collections::HashMap<Box<[u8]>, SeqNum>,
+    /// The exclusive end of each void range, by its first number.
+    voids: BTreeMap<SeqNum, SeqNum>,
+    /// No number at or above this is removed.
+    end: SeqNum,
+    /// The number of tags after the redundant ones were last dropped.
+    pruned: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Dead {
+    trims: FxHashMap<Color, SeqNum>,
+    removed: FxHashMap<Color, Removed>,
+}
+
+impl Dead {
+    pub(super) fn trim_point(&self, color: Color) -> Option<SeqNum> {
+        self.trims.get(&color).copied()
+    }
+
+    /// Trims a color, and returns the numbers that were not trimmed before.
+    pub(super) fn trim(&mut self, color: Color, upto: SeqNum) -> Option<Range<SeqNum>> {
+        let before = self.trim_point(color);
+        if before >= Some(upto) {
+            return None;
+        }
+        self.trims.insert(color, upto);
+        match self.removed.get_mut(&color) {
+            Some(removed) if removed.end <= upto.above() => drop(self.removed.remove(&color)),
+            Some(removed) => {
+                while let Some(void) = removed.voids.first_entry().filter(|void| *void.get() <= upto.above()) {
+                    void.remove();
+                }
+                // Wait until the tags that were added pay for the pass.
+                if removed.tags.len() > removed.pruned + removed.pruned / 4 {
+                    removed.tags.retain(|_, point| *point > upto);
+                    removed.pruned = removed.tags.len();
+                }
+            }
+            None => {}
+        }
+        Some(before.map_or(SeqNum::MIN, SeqNum::above)..upto.above())
+    }
+
+    pub(super) fn remove(&mut self, removal: &Removal) {
+        let (color, numbers) = removal.numbers();
+        if self.trim_point(color).is_some_and(|point| point.above() >= numbers.end) {
+            return;
+        }
+        let removed = self.removed.entry(color).or_default();
+        removed.end = removed.end.max(numbers.end);
+        let (known, bound) = match removal {
+            Removal::Tag { tag, upto, .. } => (removed.tags.entry(tag.as_bytes()[..].into()).or_default(), *upto),
+            Removal::Void { .. } => (removed.voids.entry(numbers.start).or_default(), numbers.end),
+        };
+        *known = bound.max(*known);
+    }
+
+    pub(super) fn forget(&mut self, color: Color) {
+        self.trims.remove(&color);
+        self.removed.remove(&color);
+    }
+
+    /// Whether any record of the color from this one on may be removed.
+    pub(super) fn may_be_removed(&self, (color, number): Key) -> bool {
+        self.removed.get(&color).is_some_and(|removed| number < removed.end)
+    }
+
+    pub(super) fn is_void(&self, (color, number): Key) -> bool {
+        let void = self.removed.get(&color).and_then(|removed| removed.voids.range(..=number).next_back());
+        void.is_some_and(|(_, end)| number < *end)
+    }
+
+    /// Whether a record is void, or trimmed under all of its tags.
+    pub(super) fn is_removed(&self, key @ (color, number): Key, encoded: &[u8]) -> bool {
+        let Some(removed) = self.removed.get(&color) else { return false };
+        let is_trimmed = |tag: &[u8]| removed.tags.get(tag).is_some_and(|point| number <= *point);
+        self.is_void(key) || Sums::of(encoded).is_some_and(|(sums, mut tags)| sums.tagged > 0 && tags.all(is_trimmed))
+    }
+}

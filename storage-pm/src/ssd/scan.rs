@@ -1,0 +1,57 @@
+//! Reads a file's blocks in the order in which they are stored, in large reads, without those that are trimmed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::error::SsdError;
+use super::file::{BlockIndex, SsdFile, Trims, is_trimmed};
+use super::rows::Row;
+
+/// A read ends with the block that brings it to this size.
+const READ_BYTES: u64 = 256 << 10;
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) file: Arc<SsdFile>,
+    pub(super) runs: Vec<Row>,
+    index: BlockIndex,
+    /// The ordinal of the next block to read from the file.
+    unread: usize,
+    ahead: VecDeque<(Row, Bytes)>,
+}
+
+impl Scan {
+    pub(super) fn new(file: Arc<SsdFile>) -> Result<Self, SsdError> {
+        Ok(Self { runs: file.runs()?, file, index: BlockIndex::direct(), unread: 0, ahead: VecDeque::new() })
+    }
+
+    /// The next block with its stored bytes, which are not checked yet.
+    pub(super) fn next_block(&mut self, trim: Trims<'_>) -> Result<Option<(Row, Bytes)>, SsdError> {
+        while self.ahead.is_empty() {
+            let rows = self.next_rows(trim)?;
+            let Some((first, last)) = rows.first().zip(rows.last()) else { break };
+            let mut bytes = Bytes::from(self.file.load(first.offset, last.end() - first.offset)?);
+            self.ahead.extend(rows.iter().map(|row| (*row, bytes.split_to(row.len as usize))));
+            // A trim may have punched some since they were chosen.
+            self.ahead.retain(|(row, _)| !self.file.is_punched(row));
+        }
+        Ok(self.ahead.pop_front())
+    }
+
+    /// The next adjacent blocks that are not trimmed.
+    fn next_rows(&mut self, trim: Trims<'_>) -> Result<Vec<Row>, SsdError> {
+        let mut rows: Vec<Row> = Vec::new();
+        while let Some((_, row)) = self.index.nth(&self.file, self.unread)? {
+            if rows.last().is_some_and(|last| last.end() != row.offset || row.offset - rows[0].offset >= READ_BYTES) {
+                break;
+            }
+            self.unread += 1;
+            if !is_trimmed(&self.runs, row.keys(), trim) {
+                rows.push(row);
+            }
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,182 @@
+//! Finds the dead records of files. A trim visits only the files whose runs it cuts, and frees what it can without
+//! writing: whole files and whole blocks. The rest is left to [rewrites](super::rewrite).
+
+use flexlog_protocol::{Color, SeqNum};
+use rustc_hash::FxHashMap;
+use tracing::warn;
+
+use super::plan::is_sparse;
+use super::{Reclaimed, Tier, WriterState};
+use crate::ssd::catalog::Condition;
+use crate::ssd::dead::Removal;
+use crate::ssd::error::SsdError;
+use crate::ssd::file::{BlockIndex, SsdFile, is_trimmed};
+use crate::ssd::rows::ALL_KEYS;
+
+/// One round of reclaiming ends after this many files, or this many freed bytes.
+const MAX_FILES: usize = 64;
+const MAX_BYTES: u64 = 512 << 20;
+/// The number of blocks from which the removed share of a file is estimated.
+const SAMPLES: usize = 16;
+
+impl Tier {
+    /// Reclaims the space of trimmed records: whole files if nothing else is in them, otherwise blocks. Works on a full
+    /// disk, using the space from punching and from the spare file.
+    ///
+    /// # Errors
+    /// `Full`: the disk is full and there was no spare file; blocks may already be freed. `Failed` is final.
+    pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
+        self.change(|state| {
+            let colors = self.catalog().colors();
+            self.note_trims(state, colors.iter().filter_map(|color| Some((*color, trim(*color)?))));
+            let mut reclaimed = Reclaimed::default();
+            while !state.trimmed.is_empty() {
+                self.reclaim(state, &mut reclaimed)?;
+            }
+            self.forget_colors(colors.into_iter().filter(|color| self.highest(*color).is_none()));
+            Ok(reclaimed)
+        })
+    }
+
+    /// Drops the trim points of colors that no file has.
+    pub(crate) fn forget_colors(&self, colors: impl Iterator<Item = Color>) {
+        for color in colors {
+            self.0.dead.write().forget(color);
+        }
+    }
+
+    pub(super) fn note_trims(&self, state: &mut WriterState, trims: impl IntoIterator<Item = (Color, SeqNum)>) {
+        for (color, upto) in trims {
+            let numbers = self.0.dead.write().trim(color, upto);
+            if let Some(numbers) = numbers {
+                state.trimmed.extend(self.catalog().overlapping(color, numbers).map(|run| run.file));
+            }
+        }
+    }
+
+    pub(super) fn note_removals(&self, state: &mut WriterState, removals: &[Removal]) {
+        let mut tag_ends: FxHashMap<Color, SeqNum> = FxHashMap::default();
+        for removal in removals {
+            let (color, numbers) = removal.numbers();
+            if let Removal::Tag { .. } = removal {
+                let end = tag_ends.entry(color).or_default();
+                *end = numbers.end.max(*end);
+            } else if self.highest(color) >= Some(numbers.start) {
+                state.unsampled.extend(self.catalog().overlapping(color, numbers).map(|run| run.file));
+            } else {
+                // Its records are in the area, and do not move.
+                continue;
+            }
+            self.0.dead.write().remove(removal);
+        }
+        let catalog = self.catalog();
+        for (color, end) in tag_ends {
+            let runs = catalog.overlapping(color, SeqNum::MIN..end).filter(|run| run.may_have_tags);
+            state.unsampled.extend(runs.map(|run| run.file));
+        }
+    }
+
+    /// Visits some of the files that trims have cut, and adds what it frees to `reclaimed`.
+    pub(super) fn reclaim(&self, state: &mut WriterState, reclaimed: &mut Reclaimed) -> Result<(), SsdError> {
+        let limit = reclaimed.bytes + MAX_BYTES;
+        let mut dead = Vec::new();
+        let mut dead_bytes = 0;
+        // Take turns, since a file may be cut again before the others had theirs.
+        let ids = state.trimmed.range(state.next_trimmed..).chain(state.trimmed.range(..state.next_trimmed));
+        for id in ids.copied().take(MAX_FILES).collect::<Vec<_>>() {
+            if reclaimed.bytes + dead_bytes >= limit {
+                break;
+            }
+            state.trimmed.remove(&id);
+            state.next_trimmed = id + 1;
+            let Some(file) = self.file(id) else { continue };
+            match self.punch(&file, reclaimed) {
+                Ok(false) => {}
+                Ok(true) => {
+                    dead.push(id);
+                    dead_bytes += file.local_bytes();
+                }
+                Err(error) => {
+                    warn!(%error, "cannot tell what of a file is trimmed: its space stays until the next start")
+                }
+            }
+        }
+        dead.sort_unstable();
+        if !dead.is_empty() {
+            self.publish(state, Vec::new(), &dead).inspect_err(|_| state.trimmed.extend(&dead))?;
+        }
+        reclaimed.files += dead.len() as u64;
+        reclaimed.bytes += dead_bytes;
+        self.count_usage();
+        Ok(())
+    }
+
+    /// Frees a file's trimmed blocks, and returns whether it has no others.
+    fn punch(&self, file: &SsdFile, reclaimed: &mut Reclaimed) -> Result<bool, SsdError> {
+        let trim = |color| self.dead().trim_point(color);
+        let runs = file.runs()?;
+        let is_dead = is_trimmed(&runs, ALL_KEYS, &trim);
+        let trimmed = match file.trimmed(&runs, &trim) {
+            Err(_) if is_dead => return Ok(true),
+            trimmed => trimmed?,
+        };
+        // Punch even a file that will be removed, since on a full disk the manifest needs the space.
+        match file.punch(&trimmed.blocks) {
+            Ok(bytes) => reclaimed.bytes += bytes,
+            Err(error) => warn!(file = file.name(), %error, "cannot give space back"),
+        }
+        self.0.catalog.write().files.entry(file.meta().id).and_modify(|entry| {
+            // The damage may be trimmed by now. Attempts stay few, since each needs half of the rest to go first.
+            let live_bits = entry.live_bytes().checked_ilog2();
+            entry.trimmed = trimmed.bytes;
+            if entry.condition == Condition::Damaged && entry.live_bytes().checked_ilog2() < live_bits {
+                entry.condition = Condition::Normal;
+            }
+        });
+        Ok(is_dead)
+    }
+
+    /// The next local file that may have more removed records than when it was last sampled.
+    pub(super) fn next_unsampled(&self, state: &WriterState) -> Option<u64> {
+        let settings = self.0.settings.lock().clone();
+        let catalog = self.catalog();
+        let ids = state.unsampled.range(state.next_sampled..).chain(state.unsampled.range(..state.next_sampled));
+        let mut metas = ids.filter_map(|id| Some(catalog.files.get(id)?.file.meta()));
+        metas.find(|meta| !meta.archived && !settings.has_live_source(meta)).map(|meta| meta.id)
+    }
+
+    /// Estimates a file's share of dead records from a few blocks, and returns whether it is to be rewritten. Counting
+    /// them would cost a search of all tag indexes for each trim of a tag.
+    pub(super) fn sample(&self, state: &mut WriterState, id: u64) -> bool {
+        state.unsampled.remove(&id);
+        state.next_sampled = id + 1;
+        let entry = self.catalog().files.get(&id).cloned();
+        let entry = entry.filter(|entry| entry.condition != Condition::Damaged);
+        // Errors are left to readers and the scrub.
+        let is_due = entry.is_some_and(|entry| self.is_mostly_dead(&entry.file) == Some(true));
+        if is_due {
+            self.set_condition(id, Condition::NeedsRewrite);
+        }
+        is_due
+    }
+
+    fn is_mostly_dead(&self, file: &SsdFile) -> Option<bool> {
+        let mut index = BlockIndex::direct();
+        let blocks = index.last_below(file, ALL_KEYS.end).ok()??.0 + 1;
+        let stride = blocks.div_ceil(SAMPLES);
+        let (mut live, mut total) = (0, 0);
+        for ordinal in (stride / 2..blocks).step_by(stride) {
+            let block = file.block(&index.nth(file, ordinal).ok()??.1).ok()?;
+            let dead = self.dead();
+            for slot in &block.slots {
+                let Some((_, encoded)) = block.intact(slot) else { continue };
+                let key = slot.keys.start;
+                total += encoded.len() as u64;
+                if dead.trim_point(key.0) < Some(key.1) && !dead.is_removed(key, encoded) {
+                    live += encoded.len() as u64;
+                }
+            }
+        }
+        Some(is_sparse(live, total))
+    }
+}
