@@ -17,10 +17,12 @@
 //! records, which is not timed.
 
 mod appends;
+mod each_node;
 pub(crate) mod http;
 mod latency;
 mod lineup;
 mod load;
+mod moves;
 mod network;
 mod pauses;
 mod steady;
@@ -79,6 +81,13 @@ pub(crate) struct ConsensusArgs {
     /// Only load FlexLog for so many seconds, on the disk if there is one, and count its changes of view and leader.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["only", "systems", "plot"])]
     steady: Option<u64>,
+    /// Only compare FlexLog with NATS on the disk at the rate of --rates while records move, in turns of so many seconds.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["only", "systems", "plot", "steady"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    moves: Option<u64>,
+    /// Only compare a subscriber at each of FlexLog's nodes with one of NATS, in memory unless --no-tmpfs is given.
+    #[arg(long, conflicts_with_all = ["only", "systems", "plot", "steady", "moves"])]
+    each_node: bool,
     /// Two runs of short turns, two loads, and few failures: to see that everything works.
     #[arg(long)]
     quick: bool,
@@ -238,6 +247,12 @@ pub(crate) fn run(args: &ConsensusArgs) -> Outcome<()> {
     }
     if let Some(seconds) = args.steady {
         return steady::run(args, seconds);
+    }
+    if let Some(seconds) = args.moves {
+        return moves::run(args, seconds);
+    }
+    if args.each_node {
+        return each_node::run(args);
     }
     let lineup = Lineup::find(&chosen);
     let memory = match args.tmpfs() {

@@ -4,6 +4,7 @@
 //! on are shared and noisy, so a ratio says more than a figure. Each subcommand prints a table, or with `--json` one
 //! object, which `--out FILE` writes to a file too.
 
+mod age;
 mod api;
 mod append;
 mod appends;
@@ -21,6 +22,7 @@ mod edge;
 mod failover;
 mod functions;
 mod kafka;
+mod lines;
 mod measure;
 mod memory;
 mod nodes;
@@ -116,6 +118,8 @@ enum What {
     Changes(changes::ChangesArgs),
     /// How start, list and status grow with the number of colors, while a thousand clients are connected.
     Size(size::SizeArgs),
+    /// What reads, trims, a start and a refill cost as three nodes grow tenfold twice, beside dd, cat and cp.
+    Age(age::AgeArgs),
     /// Where the tree stops scaling: a simulation of up to 1000 leaves, with costs that are measured here.
     Scale(ordering::scale::ScaleArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
@@ -206,6 +210,7 @@ fn main() -> ExitCode {
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),
         What::Size(args) => size::run(&args),
+        What::Age(args) => age::run(&args),
         What::Scale(args) => ordering::scale::run(&args),
         What::Changes(args) => changes::run(&args),
         What::Voters(args) => voters::run(&args),

@@ -1,8 +1,14 @@
-//! Clusters of `flexlog serve` nodes with default settings, each node this program again as the `flexlog` command.
+//! Clusters of `flexlog serve` nodes, each node this program again as the `flexlog` command.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use flexlog_client::status::ReplicaStatus;
+use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Dialer, Hello, ShardInfo};
+use flexlog_protocol::address::split;
+use flexlog_protocol::net::tcp;
 use flexlog_testkit::group::Group;
 use flexlog_testkit::wait::poll;
 use flexlog_testkit::{Endpoint, free_addresses};
@@ -16,6 +22,9 @@ use crate::servers::{ENDING, PATIENCE, again};
 /// The pause between two attempts of a command.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
+/// Adds settings to the command of the node with this index.
+type Configure = dyn Fn(usize, &mut Command) + Send + Sync;
+
 /// The nodes of a cluster. They end, and their folder goes, with it.
 pub(crate) struct Nodes {
     /// In the order of the endpoints.
@@ -25,30 +34,48 @@ pub(crate) struct Nodes {
     pub(crate) http: Vec<String>,
     /// With TLS, the folder of the certificates `node` and `client`.
     pub(crate) certificates: Option<PathBuf>,
-    folder: TempDir,
+    pub(crate) folder: TempDir,
+    configure: Box<Configure>,
 }
 
 impl Nodes {
     /// Starts a node at each endpoint, in a folder in `parent`. They wait for [`Operator::init`].
     pub(crate) fn launch(parent: &str, endpoints: Vec<Endpoint>, uses_tls: bool) -> Outcome<Self> {
+        Self::launch_with(parent, endpoints, uses_tls, |_, _| {})
+    }
+
+    /// As [`Nodes::launch`], with other settings than the defaults.
+    pub(crate) fn launch_with(
+        parent: &str,
+        endpoints: Vec<Endpoint>,
+        uses_tls: bool,
+        configure: impl Fn(usize, &mut Command) + Send + Sync + 'static,
+    ) -> Outcome<Self> {
         let folder = folder_in(parent)?;
         let certificates = uses_tls.then(|| folder.path().join("certs"));
         if let Some(dir) = &certificates {
             cluster::issue_certificates(dir, &["node".to_owned()])?;
         }
         let http = free_addresses(endpoints.len());
-        let nodes = Self { group: Group::default(), endpoints, http, certificates, folder };
+        let nodes =
+            Self { group: Group::default(), endpoints, http, certificates, folder, configure: Box::new(configure) };
         for endpoint in &nodes.endpoints {
             nodes.spawn(nodes.group.add_slot(&endpoint.listen))?;
         }
         Ok(nodes)
     }
 
-    fn spawn(&self, node: usize) -> Outcome<()> {
+    pub(crate) fn folder_of(&self, node: usize) -> PathBuf {
+        self.folder.path().join(&self.endpoints[node].listen)
+    }
+
+    /// Starts a stopped node, without waiting until it serves.
+    pub(crate) fn spawn(&self, node: usize) -> Outcome<()> {
         let Endpoint { listen, advertised } = &self.endpoints[node];
         let mut command = again(&["flexlog", "serve", "--listen", listen, "--advertise", advertised])?;
         command.args(["--peers", &self.addresses(), "--http", &self.http[node]]);
-        command.arg("--dir").arg(self.folder.path().join(listen));
+        command.arg("--dir").arg(self.folder_of(node));
+        (self.configure)(node, &mut command);
         if let Some(dir) = &self.certificates {
             for (option, file) in [("--cert", "node.pem"), ("--key", "node.key"), ("--ca", "ca.pem")] {
                 command.arg(option).arg(dir.join(file));
@@ -68,12 +95,56 @@ impl Nodes {
         self.spawn(node)
     }
 
+    /// A client by TCP that reaches only one node, and so reads there. It cannot append.
+    pub(crate) async fn connect_only(&self, node: usize, builder: ClientBuilder) -> Outcome<Client> {
+        let address = &self.endpoints[node].advertised;
+        Ok(builder.dialer(OnlyNode(address.clone())).connect(address).await?)
+    }
+
+    /// The status of a node's replica in the view of a shard.
+    pub(crate) async fn replica(&self, node: usize, shard: &ShardInfo) -> Outcome<ReplicaStatus> {
+        let own = &self.endpoints[node].advertised;
+        let missing = || format!("the node {own} has no replica in the view of shard {}", shard.shard);
+        let address = shard.addresses.iter().find(|address| split(address).0 == own).ok_or_else(missing)?;
+        let status = Client::connect(address).await?.status().await?;
+        let mut replicas = status.shards.into_iter().flat_map(|shard| shard.replicas);
+        Ok(replicas.find(|status| shard.view.members.contains(&status.replica)).ok_or_else(missing)?)
+    }
+
     pub(crate) fn operator(&self) -> Outcome<Operator> {
         let mut options = vec!["--cluster".to_owned(), self.addresses()];
         if let Some(dir) = &self.certificates {
             options.extend(["--certs".to_owned(), utf8(dir)?.to_owned()]);
         }
         Ok(Operator { options })
+    }
+}
+
+/// Dials only the servers of the node at this address.
+#[derive(Debug)]
+struct OnlyNode(String);
+
+/// An address that is not dialed.
+struct Excluded(String);
+
+impl Dialer for OnlyNode {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        if split(address).0 == self.0 {
+            Box::new(tcp::Connector::new(address.to_owned(), PATIENCE))
+        } else {
+            Box::new(Excluded(address.to_owned()))
+        }
+    }
+}
+
+#[async_trait]
+impl Connect for Excluded {
+    async fn connect(&self, _: &Hello) -> Result<ClientConnection, ConnectError> {
+        Err(ConnectError::Unreachable { address: self.address(), source: std::io::ErrorKind::HostUnreachable.into() })
+    }
+
+    fn address(&self) -> String {
+        self.0.clone()
     }
 }
 

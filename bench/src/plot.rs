@@ -27,6 +27,7 @@ fn lines(title: &str, axes: [&str; 2], lines: &[(&str, Vec<(f64, Spread)>)]) -> 
     let points = || lines.iter().flat_map(|(_, points)| points);
     let most_x = points().map(|(x, _)| *x).fold(0.0, f64::max);
     let most_y = points().map(|(_, y)| y.max).fold(0.0, f64::max);
+    let most_y = if most_y > 0.0 { most_y } else { 1.0 };
     let (step_x, step_y) = (step(most_x), step(most_y));
     let (end_x, end_y) = ((most_x / step_x).ceil() * step_x, (most_y / step_y).ceil() * step_y);
     let x = |value: f64| LEFT + value / end_x * (WIDTH - LEFT - RIGHT);

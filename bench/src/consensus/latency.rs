@@ -31,12 +31,18 @@ pub(super) struct Row {
 }
 
 /// The latencies of one turn, in microseconds.
-struct Quantiles {
-    p50: f64,
-    p99: f64,
+pub(super) struct Quantiles {
+    pub(super) p50: f64,
+    pub(super) p99: f64,
 }
 
-fn rows(systems: &[&dyn System], turns: &[Vec<Quantiles>]) -> Vec<Row> {
+impl Quantiles {
+    pub(super) fn of(latencies: &Latencies) -> Self {
+        Self { p50: latencies.quantile(0.5), p99: latencies.quantile(0.99) }
+    }
+}
+
+pub(super) fn rows(systems: &[&dyn System], turns: &[Vec<Quantiles>]) -> Vec<Row> {
     let row = |(nth, system): (usize, &&dyn System)| Row {
         name: system.name(),
         p50_us: Spread::over(&turns[nth], |turn| turn.p50),
@@ -54,13 +60,17 @@ pub(super) fn to_subscriber(plan: &Plan, systems: &[&dyn System]) -> Outcome<Vec
         subscribed.push((system, subscriber.map_err(|error| format!("{}: {error}", system.name()))?));
     }
     let turns = in_turns(plan.runs, &mut subscribed, |(system, subscriber)| {
-        let turn = async || {
-            let turn = timeout(plan.slice + PATIENCE, deliveries(plan, *system, subscriber.as_mut())).await;
-            turn.map_err(|_| format!("the subscriber got no record within {} s", PATIENCE.as_secs()))?
-        };
-        plan.runtime.block_on(load::with_all_replicas(*system, turn))
+        subscriber_turn(plan, *system, subscriber.as_mut())
     })?;
     Ok(rows(systems, &turns))
+}
+
+pub(super) fn subscriber_turn(plan: &Plan, system: &dyn System, subscriber: &mut dyn Subscriber) -> Outcome<Quantiles> {
+    let turn = async || {
+        let turn = timeout(plan.slice + PATIENCE, deliveries(plan, system, subscriber)).await;
+        turn.map_err(|_| format!("the subscriber got no record within {} s", PATIENCE.as_secs()))?
+    };
+    plan.runtime.block_on(load::with_all_replicas(system, turn))
 }
 
 /// Each append starts when the one before it is both acknowledged and delivered.
@@ -78,7 +88,7 @@ async fn deliveries(plan: &Plan, system: &dyn System, subscriber: &mut dyn Subsc
             return Err(format!("record {appended} was appended, but the subscriber got {delivered}").into());
         }
     }
-    Ok(Quantiles { p50: latencies.quantile(0.5), p99: latencies.quantile(0.99) })
+    Ok(Quantiles::of(&latencies))
 }
 
 /// Lone appends with a delay between all parties, where the number of hops decides.

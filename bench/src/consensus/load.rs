@@ -90,7 +90,7 @@ pub(super) async fn attempt(system: &dyn System, payload: &Bytes, load: Load, ti
 }
 
 /// The highest number. Nobody else appends, so the numbers must be neighbours: else an append was lost or made twice.
-fn highest(acks: &[Ack]) -> Outcome<u64> {
+pub(super) fn highest(acks: &[Ack]) -> Outcome<u64> {
     let mut numbers: Vec<u64> = acks.iter().map(|(number, _)| *number).collect();
     numbers.sort_unstable();
     if let Some([one, next]) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
@@ -99,7 +99,7 @@ fn highest(acks: &[Ack]) -> Outcome<u64> {
     Ok(numbers.pop().ok_or("a turn was too short for one append")?)
 }
 
-async fn closed<F>(append: impl Fn(Instant) -> F, most: usize, time: Duration) -> Outcome<Vec<Ack>>
+pub(super) async fn closed<F>(append: impl Fn(Instant) -> F, most: usize, time: Duration) -> Outcome<Vec<Ack>>
 where
     F: Future<Output = Outcome<Ack>>,
 {
@@ -115,7 +115,7 @@ where
 
 /// A latency counts from when the append was due, also where it had to wait for room: a stall shows in all the appends
 /// that it held up.
-async fn open<F>(append: impl Fn(Instant) -> F, rate: f64, time: Duration) -> Outcome<Vec<Ack>>
+pub(super) async fn open<F>(append: impl Fn(Instant) -> F, rate: f64, time: Duration) -> Outcome<Vec<Ack>>
 where
     F: Future<Output = Outcome<Ack>>,
 {

@@ -1,6 +1,8 @@
 //! Benchmarks from end to end. The tests check that they work, and not how fast anything is.
 
 #[cfg(test)]
+mod age;
+#[cfg(test)]
 mod functions;
 
 #[cfg(test)]

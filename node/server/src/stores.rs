@@ -306,6 +306,18 @@ pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) 
     Ok(())
 }
 
+/// A segment size without the minimum, by which a test gets many SSD files from little data. A larger append than a
+/// segment cannot be stored.
+fn test_segment_bytes() -> Option<u64> {
+    let value = std::env::var("FLEXLOG_TEST_SEGMENT").ok()?;
+    let bytes = value.parse().ok();
+    match bytes {
+        Some(bytes) => logging::warn!("FLEXLOG_TEST_SEGMENT gives new areas segments of {bytes} bytes: only for tests"),
+        None => logging::warn!("invalid FLEXLOG_TEST_SEGMENT '{value}': expected a number of bytes; ignoring it"),
+    }
+    bytes
+}
+
 /// Performs the first step of opening a store, which records the intent in the metadata.
 async fn begin_opening(
     options: &Options,
@@ -316,7 +328,7 @@ async fn begin_opening(
 ) -> Result<Intended<AnyDevice>, StartError> {
     let fresh = StoreId(Uuid::new_v4());
     let store_options = flexlog_storage_pm::Options {
-        segment_bytes: options.segment_bytes,
+        segment_bytes: test_segment_bytes().unwrap_or(options.segment_bytes),
         limit_bytes: options.area_limit,
         high_mark: options.high_mark,
         cache_bytes: options.cache_bytes,

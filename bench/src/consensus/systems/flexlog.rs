@@ -25,7 +25,7 @@ const METADATA_LEADER_METRIC: &str = "flexlog_placement_risks";
 /// A cluster, and a client that knows all of its nodes.
 pub(crate) struct FlexLog {
     client: Client,
-    log: Log,
+    pub(crate) log: Log,
     transport: Transport,
     /// The HTTP port of the node that leads the color's shard.
     http: Option<String>,
@@ -51,13 +51,20 @@ struct Shard {
 }
 
 impl Servers {
-    async fn start(parent: &str, transport: Transport, network: &Network) -> Outcome<Self> {
+    async fn start(parent: &str, transport: Transport, network: &Network, options: &'static [&str]) -> Outcome<Self> {
         if transport == Transport::Quic {
             let setup = Setup { transport, min_view: Some(REPLICAS), ..Setup::default() };
             let root = PositionSpec { replicas: REPLICAS, ..PositionSpec::position("root", None) };
             return Ok(Self::Topology(Cluster::launch(parent, &[root], &setup)?.ready()?));
         }
-        let nodes = Nodes::launch(parent, network.endpoints(REPLICAS)?, transport == Transport::Tls)?;
+        let nodes = Nodes::launch_with(
+            parent,
+            network.endpoints(REPLICAS)?,
+            transport == Transport::Tls,
+            move |_, command| {
+                command.args(options);
+            },
+        )?;
         let operator = nodes.operator()?;
         let init = move || {
             operator.init()?;
@@ -80,7 +87,17 @@ impl Servers {
 
 impl FlexLog {
     pub(in crate::consensus) async fn start(parent: &str, transport: Transport, network: &Network) -> Outcome<Self> {
-        let servers = Servers::start(parent, transport, network).await?;
+        Self::start_with(parent, transport, network, &[]).await
+    }
+
+    /// With further options of `flexlog serve`.
+    pub(in crate::consensus) async fn start_with(
+        parent: &str,
+        transport: Transport,
+        network: &Network,
+        options: &'static [&str],
+    ) -> Outcome<Self> {
+        let servers = Servers::start(parent, transport, network, options).await?;
         let client = servers.connect().await?;
         let log = client.color("bench").await?;
         let mut system = Self { client, log, transport, http: None, servers };
@@ -89,6 +106,18 @@ impl FlexLog {
             system.http = Some(system.nodes()?.http[leader].clone());
         }
         Ok(system)
+    }
+
+    /// As [`System::subscribe`], at one node.
+    pub(crate) async fn subscribe_at(&self, node: usize) -> Outcome<Subscription> {
+        let client = self.nodes()?.connect_only(node, Client::builder()).await?;
+        Ok(client.existing_color(self.log.name()).await?.subscribe_from_now().await?)
+    }
+
+    /// The records that one replica of the color's shard has in SSD files.
+    pub(crate) async fn moved_records(&self) -> Outcome<u64> {
+        let shard = self.client.color_info(self.log.name()).await?.shards.pop().ok_or("the color has no shard")?;
+        Ok(self.nodes()?.replica(0, &shard).await?.ssd_records)
     }
 
     /// Another color, placed as any new one is.
