@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use flexlog_protocol::media::{Device, LogStore, Query, ReadError};
-use flexlog_protocol::{Color, Record, SeqNum};
+use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Record, SeqNum, Time};
 
-use crate::common::{Expected, World, Write, check, options, recover};
+use crate::common::{Expected, World, Write, append, check, open_tiered, options, read_all, recover, token};
 use crate::device::{Fences, SimDevice, SimMedia, SplitMix};
 use crate::planted::Bug;
-use crate::ssd::SimFolder;
+use crate::ssd::{Folder, SimFolder};
 use crate::{Options, ReplicaStore};
 
 /// One operation of a workload.
@@ -459,6 +459,96 @@ fn every_crash_while_staged_appends_are_relocated_keeps_them() -> Result<(), Str
         Recorder::unwatch(&run.world.media, &run.folder);
     }
     Ok(())
+}
+
+/// Enumerates the crashes while files are merged, rewritten after a trim, and given format 2.
+fn try_rewrites(seed: u64, planted: Option<Bug>) -> Result<(), String> {
+    flexlog_planted::plant(planted);
+    let mut world = World::tiered(seed, Options { high_mark: 1, ..options(4096, 12) });
+    let fill = |world: &mut World| {
+        world.stage_exactly(1, &[1500, 1400])?;
+        world.stage_marked(2, &[300])?;
+        world.assign_all()
+    };
+    while world.store.usage().ssd_files < 3 {
+        fill(&mut world)?;
+        world.checkpoint_all()?;
+        world.work()?;
+    }
+    fill(&mut world)?;
+    fill(&mut world)?;
+    let mut run = Run::watching(world, seed, None)?;
+    let files = |run: &Run| -> Vec<String> {
+        run.folder.list().unwrap().into_iter().filter(|name| name.ends_with(".ssd")).collect()
+    };
+    let result = (0..2).try_for_each(|round| {
+        let before = files(&run);
+        if round == 1 {
+            run.world.store.enable_compression().map_err(|error| error.to_string())?;
+            run.workload(&[Op::TrimTag, Op::Trim], true)?;
+        }
+        run.workload(&[Op::Move; 3], true)?;
+        assert!(before.iter().any(|name| !files(&run).contains(name)), "seed {seed}, round {round}: {before:?} stay");
+        Ok(())
+    });
+    Recorder::unwatch(&run.world.media, &run.folder);
+    flexlog_planted::plant(None::<Bug>);
+    result
+}
+
+#[test]
+fn every_crash_of_a_rewrite_keeps_the_records() {
+    let is_compressing = |seed: &u64| World::tiered(*seed, options(4096, 4)).store.is_compressing();
+    let count = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 4 } else { 1 };
+    let plain = (0..).filter(|seed| !is_compressing(seed)).take(count);
+    for seed in plain.chain((0..).filter(is_compressing).take(count - 1)) {
+        assert_eq!(try_rewrites(seed, None), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn inputs_that_are_removed_before_the_manifest_are_caught() {
+    assert!(try_rewrites(0, Some(Bug::InputsRemovedBeforeManifest)).is_err());
+}
+
+/// A segment moves while it has a staged append, which is numbered later. A merge must not make that look moved.
+#[test]
+fn a_merge_that_forgets_what_moved_from_a_live_segment_is_caught() {
+    let run = |planted: Option<Bug>| -> Result<(), String> {
+        flexlog_planted::plant(planted);
+        let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
+        let options = Options { high_mark: 1, ..options(4096, 15) };
+        let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
+        let number = |counter| SeqNum::new(Epoch(1), counter);
+        let work = |store: &mut ReplicaStore<SimDevice>, second: u64, commit| {
+            let fence = store.fence().unwrap();
+            store.wait(fence).unwrap();
+            while let Some(job) = store.background(Time(second * 1_000_000), Lsn(commit)).unwrap() {
+                job();
+            }
+        };
+        store.stage(&append(1, 1, &[vec![1; 10]])).unwrap();
+        store.stage(&append(2, 1, &[vec![1; 10]])).unwrap();
+        for counter in 0..5 {
+            store.copy(Color(2), number(counter), &[Record::new(vec![2; 3000]).unwrap()]).unwrap();
+            if counter < 4 {
+                work(&mut store, counter.into(), 0);
+            }
+        }
+        // The second entry is not committed, so the first segment cannot move again yet.
+        for seq in 1..=2 {
+            let body = Body::Assign(vec![Assign::one(token(seq), Color(1), number(seq as u32), 1)]);
+            store.append(&Entry { lsn: Lsn(seq), epoch: Epoch(1), body }).unwrap();
+        }
+        work(&mut store, 9, 1);
+        let (store, _) = open_tiered(&media, &folder, options).unwrap();
+        match read_all(&store, 1).len() {
+            2 => Ok(()),
+            found => Err(format!("{found} of 2 records are left")),
+        }
+    };
+    assert_eq!(run(None), Ok(()));
+    assert!(run(Some(Bug::MergeForgetsSources)).is_err());
 }
 
 /// Writes an append and the entry that numbers it under one fence, as the fast path does, and tries every subset of

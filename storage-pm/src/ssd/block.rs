@@ -253,3 +253,41 @@ impl BlockBuilder {
         is_smaller
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ssd::rows::{Sums, decode_table};
+
+    /// Parses a block with valid checksums, whose head lists one record of `len` bytes.
+    fn parse(len: u64, body: &[u8]) -> Block {
+        let mut head = [&[0; 4][..], &crc32c(body).to_le_bytes(), &[ZSTD, 0, 0, 1]].concat();
+        put_varint(&mut head, len);
+        head.extend_from_slice(&[0; 4]);
+        head[0] = head.len() as u8;
+        let row = Row::new(ALL_KEYS.start, ALL_KEYS.start, Sums { records: 1, ..Sums::default() });
+        Block::parse_compressed(&Row { crc: crc32c(&head), ..row }, &[&head, body].concat().into())
+    }
+
+    #[test]
+    fn a_block_that_is_larger_than_it_may_be_or_than_it_says_is_damage() {
+        let zeros = |len| zstd::bulk::compress(&vec![0; len], 1).unwrap();
+        assert_eq!(parse(100, &zeros(100)).bytes.len(), 100);
+        // Frames may be concatenated, so this is 16 GiB.
+        let huge = zeros(4 << 20).repeat(4096);
+        for (len, body) in [(100, &huge), (16 << 30, &huge), (4 << 20, &zeros(4 << 20)), (100, &zeros(99))] {
+            let block = parse(len, body);
+            assert!(block.bytes.is_empty() && matches!(block.slots[..], [Slot { record: None, .. }]), "{len}");
+        }
+    }
+
+    #[test]
+    fn arbitrary_heads_bodies_and_tables_stay_within_bounds() {
+        bolero::check!().for_each(|bytes: &[u8]| {
+            assert!(parse(100, bytes).bytes.len() <= 100);
+            assert!(decode_table(bytes).is_none_or(|rows| rows.len() <= bytes.len()));
+            let row = Row::new(ALL_KEYS.start, ALL_KEYS.end, Sums { records: u64::MAX, ..Sums::default() });
+            assert!(parse_head(&row, &[&[0; FIXED_HEAD], bytes].concat()).is_none());
+        });
+    }
+}

@@ -300,7 +300,10 @@ impl World {
     fn over(seed: u64, options: Options, folder: Option<SimFolder>) -> Self {
         // Give the medium spare capacity, so that the store must enforce the limit itself.
         let media = SimMedia::new(options.limit_bytes + (1 << 20));
-        let (store, recovered) = Self::open(&media, folder.as_ref(), options).unwrap();
+        let (mut store, recovered) = Self::open(&media, folder.as_ref(), options).unwrap();
+        if folder.is_some() && SplitMix(seed).draw().is_multiple_of(2) {
+            store.enable_compression().unwrap();
+        }
         assert_eq!(Expected::default().differs(&recovered), None);
         Self {
             media,

@@ -194,7 +194,7 @@ fn another_version_of_each_file_is_refused_by_name_and_left_unchanged() {
         assert!(report.faults().any(|fault| fault.file == "sim" && fault.what.contains(&message)));
         assert!(media.bytes() == area, "it was left as it is");
     }
-    for (name, end, known) in [(FILE, 64, "1"), ("manifest", golden("v5.area.manifest").len(), "1 to 2")] {
+    for (name, end, known) in [(FILE, 64, "1 to 2"), ("manifest", golden("v5.area.manifest").len(), "1 to 2")] {
         let media = media_of(&area);
         let folder = files();
         let mut newer = folder.contents(name).unwrap();

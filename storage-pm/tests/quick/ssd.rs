@@ -11,7 +11,8 @@ use flexlog_storage_pm::ssd::{DirFolder, Folder, Refusal, SimFolder, SsdError, T
 use proptest::prelude::*;
 use uuid::Uuid;
 
-/// Builds a tier whose colors are spread over several files, with some records in two of them.
+/// Builds a tier whose colors are spread over several files, with some records in two of them. The later
+/// files may be compressed.
 fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Model>) {
     let mut draw = SplitMix(seed);
     let mut model = Model::new();
@@ -40,6 +41,9 @@ fn build(seed: u64, files: usize, big: bool) -> (SimFolder, Tier, Model, Vec<Mod
     let folder = SimFolder::new();
     let tier = open(&folder).unwrap();
     for (at, part) in parts.iter().enumerate() {
+        if draw.draw().is_multiple_of(2) {
+            tier.enable_compression();
+        }
         let meta = add(&tier, part, at as u64 + 1).unwrap();
         assert_eq!((meta.records, meta.upto), (part.len() as u64, Lsn(at as u64 + 1)));
     }

@@ -63,6 +63,32 @@ fn golden_files_of_version_1_are_read_and_written() {
     assert_eq!(add(&tier, &run(3, 0, 1), 6).unwrap().id, 2);
 }
 
+/// Another version of zstd may write other bytes, so the file is only read.
+#[test]
+fn the_golden_file_of_version_2_is_read() {
+    let folder = SimFolder::new();
+    if std::env::var_os("WRITE_GOLDEN").is_some() {
+        write_compressed(&folder);
+        let path = format!("{}/tests/golden/v2.ssd", env!("CARGO_MANIFEST_DIR"));
+        std::fs::write(path, folder.contents(FILE).unwrap()).unwrap();
+    }
+    let bytes = golden("v2.ssd");
+    assert!(bytes[8] == 2 && !bytes.windows(100).any(|window| window == [0xff; 100]));
+    let meta =
+        FileMeta { id: 1, bytes: bytes.len() as u64, records: 6, upto: Lsn(5), sources: vec![5, 6], archived: false };
+    folder.put(FILE, &bytes);
+    folder.put("manifest", &Manifest { store: STORE, next_id: 2, files: vec![meta] }.encode());
+    assert_eq!(open(&folder).unwrap().verify(&no_trims), []);
+    assert!(refused_or_right(&folder, &small(), "the golden file"));
+}
+
+fn write_compressed(folder: &SimFolder) -> Tier {
+    let tier = open(folder).unwrap();
+    tier.enable_compression();
+    add(&tier, &small(), 5).unwrap();
+    tier
+}
+
 /// Checks a damaged folder: either it is refused, or every record returned is right and every missing one is reported.
 /// Returns whether it opened.
 fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
@@ -101,7 +127,10 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
             match tagged(&tier, color, &tag) {
                 Ok(found) => assert_eq!(found, wanted.iter().filter_map(has).collect::<Vec<_>>(), "{what}"),
                 Err(SsdError::Damaged { number, end, .. }) => {
-                    assert!(wanted.iter().filter_map(has).any(|at| (number..end).contains(&at)), "{what}");
+                    // The tag index of version 2 names only the block, and this file has one.
+                    let is_by_block = folder.contents(FILE).unwrap()[8] == 2;
+                    let is_hit = |at| is_by_block || (number..end).contains(&at);
+                    assert!(wanted.iter().filter_map(has).any(is_hit), "{what}");
                 }
                 Err(other) => panic!("{what}: {other}"),
             }
@@ -112,9 +141,18 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
 
 #[test]
 fn every_flipped_bit_of_a_file_is_detected_and_no_wrong_record_is_read() {
+    flip_every_bit(write_small);
+}
+
+#[test]
+fn every_flipped_bit_of_a_compressed_file_is_detected_and_no_wrong_record_is_read() {
+    flip_every_bit(write_compressed);
+}
+
+fn flip_every_bit(write: fn(&SimFolder) -> Tier) {
     let folder = SimFolder::new();
     let model = small();
-    write_small(&folder);
+    write(&folder);
     let bytes = folder.contents(FILE).unwrap();
     let mut opened = 0;
     for bit in 0..bytes.len() * 8 {

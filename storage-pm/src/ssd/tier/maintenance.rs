@@ -145,3 +145,6 @@ impl Maintenance {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
