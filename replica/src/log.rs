@@ -1,10 +1,12 @@
 //! The member's copy of the shard log, with its received, persisted and committed positions.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use flexlog_protocol::media::LogEnd;
-use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, View};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, Tag, View};
+use rustc_hash::FxBuildHasher;
 
 use crate::{Validity, ensure};
 
@@ -15,6 +17,13 @@ pub(crate) enum LogError {
     Gap { last: Lsn, next: Lsn },
     #[error("entry {lsn} was written in epoch {epoch}, after one of epoch {last}")]
     EpochRegressed { lsn: Lsn, epoch: Epoch, last: Epoch },
+}
+
+/// A color, and the hash of one of its tags. A collision costs a subscriber only a search that finds nothing.
+pub(crate) type TagKey = (Color, u64);
+
+pub(crate) fn tag_key(color: Color, tag: &Tag) -> TagKey {
+    (color, FxBuildHasher.hash_one(tag.as_bytes()))
 }
 
 /// A shard log. Only uncommitted entries stay in memory.
@@ -33,6 +42,9 @@ pub(crate) struct ShardLog {
     view: Option<View>,
     /// The last lsn of each leader epoch, ascending, up to `last`.
     runs: Vec<LogEnd>,
+    /// The tags of newly numbered appends, each with its append's exclusive end. Subscriptions take them before each
+    /// commit.
+    pub(crate) numbered_tags: Vec<(TagKey, SeqNum)>,
 }
 
 /// The maximum number of remembered epochs. Logs are compared by their epochs.

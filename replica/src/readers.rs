@@ -7,6 +7,7 @@ mod by_color;
 mod lookup;
 mod notes;
 mod query;
+mod sleepers;
 mod stats;
 mod subscriptions;
 
@@ -69,12 +70,18 @@ pub(crate) struct Readers {
 
 impl Readers {
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        self.queries.next_deadline().into_iter().chain(self.notes.next_deadline()).min()
+        let deadlines = [self.queries.next_deadline(), self.notes.next_deadline(), self.subscriptions.next_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether any reader waits on `color`.
     pub(crate) fn are_waiting_on(&self, color: Color) -> bool {
         self.queries.by_color.has(color) || self.subscriptions.by_color.has(color)
+    }
+
+    /// Whether a reader may need the next commit of `color`. A sleeping subscription does not.
+    pub(crate) fn need_commit_of(&self, color: Color) -> bool {
+        self.queries.by_color.has(color) || self.subscriptions.awake.has(color)
     }
 
     /// The colors that readers wait on, in no particular order.

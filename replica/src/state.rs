@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::internal::ToLeader;
 use flexlog_protocol::peer::Staged;
+use flexlog_protocol::quota::INLINE_DIGEST_PREFIX;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
@@ -15,7 +16,7 @@ use crate::color::{ColorState, Colors, NumberStatus, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
 use crate::internal::Output;
 use crate::io::Io;
-use crate::log::ShardLog;
+use crate::log::{ShardLog, tag_key};
 use crate::message::{Persist, Records};
 use crate::phases::Phases;
 use crate::session::{LatestAppend, Session, Slot, SlotState};
@@ -60,6 +61,30 @@ impl State {
     /// Whether a tag is known to have no record at or above `from`, so that its reader loses nothing by a trim.
     pub(crate) fn tag_ends_below(&self, color: Color, tag: Option<&Tag>, from: SeqNum) -> bool {
         !color.is_wide() && tag.and_then(|tag| self.tags.last(color, tag)).is_some_and(|last| last < from)
+    }
+
+    /// A number above all visible records that have `tag`, committed or not, if the tag's last number is kept.
+    pub(crate) fn tag_end(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
+        let is_digest = tag.as_bytes().starts_with(INLINE_DIGEST_PREFIX.as_bytes());
+        if color.is_wide() || is_digest || self.phases.committed(color) == Phase::Importing {
+            return None;
+        }
+        // The records of a forgotten tag stay visible until that entry commits.
+        let last = self.tags.last(color, tag).or_else(|| self.log.uncommitted_tag_trim(color));
+        Some(last.map_or(SeqNum::MIN, SeqNum::above))
+    }
+
+    /// A number above all of this log's records of `color`, committed or not.
+    pub(crate) fn numbered_end(&self, color: Color) -> SeqNum {
+        let committed = self.colors.get(color).and_then(ColorState::end).map(|(end, _)| end);
+        let runs = self.log.uncommitted().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
+        runs.map(|run| run.end()).chain(committed).max().unwrap_or(SeqNum::MIN)
+    }
+
+    /// The number that no reader passes: stable, or the first one that waits for a decision.
+    pub(crate) fn readable_end(&self, color: Color) -> SeqNum {
+        let stable = self.colors.stable(color);
+        self.undecided.first(color).map_or(stable, |(first, ..)| stable.min(first))
     }
 
     /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under
@@ -124,7 +149,12 @@ impl State {
                 Origin::Store(marks) if session.marked(seq).is_none() => session.mark(seq, take_marks(marks, token)),
                 _ => {}
             }
-            let outcome = session.marked(seq).map(|it| {
+            let marked = session.marked(seq);
+            if let (Origin::Leader, Some(marked)) = (&*origin, marked) {
+                let keys = marked.marks.tags.iter().map(|(_, tag)| (tag_key(color, tag), last.above()));
+                self.log.numbered_tags.extend(keys);
+            }
+            let outcome = marked.map(|it| {
                 let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
                 self.tags.number(lsn, color, first, &it.marks, guard_check)
             });

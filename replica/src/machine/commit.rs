@@ -44,6 +44,8 @@ impl Replica {
 
     /// Applies the entries up to `commit`, as far as they are persisted here.
     pub(super) fn apply_upto(&mut self, commit: Lsn) {
+        self.readers.subscriptions.on_numbered(&self.state);
+        self.state.log.numbered_tags.clear();
         let upto = commit.min(self.state.log.persisted());
         let mut batch = Batch { view: self.state.log.view().map(|view| view.number), ..Batch::default() };
         while let Some(entry) = self.state.log.commit_next(upto) {
@@ -192,9 +194,7 @@ impl Replica {
             self.adopt_tail(id);
             self.reads().recheck(id);
         }
-        for caller in self.readers.subscriptions.by_color.get(color) {
-            self.reads().feed(caller);
-        }
+        self.reads().feed_color(color);
     }
 
     /// Advances a narrow color to its owner's epoch, as shown by the tail that a query received, once that tail is

@@ -33,8 +33,13 @@ impl Replica {
             ToMember::Confirm { round } => _ = self.io.send_leader(ToLeader::Confirmed { round }),
             ToMember::Tail { ask: id, tail, after } => {
                 let Some(color) = self.readers.queries.set_tail(id, tail, after) else { return };
+                let stable = self.stable(color);
                 self.adopt_tail(id);
-                self.wake(color);
+                if self.stable(color) > stable {
+                    self.wake(color);
+                } else {
+                    self.reads().recheck(id);
+                }
                 // The client's own deadline applies from now on, and may have passed.
                 if self.readers.queries.expired(self.io.now).is_some() {
                     self.tick();
@@ -72,10 +77,23 @@ impl Replica {
         self.commit_upto(commit);
     }
 
+    /// Whether any subscription or query waits here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_readers(&self) -> bool {
+        self.readers.colors().next().is_some()
+    }
+
     /// Requests a tail if a reader waits for an entry to commit: a tail query reaches the leader and every member.
     pub(super) fn ask_for_commit(&mut self) {
+        self.readers.subscriptions.on_numbered(&self.state);
         let mut colors = self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).map(|run| run.color);
-        if let Some(color) = colors.find(|color| self.readers.are_waiting_on(*color)) {
+        let mut awaited = colors.find(|color| self.readers.need_commit_of(*color));
+        if awaited.is_none() && self.puller.is_blocked() {
+            // The entry has overtaken its records, so its tags are unknown.
+            awaited = self.readers.colors().next();
+        }
+        if let Some(color) = awaited {
             self.io.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color });
         }
     }

@@ -123,8 +123,9 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Answers the queries whose deadline has passed.
+    /// Answers the queries whose deadline has passed, and sends the postponed reports of progress.
     pub(crate) fn expire(&mut self) {
+        self.report_progress();
         while let Some(query) = self.readers.queries.expired(self.io.now).and_then(|id| self.readers.queries.remove(id))
         {
             self.io.answer(query.caller.0, query.timeout_answer(self.state.colors.stable(query.color)));
@@ -194,8 +195,7 @@ impl ReadHandler<'_> {
         match query.kind {
             QueryKind::Next(_) => {
                 let from = number.above();
-                let stable = self.state.colors.stable(query.color);
-                let upto = self.state.undecided.first(query.color).map_or(stable, |(first, ..)| stable.min(first));
+                let upto = self.state.readable_end(query.color);
                 let query = Query { kind: QueryKind::Next(from), ..query };
                 if from < upto { self.search(query, from, upto) } else { self.serve(query) }
             }
@@ -214,10 +214,14 @@ impl ReadHandler<'_> {
         let tag = query.tag.clone();
         let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));
         let from = trim.map_or(from, |trim| from.max(trim.above())).min(upto);
+        let end = tag.as_ref().and_then(|tag| self.state.tag_end(color, tag)).map_or(upto, |end| end.min(upto));
+        if tag.is_some() && end <= from {
+            return self.on_searched(query, upto, Vec::new());
+        }
         let limit = if query.skips == 0 { (1, 1) } else { (1 << query.skips.min(8), SKIP_BYTES) };
         let fetch = match query.kind {
-            QueryKind::Prev(_) => self.io.fetch_prev(color, tag, upto),
-            _ => self.io.fetch(color, tag, from..upto, limit),
+            QueryKind::Prev(_) => self.io.fetch_prev(color, tag, end),
+            _ => self.io.fetch(color, tag, from..end, limit),
         };
         self.readers.start_fetch(fetch, ClientFetch::Search { query, upto });
     }

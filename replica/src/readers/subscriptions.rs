@@ -1,23 +1,30 @@
 //! Subscriptions: deliver all settled records of a color or a tag, in order, within the subscriber's credit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
 use flexlog_protocol::internal::Answer;
-use flexlog_protocol::{Color, SeqNum, Tag, limits};
+use flexlog_protocol::{Color, SeqNum, Tag, Time, limits};
 
 use super::backpressure::QueuedRead;
 use super::by_color::ByColor;
+use super::sleepers::Sleepers;
 use super::{ClientFetch, ReadHandler};
 use crate::color::ColorState;
 use crate::io::{Caller, Io, Limit};
+use crate::log::{TagKey, tag_key};
 use crate::message::{ConnId, Records};
+use crate::state::State;
 
 /// The maximum number of records, and of bytes, in one delivery.
 const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
-/// A subscriber to a tag gets an empty delivery only after this many numbers without a matching record.
-const PROGRESS_INTERVAL: u64 = 4096;
+
+/// A subscriber to a tag gets an empty delivery only after this many numbers without a matching record. The client of a
+/// wide color needs each step, because it holds back the other shards' records until this one has passed them.
+fn progress_interval(color: Color) -> u64 {
+    if color.is_wide() { 1 } else { 4096 }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
@@ -26,6 +33,10 @@ pub(crate) struct Subscription {
     pub(super) color: Color,
     /// Only records with this tag.
     pub(super) tag: Option<Tag>,
+    /// This log has no record with the tag from this number on.
+    tag_end: SeqNum,
+    /// It is among the [`Sleepers`], and `next` is not kept current.
+    is_asleep: bool,
     /// The next number to deliver.
     next: SeqNum,
     /// The value of `next` that was last sent to the subscriber.
@@ -54,6 +65,11 @@ impl Subscription {
         (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit))
     }
 
+    /// A rare tag in a busy color must not cost a message for each of the other records.
+    fn is_progress_due(&self) -> bool {
+        self.next.to_raw().saturating_sub(self.announced.to_raw()) >= progress_interval(self.color)
+    }
+
     /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
     fn send(&mut self, (conn, id): Caller, mut records: Records, upto: SeqNum, io: &mut Io) {
         for (_, record) in &mut records {
@@ -71,6 +87,10 @@ impl Subscription {
 pub(crate) struct Subscriptions {
     all: BTreeMap<Caller, Subscription>,
     pub(crate) by_color: ByColor<Caller>,
+    /// Those that each commit of their color feeds. All others are in `sleepers`.
+    pub(super) awake: ByColor<Caller>,
+    sleepers: Sleepers,
+    by_tag: BTreeSet<(TagKey, Caller)>,
     last_serial: u64,
 }
 
@@ -90,7 +110,67 @@ impl Subscriptions {
     }
 
     pub(super) fn remove(&mut self, caller: Caller) -> Option<Subscription> {
-        self.all.remove(&caller).inspect(|subscription| self.by_color.remove(subscription.color, caller))
+        let subscription = self.all.remove(&caller)?;
+        let color = subscription.color;
+        self.by_color.remove(color, caller);
+        self.awake.remove(color, caller);
+        self.sleepers.remove(color, subscription.announced, caller);
+        if let Some(tag) = &subscription.tag {
+            self.by_tag.remove(&(tag_key(color, tag), caller));
+        }
+        if !self.by_color.has(color) {
+            self.sleepers.forget(color);
+        }
+        Some(subscription)
+    }
+
+    fn insert(&mut self, caller: Caller, subscription: Subscription) {
+        let color = subscription.color;
+        self.by_color.add(color, caller);
+        self.awake.add(color, caller);
+        if let Some(tag) = &subscription.tag {
+            self.by_tag.insert((tag_key(color, tag), caller));
+        }
+        self.last_serial += 1;
+        self.all.insert(caller, Subscription { serial: self.last_serial, ..subscription });
+    }
+
+    /// Wakes the subscriptions whose tags have new records. None of these records may be committed yet.
+    pub(crate) fn on_numbered(&mut self, state: &State) {
+        if self.by_tag.is_empty() {
+            return;
+        }
+        for run in state.log.numbered_tags.chunk_by(|one, next| one.0 == next.0) {
+            let Some(&(key, end)) = run.iter().max() else { continue };
+            let matching = self.by_tag.range((key, Caller::default())..).take_while(|(other, _)| *other == key);
+            for caller in matching.map(|(_, caller)| *caller).collect::<Vec<_>>() {
+                if let Some(subscription) = self.wake(caller, state) {
+                    subscription.tag_end = subscription.tag_end.max(end);
+                }
+            }
+        }
+    }
+
+    /// Returns a subscription, which is awake from now on.
+    fn wake(&mut self, caller: Caller, state: &State) -> Option<&mut Subscription> {
+        let subscription = self.all.get_mut(&caller)?;
+        if std::mem::take(&mut subscription.is_asleep) {
+            subscription.next = subscription.next.max(state.readable_end(subscription.color));
+            self.sleepers.remove(subscription.color, subscription.announced, caller);
+            self.awake.add(subscription.color, caller);
+        }
+        Some(subscription)
+    }
+
+    fn sleep(&mut self, caller: Caller) {
+        let Some(subscription) = self.all.get_mut(&caller) else { return };
+        subscription.is_asleep = true;
+        self.awake.remove(subscription.color, caller);
+        self.sleepers.add(subscription.color, subscription.announced, caller);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.sleepers.next_deadline()
     }
 
     pub(super) fn disconnect(&mut self, conn: ConnId) {
@@ -100,8 +180,8 @@ impl Subscriptions {
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Caller> {
-        self.by_color = ByColor::default();
-        std::mem::take(&mut self.all).into_keys()
+        let empty = Self { last_serial: self.last_serial, ..Self::default() };
+        std::mem::replace(self, empty).all.into_keys()
     }
 }
 
@@ -117,11 +197,10 @@ impl ReadHandler<'_> {
         if self.is_dropped(color) {
             return self.io.fail(caller, Failure::deleted(color));
         }
-        self.readers.subscriptions.last_serial += 1;
-        let serial = self.readers.subscriptions.last_serial;
-        let subscription = Subscription { serial, color, tag, next: from, announced: from, ..Subscription::default() };
-        self.readers.subscriptions.all.insert(caller, subscription);
-        self.readers.subscriptions.by_color.add(color, caller);
+        let end_of = |tag| self.state.tag_end(color, tag).unwrap_or_else(|| self.state.numbered_end(color));
+        let tag_end = tag.as_ref().map_or(SeqNum::MAX, end_of);
+        let subscription = Subscription { color, tag, tag_end, next: from, announced: from, ..Subscription::default() };
+        self.readers.subscriptions.insert(caller, subscription);
         self.io.watch(&self.state.colors, color);
         self.feed_after(caller, |subscription| subscription.add_credit(credit));
     }
@@ -134,11 +213,39 @@ impl ReadHandler<'_> {
         }
     }
 
+    /// Feeds the subscriptions of a color that are awake, and the sleepers that have something to report.
+    pub(crate) fn feed_color(&mut self, color: Color) {
+        let Subscriptions { awake, sleepers, .. } = &mut self.readers.subscriptions;
+        let mut behind = self.state.colors.trim_point(color);
+        if let Some((_, _, true)) = self.state.undecided.first(color) {
+            // Any subscriber may resolve an overdue decision.
+            behind = Some(SeqNum::MAX);
+        } else if let Some(far) = self.state.readable_end(color).to_raw().checked_sub(progress_interval(color))
+            && sleepers.start_report(self.io.now, color, SeqNum::from_raw(far))
+        {
+            behind = behind.max(Some(SeqNum::from_raw(far)));
+        }
+        let mut callers = awake.get(color);
+        if let Some(upto) = behind {
+            callers.extend(sleepers.behind(color, upto));
+        }
+        for caller in callers {
+            self.feed(caller);
+        }
+    }
+
+    /// Sends the reports of progress that were postponed until now.
+    pub(super) fn report_progress(&mut self) {
+        while let Some(color) = self.readers.subscriptions.sleepers.pop_due(self.io.now) {
+            self.feed_color(color);
+        }
+    }
+
     /// Sends a subscription the records that are available, within its credit.
-    pub(crate) fn feed(&mut self, caller: Caller) {
+    fn feed(&mut self, caller: Caller) {
         let state = self.state;
         let (conn, id) = caller;
-        let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
+        let Some(subscription) = self.readers.subscriptions.wake(caller, state) else { return };
         let Some(color) = state.colors.get(subscription.color) else { return };
         if subscription.is_fetching || subscription.credit <= 0 || subscription.is_queued {
             return;
@@ -163,7 +270,11 @@ impl ReadHandler<'_> {
         }
         let undecided = state.undecided.first(subscription.color).filter(|(number, ..)| *number < color.stable());
         let upto = undecided.map_or(color.stable(), |(number, ..)| number);
+        if subscription.next >= subscription.tag_end {
+            subscription.next = subscription.next.max(upto);
+        }
         if subscription.next < upto {
+            let upto = upto.min(subscription.tag_end);
             let first = match color {
                 ColorState::Narrow(color) if subscription.tag.is_none() => {
                     color.next_record(subscription.next).filter(|next| *next < upto)
@@ -181,10 +292,16 @@ impl ReadHandler<'_> {
             }
             subscription.send(caller, Vec::new(), upto, self.io);
         }
+        if subscription.is_progress_due() {
+            subscription.send(caller, Vec::new(), subscription.next, self.io);
+        }
         if let Some((number, decision, true)) = undecided
             && subscription.undecided.replace(number) != Some(number)
         {
             self.io.answer(conn, Answer::Pending { id, number, decision });
+        }
+        if subscription.next >= subscription.tag_end {
+            self.readers.subscriptions.sleep(caller);
         }
     }
 
@@ -207,10 +324,7 @@ impl ReadHandler<'_> {
         let next_in_range = |from| next_record(from).filter(|number| *number < upto);
         if is_search {
             subscription.next = read_upto.unwrap_or(upto);
-            // A rare tag in a busy color must not cost a message for each of the other records.
-            let is_near =
-                subscription.next.to_raw() < subscription.announced.to_raw().saturating_add(PROGRESS_INTERVAL);
-            if !(subscription.tag.is_some() && records.is_empty() && is_near) {
+            if subscription.tag.is_none() || !records.is_empty() || subscription.is_progress_due() {
                 subscription.send(caller, records, subscription.next, self.io);
             }
         } else if let Some(end) = read_upto {

@@ -90,8 +90,8 @@ fn the_loser_of_two_conflicting_appends_is_void_for_all_readers() {
     let mut emitted = harness.ask(all);
     emitted.extend(harness.fetch());
     assert_eq!(numbers(&emitted), [n(1, 0), n(1, 2)]);
-    harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag("b")), upto: n(1, 2), wait_micros: 0 });
-    assert_eq!(harness.fetch(), [answer(Answer::NothingBefore { id: 9 })]);
+    let prev = Request::ReadPrev { id: 9, color: COLOR, tag: Some(tag("b")), upto: n(1, 2), wait_micros: 0 };
+    assert_eq!(harness.ask(prev), [answer(Answer::NothingBefore { id: 9 })]);
 }
 
 /// The numbers of the records in these answers.
@@ -392,7 +392,7 @@ fn a_subscription_by_tag_reports_progress_only_at_intervals() {
         let low = AppendRequest { low: seq, ..request_of(&tagged(session, seq, None, tags)) };
         harness.step(Input::Append { from: CLIENT, request: Arc::new(low) });
         harness.sync();
-        harness.commit(Body::Assign(vec![run(session, seq, 1, n(1, seq as u32 - 1))]));
+        emitted.extend(harness.commit(Body::Assign(vec![run(session, seq, 1, n(1, seq as u32 - 1))])));
         emitted.extend(harness.fetch());
     };
     for seq in 1..=5000 {

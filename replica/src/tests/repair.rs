@@ -487,7 +487,9 @@ fn a_read_by_tag_uses_the_repaired_record_without_another_fetch() {
 
 #[test]
 fn a_read_by_tag_finds_the_members_own_repaired_copy() {
-    let (mut harness, _) = view_of_three();
+    let (mut harness, session) = view_of_three();
+    subscriptions::number_tagged(&mut harness, session, 3, "a");
+    harness.commit_all();
     let tag = Some(Tag::new("a").unwrap());
     harness.ask(Request::ReadNext { id: 9, color: COLOR, tag, from: n(1, 0), wait_micros: 0 });
     let fetch = harness.fetches.pop().unwrap().id;
@@ -501,7 +503,9 @@ fn a_read_by_tag_finds_the_members_own_repaired_copy() {
 
 #[test]
 fn a_subscription_keeps_to_its_credit_after_damage() {
-    let (mut harness, _) = view_of_three();
+    let (mut harness, session) = view_of_three();
+    subscriptions::number_tagged(&mut harness, session, 3, "a");
+    harness.commit_all();
     harness.ask(Request::Subscribe { id: 4, color: COLOR, tag: Tag::new("a").ok(), from: n(1, 0), credit: 64 });
     let Fetch { id, query, .. } = harness.fetches.pop().unwrap();
     let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch: id, result: Err(damage(1)) }));

@@ -1,7 +1,9 @@
-//! Subscriptions that reuse an id, as a client's do when they return to a member.
+//! Subscriptions that reuse an id, as a client's do when they return to a member, and the cost of readers by tag.
 
+use flexlog_protocol::Note;
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
 
+use super::conditions::{send, tagged};
 use super::*;
 
 fn subscribe(id: u64, from: SeqNum) -> Request {
@@ -55,4 +57,92 @@ fn a_subscription_can_be_replaced_at_the_limit() {
     assert!(!(0..limit).any(&mut is_refused));
     assert!(is_refused(limit));
     assert!(!is_refused(0));
+}
+
+fn tag(name: &str) -> Option<Tag> {
+    Tag::new(name.to_owned()).ok()
+}
+
+/// Stages and numbers a record with a tag, without a commit.
+pub fn number_tagged(harness: &mut Harness, session: SessionId, counter: u32, tag: &'static str) {
+    let seq = u64::from(counter) + 1;
+    send(harness, &tagged(session, seq, None, &[tag]));
+    harness.sync();
+    harness.write(assign(session, seq, n(1, counter)));
+    harness.sync();
+}
+
+/// A member with one record, and subscribers of the tags "0", "1" and so on, each on its own connection.
+fn with_idle_subscribers(count: u64) -> (Harness, SessionId) {
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "first", n(1, 0));
+    for user in 0..count {
+        let tag = tag(&user.to_string());
+        let request = Request::Subscribe { id: 1, color: COLOR, tag, from: n(1, 0), credit: 1 << 20 };
+        assert_eq!(harness.step(Input::Request { from: ConnId(100 + user), request }), []);
+    }
+    (harness, session)
+}
+
+#[test]
+fn an_append_wakes_only_the_subscribers_of_its_tag() {
+    for count in [32, 320] {
+        let (mut harness, session) = with_idle_subscribers(count);
+        number_tagged(&mut harness, session, 1, "other");
+        assert_eq!(harness.step(Input::CommitsDelayed), [], "nobody waits for this commit");
+        assert_eq!((harness.commit_all(), harness.fetches.len()), (vec![], 0));
+
+        number_tagged(&mut harness, session, 2, "7");
+        assert_eq!(harness.step(Input::CommitsDelayed).len(), 1);
+        harness.commit_all();
+        let ranges: Vec<_> = harness.fetches.iter().map(|fetch| (fetch.query.from, fetch.query.upto)).collect();
+        assert_eq!(ranges, [(n(1, 2), n(1, 3))]);
+        assert_eq!(delivered(harness.fetch()), [n(1, 2)]);
+    }
+}
+
+#[test]
+fn many_idle_subscribers_get_progress_on_a_timer() {
+    let (mut harness, _) = with_idle_subscribers(32);
+    let mut skip = |first| harness.commit(Body::Hole { color: COLOR, first: n(1, first), count: 5000 }).len();
+    assert_eq!([skip(1), skip(5001), skip(10_001)], [32, 0, 0]);
+    harness.now = harness.replica.next_deadline().unwrap();
+    let answer = Answer::Delivered { id: 1, records: vec![], upto: n(1, 15_001) };
+    let expected: Vec<_> = (100..132).map(|conn| Output::Answer { to: ConnId(conn), answer: answer.clone() }).collect();
+    assert_eq!(harness.step(Input::Tick), expected);
+    assert_eq!((harness.replica.next_deadline(), harness.fetches.len()), (None, 0));
+}
+
+#[test]
+fn an_idle_subscriber_misses_nothing_by_a_trim_of_other_records() {
+    let (mut harness, session) = with_idle_subscribers(1);
+    harness.settle(session, 2, "other", n(1, 1));
+    number_tagged(&mut harness, session, 2, "0");
+    let mut outputs = harness.commit(Body::Trim { color: COLOR, upto: n(1, 1) });
+    outputs.retain(|output| matches!(output, Output::Answer { .. }));
+    outputs.extend(harness.fetch());
+    assert_eq!(delivered(outputs), [n(1, 2)]);
+}
+
+#[test]
+fn a_search_by_tag_ends_at_the_last_number_of_the_tag() {
+    let (mut harness, session) = Harness::serving();
+    for (counter, tag) in (0..).zip(["other", "rare", "other", "other"]) {
+        number_tagged(&mut harness, session, counter, tag);
+    }
+    harness.commit_all();
+    let next = |name, from| Request::ReadNext { id: 1, color: COLOR, tag: tag(name), from, wait_micros: 0 };
+    let prev = |name| Request::ReadPrev { id: 2, color: COLOR, tag: tag(name), upto: n(1, 3), wait_micros: 0 };
+    let searched_upto = |harness: &mut Harness, request| {
+        harness.ask(request);
+        harness.fetches.pop().map(|fetch| fetch.query.upto)
+    };
+    for request in [next("rare", n(1, 0)), prev("rare")] {
+        assert_eq!(searched_upto(&mut harness, request), Some(n(1, 2)));
+    }
+    for request in [next("rare", n(1, 2)), next("unused", n(1, 0)), prev("unused")] {
+        assert_eq!(searched_upto(&mut harness, request), None);
+    }
+    harness.write(Body::Note(Note::TrimTag { color: COLOR, tag: tag("rare").unwrap(), upto: n(1, 1), forget: true }));
+    assert_eq!(searched_upto(&mut harness, prev("rare")), Some(n(1, 2)), "the trim may never commit");
 }

@@ -50,7 +50,8 @@ fn a_staged_append_is_not_reported_once_its_color_closes_and_is_refused_once_it_
 #[test]
 fn a_read_in_flight_fails_when_its_color_is_dropped() {
     let (mut harness, session) = Harness::serving();
-    harness.settle(session, 1, "a", n(1, 0));
+    subscriptions::number_tagged(&mut harness, session, 0, "t");
+    harness.commit_all();
     harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Tag::new("t").ok(), upto: n(1, 0), wait_micros: 0 });
     harness.commit(enter(Phase::Dropped));
     harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
