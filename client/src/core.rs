@@ -10,6 +10,7 @@
 //!
 //! `A`, `C` and `S` are the caller's own handles for appends, calls and subscriptions; the core hands them back.
 
+mod anchors;
 mod backoff;
 mod calls;
 pub mod coordinator;
@@ -521,6 +522,9 @@ impl<A, C, S: Clone> Core<A, C, S> {
                     session.advance(&mut self.ids, &mut self.routing);
                 }
             }
+            Answer::Pong { id: PING, holder: true } => {
+                self.subscriptions.streams.anchors.on_holder(node, &mut self.routing)
+            }
             Answer::AppendNotice(notice) => self.on_notice(now, &notice),
             Answer::Staged(report) => {
                 for session in self.sessions.at_mut(report.shard) {
@@ -563,9 +567,9 @@ impl<A, C, S: Clone> Core<A, C, S> {
         if let Some(session) = opening {
             session.opening_answered(now, node, answer, routing);
             session.advance(&mut self.ids, routing);
-        } else if let Some(subscription) = self.subscriptions.streams.subscription_of(id) {
+        } else if let Some((subscription, stream)) = self.subscriptions.streams.subscription_of(id) {
             if let Some(delivery) = self.subscriptions.streams.answer(now, node, id, answer, routing, &mut in_doubt) {
-                self.subscriptions.deliver(subscription, id, delivery, routing, &mut self.outcomes.deliveries);
+                self.subscriptions.deliver(subscription, stream, delivery, routing, &mut self.outcomes.deliveries);
             }
         } else if let Some(outcome) = self.calls.answer(now, node, id, answer, routing, &mut in_doubt) {
             self.call_done(now, outcome);
@@ -673,7 +677,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         if into.len() > before {
             self.detector.sent(now, node);
         }
-        if self.detector.take_ping(node) {
+        let is_candidate = self.subscriptions.streams.anchors.take_ping(node);
+        if self.detector.take_ping(node) || is_candidate {
             into.push(Request::Ping { id: PING });
         }
     }

@@ -11,6 +11,7 @@ use flexlog_protocol::api::{Failure, PayloadFilter, RequestId, delivered_cost};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
 
+use super::anchors::Anchors;
 use super::backoff::Backoff;
 use super::nodes::{NodeId, Routing, To};
 use super::settling::InDoubt;
@@ -20,6 +21,16 @@ const RETRY_MICROS: (u64, u64) = (5_000, 500_000);
 
 /// A shard is probed when a stream has had nothing from it for this long, in microseconds.
 const IDLE_MICROS: u64 = 10_000_000;
+
+/// A smaller delivery, in bytes of credit, suggests that the subscriber keeps up with new records.
+const LIVE_BYTES: u64 = 8 << 10;
+
+/// The bits of a request id that name a stream. The higher ones count its moves.
+const STREAM_BITS: u32 = 48;
+
+fn stream_of(request: RequestId) -> RequestId {
+    request % (1 << STREAM_BITS)
+}
 
 /// The records that a subscription selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,6 +74,8 @@ struct Stream {
     wanted: Wanted,
     shard: ShardId,
     node: NodeId,
+    /// How often it has moved to an anchor.
+    moves: u8,
     window: u64,
     /// Bytes received but not yet consumed.
     held: u64,
@@ -80,6 +93,12 @@ struct Stream {
 }
 
 impl Stream {
+    /// The id of its requests, which changes with each move. After a return to its old node, it would otherwise accept
+    /// the rest of the old deliveries, and miss those that it has ignored meanwhile.
+    fn request_id(&self, id: RequestId) -> RequestId {
+        id | (RequestId::from(self.moves) << STREAM_BITS)
+    }
+
     fn is_idle(&self, now: Time) -> bool {
         self.asked && self.heard.after(IDLE_MICROS) <= now
     }
@@ -87,7 +106,7 @@ impl Stream {
     /// Unsubscribes at the node, if subscribed.
     fn leave(&mut self, id: RequestId, ended: &mut Vec<(NodeId, RequestId)>, routing: &mut Routing) {
         if std::mem::take(&mut self.asked) {
-            ended.push((self.node, id));
+            ended.push((self.node, self.request_id(id)));
             routing.nodes.wake(self.node);
         }
     }
@@ -104,12 +123,20 @@ pub(super) struct Streams {
     /// When each shard was probed last.
     probed: FxHashMap<ShardId, Time>,
     backoff: Backoff,
+    pub anchors: Anchors,
 }
 
 impl Streams {
     pub(super) fn new(seed: Uuid) -> Self {
         let (open, probed) = (FxHashMap::default(), FxHashMap::default());
-        Self { open, dirty: Vec::new(), ended: Vec::new(), probed, backoff: Backoff::new(RETRY_MICROS, seed) }
+        Self {
+            open,
+            dirty: Vec::new(),
+            ended: Vec::new(),
+            probed,
+            backoff: Backoff::new(RETRY_MICROS, seed),
+            anchors: Anchors::default(),
+        }
     }
 
     pub(super) fn begin(
@@ -127,6 +154,7 @@ impl Streams {
             shard,
             node: routing.pick(To::Shard(shard)),
             window,
+            moves: 0,
             held: 0,
             owed: 0,
             asked: false,
@@ -143,9 +171,10 @@ impl Streams {
         self.open.entry(id).and_modify(|stream| stream.omitted = tags.to_vec());
     }
 
-    /// The stream's subscription; `None` if `id` is not a stream.
-    pub(super) fn subscription_of(&self, id: RequestId) -> Option<RequestId> {
-        self.open.get(&id).map(|stream| stream.subscription)
+    /// The subscription and the stream that a request belongs to, if any.
+    pub(super) fn subscription_of(&self, request: RequestId) -> Option<(RequestId, RequestId)> {
+        let id = stream_of(request);
+        self.open.get(&id).map(|stream| (stream.subscription, id))
     }
 
     /// The streams at a shard, as pairs of subscription id and stream id.
@@ -199,13 +228,14 @@ impl Streams {
         &mut self,
         now: Time,
         from: NodeId,
-        id: RequestId,
+        request: RequestId,
         answer: Answer,
         routing: &mut Routing,
         in_doubt: &mut Option<InDoubt>,
     ) -> Option<Delivery> {
+        let id = stream_of(request);
         // A stream that has moved ignores its old node.
-        let stream = self.open.get_mut(&id).filter(|stream| stream.node == from)?;
+        let stream = self.open.get_mut(&id).filter(|stream| stream.node == from && stream.request_id(id) == request)?;
         stream.heard = now;
         let next = stream.wanted.from;
         match answer {
@@ -216,9 +246,19 @@ impl Streams {
                 if upto <= next && records.is_empty() {
                     return None;
                 }
-                stream.held += records.iter().map(|(_, record)| delivered_cost(record)).sum::<u64>();
+                let bytes: u64 = records.iter().map(|(_, record)| delivered_cost(record)).sum();
+                stream.held += bytes;
                 (stream.wanted.from, stream.blocked_by) = (next.max(upto), None);
                 self.backoff.reset();
+                if (1..LIVE_BYTES).contains(&bytes)
+                    && stream.held < stream.window / 2
+                    && let Some(anchor) = self.anchors.on_live_delivery(now, stream.shard, from, routing)
+                {
+                    stream.leave(id, &mut self.ended, routing);
+                    stream.node = anchor;
+                    stream.moves = stream.moves.wrapping_add(1);
+                    self.dirty.push(id);
+                }
                 Some(Delivery::Records { records, upto: stream.wanted.from })
             }
             Answer::Trimmed { point, .. } if point >= next => {
@@ -295,6 +335,7 @@ impl Streams {
         let here = |id: &mut RequestId| self.open.get(id).is_none_or(|stream| stream.node == node);
         for id in self.dirty.extract_if(.., here).collect::<Vec<_>>() {
             let Some(stream) = self.open.get_mut(&id).filter(|stream| stream.retry_at.is_none()) else { continue };
+            let id = stream.request_id(id);
             let bytes = std::mem::take(&mut stream.owed);
             if stream.asked {
                 into.extend((bytes > 0).then_some(Request::Credit { id, bytes }));

@@ -139,3 +139,41 @@ fn bytes_in_flight_extend_the_timeout() {
     // A little more than 1 MiB, at 128 KiB a second.
     assert_eq!(listen(&mut bench, HOME, 14), (vec![2], vec![14]));
 }
+
+#[test]
+fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() {
+    let mut bench = Bench::new();
+    bench.core.learn(HOME, &color_info(&["a/r1", "b/r2", "c/r3"]));
+    let nodes = [1, 2, 3].map(NodeId);
+    for node in nodes {
+        bench.core.connected(node);
+    }
+    subscribe(&mut bench);
+    let (first, old_id, _) = subscribed(&mut bench, nodes).unwrap();
+    let deliver = |bench: &mut Bench, node, id, counter| {
+        let records = vec![(number(counter), record("r"))];
+        bench.core.answer(bench.now, node, Answer::Delivered { id, records, upto: number(counter + 1) });
+        std::mem::take(&mut bench.core.outcomes.deliveries).len()
+    };
+    for counter in 0..8 {
+        assert!(nodes.iter().all(|node| bench.sent_to(*node).is_empty()));
+        deliver(&mut bench, first, old_id, counter);
+    }
+    // The route continues from the anchor to `first`.
+    let anchor = nodes[(first.0 as usize + 1) % 3];
+    for node in nodes {
+        assert_eq!(bench.sent_to(node), [Request::Ping { id: PING }]);
+        bench.core.answer(bench.now, node, Answer::Pong { id: PING, holder: node == anchor });
+    }
+    assert_eq!(deliver(&mut bench, first, old_id, 8), 1);
+    assert_eq!(bench.sent_to(first), [Request::Unsubscribe { id: old_id }]);
+    let (node, id, from) = subscribed(&mut bench, nodes).unwrap();
+    assert_eq!((node, from), (anchor, number(9)));
+    assert_eq!(deliver(&mut bench, first, old_id, 9), 0);
+
+    bench.core.disconnected(anchor);
+    assert_eq!(subscribed(&mut bench, nodes), Some((first, id, number(9))));
+    assert_eq!(deliver(&mut bench, first, old_id, 10), 0, "it would skip a record");
+    assert_eq!(deliver(&mut bench, first, id, 9), 1);
+    assert_eq!(subscribed(&mut bench, nodes), None, "it stays while the anchor is unreachable");
+}
