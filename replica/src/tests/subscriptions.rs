@@ -114,6 +114,17 @@ fn many_idle_subscribers_get_progress_on_a_timer() {
 }
 
 #[test]
+fn an_idle_subscriber_of_a_wide_color_gets_each_stable_mark() {
+    let (mut harness, _) = Harness::serving();
+    let color = Color(1 << 63 | 1);
+    harness.ask(Request::Subscribe { id: 1, color, tag: tag("a"), from: n(1, 0), credit: 1 << 20 });
+    for upto in [n(1, 1), n(1, 2)] {
+        let outputs = harness.leader(ToMember::Stable { upto: vec![(color, upto)], commit: Lsn(harness.lsn) });
+        assert_eq!(outputs, [answer(Answer::Delivered { id: 1, records: vec![], upto })]);
+    }
+}
+
+#[test]
 fn an_idle_subscriber_misses_nothing_by_a_trim_of_other_records() {
     let (mut harness, session) = with_idle_subscribers(1);
     harness.settle(session, 2, "other", n(1, 1));
