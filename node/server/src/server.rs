@@ -310,9 +310,14 @@ impl Server {
             driver.run_again();
         }
         self.monitor.report().set_written(engine.written());
+        if let Some(peers) = self.mode.peers()
+            && peers.are_awaited(now, &mut engine)
+        {
+            peers.send(now, &mut engine, &self.catalog, driver);
+        }
         self.connections.deliver(&mut engine, |answer| retention.enforcer().answered(answer));
         if let Some(peers) = self.mode.peers() {
-            peers.send(now, &mut engine, &self.catalog);
+            peers.send(now, &mut engine, &self.catalog, driver);
         }
         driver.spawn_work(&mut engine);
         let events = driver::take_events(&mut engine, |by, shard, from, to| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flexlog_engine::standby;
 use flexlog_protocol::Time;
 use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
+use flexlog_replica::Replica;
 use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -14,7 +15,7 @@ use tokio::task::spawn_local;
 use super::catalog::Catalog;
 use super::driver::Driver;
 use super::mode::Mode;
-use super::piggyback::{MAX_DELAY_MICROS, Piggyback};
+use super::piggyback::{MAX_DELAY_MICROS, Piggyback, precedes_commit};
 use super::position::PositionHolder;
 use crate::engine::Engine;
 use crate::links::{InternalEvent as Event, Links, Peer};
@@ -46,12 +47,21 @@ impl Peers {
         self.revision
     }
 
+    /// Whether readers wait for some of the engine's messages, which then go before its answers to clients.
+    pub(super) fn are_awaited(&self, now: Time, engine: &mut Engine) -> bool {
+        self.piggyback.borrow().has_readers(now)
+            && engine.remote_messages_internal().any(|(_, messages)| messages.iter().any(precedes_commit))
+    }
+
     /// Sends the engine's messages.
-    pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog) {
+    pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog, driver: &Driver) {
+        let mut readers_must_ask = false;
         let links = &self.links;
         let mut piggyback = self.piggyback.borrow_mut();
         for (peer, messages) in engine.remote_messages_internal() {
-            messages.iter().for_each(|message| _ = piggyback.observe(now, message));
+            for message in messages.iter() {
+                readers_must_ask |= piggyback.observe(now, message);
+            }
             let sent = if piggyback.may_wait(now, messages) {
                 self.has_pending.notify_one();
                 links.send_later_internal(peer, messages)
@@ -71,6 +81,11 @@ impl Peers {
             }
             messages.clear();
             messages.shrink_to(KEEP_MESSAGES);
+        }
+        // The leader's own member gets its entries without a link.
+        if readers_must_ask && engine.replicas().any(Replica::has_readers) {
+            engine.commits_delayed();
+            driver.run_again();
         }
     }
 }
@@ -171,7 +186,7 @@ impl LinkEvents {
                 }
             }
         }
-        if readers_must_ask {
+        if readers_must_ask && self.driver.engine().replicas().any(Replica::has_readers) {
             self.driver.engine_mut().commits_delayed();
         }
         self.driver.run();

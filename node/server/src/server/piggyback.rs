@@ -13,6 +13,9 @@ use flexlog_protocol::{Body, Entry, Time};
 pub(super) const MAX_DELAY_MICROS: u64 = 5_000;
 /// Entries further apart than this are not worth waiting for, in microseconds.
 const CLOSE_MICROS: u64 = 2_000;
+/// Readers query the tail while entries are at most this far apart, in microseconds. It exceeds [`CLOSE_MICROS`],
+/// because another process may see the same entries closer together.
+const ASK_MICROS: u64 = 20_000;
 /// How long nothing is delayed after any message other than a plain append, in microseconds.
 const PROMPT_MICROS: u64 = 100_000;
 
@@ -23,6 +26,8 @@ pub(super) struct Piggyback {
     /// The latest entries closely followed the previous ones.
     is_busy: bool,
     prompt_until: Time,
+    /// Until then a tail query keeps the leader and all members prompt. Other messages reach only some of them.
+    queried_until: Time,
 }
 
 impl Piggyback {
@@ -37,11 +42,12 @@ impl Piggyback {
                 ToMember::Entries { entries, .. } if entries.is_empty() => true,
                 ToMember::Entries { entries, .. } if entries.iter().all(|entry| is_plain(entry)) => {
                     // A leader sends the same entries to each member, at the same time.
-                    if now > self.last_entries {
-                        self.is_busy = now <= self.last_entries.after(CLOSE_MICROS);
-                        self.last_entries = now;
+                    if now <= self.last_entries {
+                        return false;
                     }
-                    return self.is_busy && self.prompt_until <= now.after(PROMPT_MICROS / 2);
+                    let previous = std::mem::replace(&mut self.last_entries, now);
+                    self.is_busy = now <= previous.after(CLOSE_MICROS);
+                    return now <= previous.after(ASK_MICROS) && self.queried_until <= now.after(PROMPT_MICROS / 2);
                 }
                 other => matches!(other, ToMember::Notice(_)),
             },
@@ -50,7 +56,15 @@ impl Piggyback {
         if !is_plain {
             self.prompt_until = now.after(PROMPT_MICROS);
         }
+        if is_tail_query(message) {
+            self.queried_until = self.prompt_until;
+        }
         false
+    }
+
+    /// Whether a reader at some member has recently waited for a commit.
+    pub(super) fn has_readers(&self, now: Time) -> bool {
+        now < self.queried_until
     }
 
     /// Whether these messages to one peer may wait for the next message.
@@ -62,6 +76,25 @@ impl Piggyback {
 /// Whether only local readers wait for an entry's commit. Readers of a wide color may be at another shard.
 fn is_plain(entry: &Entry) -> bool {
     matches!(&entry.body, Body::Assign(runs) if runs.iter().all(|run| !run.color.is_wide()))
+}
+
+fn is_tail_query(message: &NodeMessage) -> bool {
+    match message {
+        NodeMessage::ToLeader { message, .. } => matches!(message.message, ToLeader::TailAsk { .. }),
+        NodeMessage::ToMember { message, .. } => matches!(message.message, ToMember::Confirm { .. }),
+        _ => false,
+    }
+}
+
+/// Whether the leader cannot commit before this message has arrived.
+pub(super) fn precedes_commit(message: &NodeMessage) -> bool {
+    match message {
+        NodeMessage::ToLeader { message, .. } => matches!(message.message, ToLeader::Acked(_)),
+        NodeMessage::ToMember { message, .. } => {
+            matches!(&message.message, ToMember::Entries { entries, .. } if !entries.is_empty())
+        }
+        _ => false,
+    }
 }
 
 fn is_acknowledgement_or_commit(message: &NodeMessage) -> bool {
@@ -121,8 +154,8 @@ mod tests {
         let acked = to_leader(ToLeader::Acked(Lsn(1)));
         let commit = entries(None);
         let both = [acked.clone(), commit];
-        (0..3).for_each(|_| assert!(!piggyback.observe(Time(10_000), &numbers(NARROW))));
-        assert!(!piggyback.may_wait(Time(10_000), &both), "one entry for three members");
+        (0..3).for_each(|_| assert!(!piggyback.observe(Time(50_000), &numbers(NARROW))));
+        assert!(!piggyback.may_wait(Time(50_000), &both), "one entry for three members");
         busy(&mut piggyback, now);
         both.iter().for_each(|message| assert!(!piggyback.observe(now, message)));
         assert!(piggyback.may_wait(now, &both));
@@ -131,6 +164,13 @@ mod tests {
         let later = now.after(CLOSE_MICROS + 1);
         piggyback.observe(later, &numbers(NARROW));
         assert!(!piggyback.may_wait(later, &both));
+    }
+
+    #[test]
+    fn readers_query_although_the_entries_are_not_close_here() {
+        let mut piggyback = Piggyback::default();
+        let asks = [100_000, 103_000, 200_000].map(|now| piggyback.observe(Time(now), &numbers(NARROW)));
+        assert_eq!(asks, [false, true, false]);
     }
 
     #[test]
@@ -148,7 +188,7 @@ mod tests {
                 let now = start.after(quarters * PROMPT_MICROS / 4);
                 (busy(&mut piggyback, now), piggyback.may_wait(now, &[entries(None)]))
             });
-            assert_eq!(asks_and_waits, [(false, false), (true, false), (true, true)], "{other:?}");
+            assert_eq!(asks_and_waits, [(!is_tail_query(&other), false), (true, false), (true, true)], "{other:?}");
         }
     }
 }
