@@ -45,7 +45,7 @@ use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of, trimmed_by};
+use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
 use crate::stores::Stores;
 use crate::threads::Threads;
@@ -367,8 +367,8 @@ impl<'a> Process<'a> {
                 (Peer::Replica(*id), None, stores, tree.replica(*id).map(|record| (*id, record.shard)))
             }
         };
-        let trimmed = replica.and_then(|replica| trimmed_by(&tree, replica));
-        let bounds = retry(async || Ok(bounds_of(&*metadata, trimmed).await?)).await?;
+        let shard = replica.map(|(_, shard)| shard);
+        let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
         let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();

@@ -11,6 +11,8 @@
 //! - bytes count from when they are staged, so a sample includes at least all records below its number;
 //! - time never goes back here: it is the highest seen. [`clock`] defines which time that is.
 //!
+//! Every member of a shard samples, and merges the others' samples into its own. Only the first one trims.
+//!
 //! A trim is an entry of the shard log, so members agree on the trim point whatever is decided here (I5, I6, I11).
 //! [`enforcer`] connects the planner to a server, and [`file`] persists it. Both do the same for [`times`], which maps
 //! times to numbers for all colors.
@@ -19,6 +21,7 @@ mod clock;
 pub(crate) mod enforcer;
 pub(crate) mod file;
 mod reaper;
+mod schedule;
 mod sweeper;
 mod times;
 
@@ -57,6 +60,16 @@ impl From<Sample> for (u64, u64, u64) {
     fn from(sample: Sample) -> Self {
         (sample.at, sample.last.to_raw(), sample.bytes)
     }
+}
+
+/// A [`Sample`] for another member, whose clock and byte count have other origins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Age {
+    /// The raw number of the last record.
+    last: u64,
+    /// The seconds and the bytes that have followed it, at least.
+    secs: u64,
+    bytes: u64,
 }
 
 /// The samples of one color that has a limit.
@@ -125,6 +138,60 @@ impl Planner {
         kept.map(|(color, track)| (*color, track.samples.iter().copied().collect()))
     }
 
+    /// One color's samples.
+    pub(crate) fn samples_of(&self, color: Color) -> impl DoubleEndedIterator<Item = Sample> + '_ {
+        self.colors.get(&color).into_iter().flat_map(|track| track.samples.iter().copied())
+    }
+
+    /// A color's samples for another member.
+    pub(crate) fn ages(&self, now: u64, color: Color) -> Vec<Age> {
+        let bytes = self.bytes(color);
+        // The seconds of two clocks begin at different moments.
+        let age =
+            |it: Sample| Age { last: it.last.to_raw(), secs: now.saturating_sub(it.at + 1), bytes: bytes - it.bytes };
+        self.samples_of(color).map(age).collect()
+    }
+
+    /// Merges another member's samples, which arrived at time `received`. `bytes` is the color's byte count, which
+    /// continues from [`Planner::bytes`] afterwards.
+    pub(crate) fn adopt(&mut self, received: u64, color: Color, bytes: u64, ages: &[Age]) {
+        self.now = self.now.max(received);
+        let Some(track) = self.colors.get_mut(&color) else { return };
+        // Move the origin of the byte count below the oldest sample.
+        let own = track.bytes.max(bytes);
+        let total = ages.iter().map(|age| age.bytes).fold(own, u64::max);
+        track.bytes = total;
+        let ours = track.samples.drain(..).map(|it| Sample { bytes: it.bytes + (total - own), ..it });
+        let theirs = ages.iter().map(|it| Sample::from((received.saturating_sub(it.secs), it.last, total - it.bytes)));
+        let mut all: Vec<Sample> = ours.chain(theirs).filter(|sample| Some(sample.last) > track.trimmed).collect();
+        all.sort_unstable_by_key(|sample| sample.last);
+
+        // Each sample holds for all lower numbers too.
+        for mut sample in all.into_iter().rev() {
+            if let Some(next) = track.samples.front() {
+                sample.at = sample.at.min(next.at);
+                sample.bytes = sample.bytes.min(next.bytes);
+            }
+            track.samples.pop_front_if(|next| next.last == sample.last);
+            if track.samples.get(1).is_some_and(|later| !track.is_step_after(&sample, later.at, later.bytes)) {
+                track.samples.pop_front();
+            }
+            track.samples.push_front(sample);
+        }
+        while track.samples.len() > MAX_SAMPLES {
+            track.merge();
+        }
+    }
+
+    /// When a color that stays at `last` needs its next sample or trim.
+    pub(crate) fn deadline(&self, color: Color, last: Option<SeqNum>) -> Option<u64> {
+        let track = self.colors.get(&color)?;
+        let age = track.bounds.max_age_secs?.get();
+        let expiry = track.samples.front()?.at.saturating_add(age).saturating_add(1);
+        let outdated = track.samples.back().filter(|newest| Some(newest.last) < last);
+        Some(outdated.map_or(expiry, |newest| expiry.min(newest.at.saturating_add(step(age)))))
+    }
+
     /// A color's byte count at the latest observation, from which counting continues.
     pub(crate) fn bytes(&self, color: Color) -> u64 {
         self.colors.get(&color).map_or(0, |track| track.bytes)
@@ -153,8 +220,8 @@ impl Planner {
     /// The byte count at which a color should be sampled at once, if it has a size limit.
     pub(crate) fn next_mark(&self, color: Color) -> Option<u64> {
         let track = self.colors.get(&color)?;
-        let step = byte_step(track.bounds.max_bytes?.get());
-        Some(track.bytes.saturating_add(step.max(MIN_MARK_BYTES)))
+        let bytes = step(track.bounds.max_bytes?.get());
+        Some(track.bytes.saturating_add(bytes.max(MIN_MARK_BYTES)))
     }
 
     /// The number up to which (inclusive) a color should be trimmed according to the latest observation, if it is above
@@ -180,8 +247,8 @@ impl Planner {
     }
 }
 
-/// Bytes between samples.
-fn byte_step(limit: u64) -> u64 {
+/// The seconds or bytes between samples.
+fn step(limit: u64) -> u64 {
     (limit / PARTS).max(1)
 }
 
@@ -192,11 +259,13 @@ impl Track {
             return false;
         }
         let Some(newest) = self.samples.back() else { return true };
-        if last <= newest.last {
-            return false;
-        }
-        let by_age = self.bounds.max_age_secs.is_some_and(|age| now - newest.at >= (age.get() / PARTS).max(1));
-        let by_bytes = self.bounds.max_bytes.is_some_and(|limit| self.bytes - newest.bytes >= byte_step(limit.get()));
+        last > newest.last && self.is_step_after(newest, now, self.bytes)
+    }
+
+    /// Whether a time or a byte count is at least a step after `sample`.
+    fn is_step_after(&self, sample: &Sample, at: u64, bytes: u64) -> bool {
+        let by_age = self.bounds.max_age_secs.is_some_and(|age| at - sample.at >= step(age.get()));
+        let by_bytes = self.bounds.max_bytes.is_some_and(|limit| bytes - sample.bytes >= step(limit.get()));
         by_age || by_bytes
     }
 

@@ -11,6 +11,7 @@
 //! in these modules, each such server counts as a process.
 
 mod access;
+mod ages;
 mod catalog;
 mod connections;
 mod creation;
@@ -92,8 +93,6 @@ use self::rebalancer::Rebalancer;
 use self::requests::{Dispatcher, MetadataRequests};
 use self::retention::RetentionTask;
 pub(crate) use self::retention::bounds_of;
-#[cfg(feature = "raft")]
-pub(crate) use self::retention::trimmed_by;
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 use self::versions::Versions;
@@ -270,6 +269,7 @@ impl Server {
         }
         let server = Rc::clone(self);
         retention.start(options.sample_every, async move { server.serves().await.is_ok() });
+        spawn_local(ages::Collector::new(driver, catalog, mode, retention).run());
         if let Some(listener) = listener {
             spawn_local(Rc::clone(self).listen(listener));
         }

@@ -7,6 +7,7 @@ mod convert;
 mod growth;
 mod healing;
 mod released;
+mod retention;
 mod speed;
 mod status;
 #[cfg(feature = "quic")]

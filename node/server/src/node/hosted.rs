@@ -22,7 +22,7 @@ use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of, trimmed_by};
+use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
 use crate::stores::{Stores, is_damage, replica_folder};
 use crate::threads::ThreadContext;
@@ -123,8 +123,8 @@ impl HostedServer {
             here.push(Peer::Replica(id));
             stores = self.open_store(id, &*metadata, &tree).await?;
         }
-        let trimmed = replica.and_then(|replica| trimmed_by(&tree, replica));
-        let bounds = retry(async || Ok(bounds_of(&*metadata, trimmed).await?)).await?;
+        let shard = replica.map(|(_, shard)| shard);
+        let bounds = retry(async || Ok(bounds_of(&*metadata, shard).await?)).await?;
         let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
         let transport = self.connector.transport.clone();
         let links = links(&tree, here, transport.clone(), self.connector.key.clone(), cluster);

@@ -1,16 +1,16 @@
 //! Enforces the retention of a server's colors: feeds the engine's state to the [`Planner`], and requests the due trims
 //! as a client would. It also samples the tails of all colors, for lookups by time.
 //!
-//! It relies on being called periodically ([`Enforcer::check_all`], [`Enforcer::sample`]), when a color reaches its
+//! It relies on being called periodically ([`Enforcer::check_active`], [`Enforcer::sample`]), when a color reaches its
 //! byte threshold ([`Enforcer::check_marked`]), and with every answer to the server's internal requests. It promises at
 //! most [`MAX_IN_FLIGHT`] requests in flight, one per color, and at most [`MAX_CHECKS`] colors checked per call.
 //!
 //! Records age by elapsed time (see [`super::clock`]). Lookups by time use the wall clock, because users ask in its
 //! terms.
 
-use std::collections::{BTreeMap, hash_map};
-use std::io;
+use std::collections::{BTreeMap, BTreeSet, hash_map};
 use std::path::{Path, PathBuf};
+use std::{io, mem};
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::Retention;
@@ -19,11 +19,12 @@ use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::FxHashMap;
 
 use super::clock::{Anchor, Clock, Reading, Start};
-use super::file::{self, ReadError, Snapshot};
+use super::file::{self, Journal, ReadError, Snapshot};
 use super::reaper::Reaper;
+use super::schedule::Schedule;
 use super::sweeper::Sweeper;
-use super::times::Times;
-use super::{Planner, Sample};
+use super::times::{Point, Times};
+use super::{Age, Planner, Sample};
 use crate::engine::Engine;
 use crate::logging;
 
@@ -37,6 +38,8 @@ const UNWRITTEN_SECS: u64 = 60;
 /// The retention state of a server's colors.
 pub(crate) struct Enforcer {
     planner: Planner,
+    /// Whether this server trims for its shard. The other members only sample.
+    pub(crate) may_trim: bool,
     /// Shares the server's internal connection to the engine.
     pub(crate) reaper: Reaper,
     pub(crate) sweeper: Sweeper,
@@ -47,14 +50,16 @@ pub(crate) struct Enforcer {
     last_reading: Reading,
     /// Colors with a request in flight, and their stable numbers when it was sent.
     in_flight: FxHashMap<Color, SeqNum>,
-    /// For colors whose stable number is the first of an epoch: that number, and the last record before it.
+    /// For wide colors whose stable number is the first of an epoch: that number, and the last record before it.
     ends: FxHashMap<Color, (SeqNum, Option<SeqNum>)>,
-    /// The color after which the next round of checks continues.
-    cursor: Option<Color>,
+    schedule: Schedule,
     times: Times,
     /// Colors still to be sampled for the next point of `times`.
     moved: hash_map::IntoIter<Color, SeqNum>,
-    changed: bool,
+    /// The colors whose samples are unwritten, and the unwritten points.
+    changed: BTreeSet<Color>,
+    new_points: Vec<Point>,
+    journal: Journal,
     /// The time of the oldest unwritten point.
     unwritten: Option<u64>,
 }
@@ -97,10 +102,13 @@ impl Enforcer {
             last_reading,
             in_flight: FxHashMap::default(),
             ends: FxHashMap::default(),
-            cursor: None,
+            may_trim: false,
+            schedule: Schedule::default(),
             times,
             moved: hash_map::IntoIter::default(),
-            changed: false,
+            changed: BTreeSet::new(),
+            new_points: Vec::new(),
+            journal: Journal::default(),
             unwritten: None,
         };
         colors.into_iter().for_each(|color| enforcer.count(engine, color));
@@ -108,31 +116,53 @@ impl Enforcer {
     }
 
     /// The time by which records age.
-    fn now(&mut self) -> u64 {
+    pub(crate) fn now(&mut self) -> u64 {
         self.clock.time(&Reading::of_clocks())
     }
 
     fn count(&mut self, engine: &mut Engine, color: Color) {
         engine.growth_mut().start_counting(color, self.planner.bytes(color));
+        self.wake(engine, color);
+    }
+
+    /// Includes a color in the next rounds of checks. Returns whether it was asleep.
+    fn wake(&mut self, engine: &mut Engine, color: Color) -> bool {
         self.mark(engine, color);
+        self.schedule.wake(color)
     }
 
     /// Sets the byte threshold at which the engine triggers the color's next check.
     fn mark(&self, engine: &mut Engine, color: Color) {
-        if let Some(bytes) = self.planner.next_mark(color) {
-            engine.growth_mut().mark(color, bytes);
-        }
+        engine.growth_mut().mark(color, self.planner.next_mark(color).unwrap_or(u64::MAX));
+    }
+
+    /// The samples of the colors above `after`, for another member.
+    pub(crate) fn ages(&mut self, after: Option<Color>) -> impl Iterator<Item = (Color, Vec<Age>)> {
+        let now = self.now();
+        let planner = &self.planner;
+        planner.colors(after).map(move |color| (color, planner.ages(now, color)))
+    }
+
+    /// Merges another member's samples of a color, which arrived at time `received`.
+    pub(crate) fn adopt(&mut self, engine: &mut Engine, received: u64, color: Color, ages: &[Age]) {
+        let Some(bytes) = engine.growth().bytes(color) else { return };
+        self.planner.adopt(received, color, bytes, ages);
+        self.changed.insert(color);
+        engine.growth_mut().stop_counting(color);
+        self.count(engine, color);
     }
 
     /// Sets a color's limits.
     pub(crate) fn set(&mut self, engine: &mut Engine, color: Color, bounds: Retention) {
-        self.changed = true;
+        self.changed.insert(color);
         if self.planner.set(color, bounds) {
             self.count(engine, color);
             self.check(engine, color);
         } else {
             engine.growth_mut().stop_counting(color);
             self.ends.remove(&color);
+            // The next round drops it.
+            self.schedule.wake(color);
         }
     }
 
@@ -157,30 +187,63 @@ impl Enforcer {
         self.planner.colors(None).next().is_none()
     }
 
-    /// Checks the next [`MAX_CHECKS`] colors that have a limit.
-    pub(crate) fn check_all(&mut self, engine: &mut Engine) {
-        let colors: Vec<Color> = self.planner.colors(self.cursor).take(MAX_CHECKS).collect();
-        self.cursor = colors.last().copied().filter(|_| colors.len() == MAX_CHECKS);
-        colors.into_iter().for_each(|color| self.check(engine, color));
+    /// Checks the next [`MAX_CHECKS`] active colors, and lets those sleep that have nothing to do.
+    pub(crate) fn check_active(&mut self, engine: &mut Engine) {
+        if engine.current_member().is_none() {
+            return;
+        }
+        let now = self.now();
+        for color in self.schedule.round(now, MAX_CHECKS) {
+            let Some(bytes) = engine.growth().bytes(color) else {
+                self.schedule.sleep(color, None);
+                continue;
+            };
+            let last = self.check(engine, color);
+            let is_waiting = self.in_flight.contains_key(&color)
+                || self.in_flight.len() >= MAX_IN_FLIGHT
+                || self.planner.due(now, color).is_some();
+            if !self.schedule.has_changed(color, (bytes, engine.stable(color))) && !is_waiting {
+                self.schedule.sleep(color, self.planner.deadline(color, last));
+                // The next append reaches this threshold.
+                engine.growth_mut().mark(color, bytes);
+            }
+        }
     }
 
-    /// Checks the colors that have reached their byte thresholds.
+    /// Wakes or checks the colors that have reached their byte thresholds.
     pub(crate) fn check_marked(&mut self, engine: &mut Engine) {
-        engine.growth_mut().take_marked().into_iter().for_each(|color| self.check(engine, color));
+        for color in engine.growth_mut().take_marked() {
+            if !self.wake(engine, color) {
+                self.check(engine, color);
+            }
+        }
     }
 
-    fn check(&mut self, engine: &mut Engine, color: Color) {
-        let Some(bytes) = engine.growth().bytes(color) else { return };
+    /// Samples a color, and requests its trim if one is due. Returns its last settled number, if that is known.
+    fn check(&mut self, engine: &mut Engine, color: Color) -> Option<SeqNum> {
+        // A replica that is behind would take its samples for those of another log.
+        engine.current_member()?;
+        let bytes = engine.growth().bytes(color)?;
         let now = self.now();
         let stable = engine.stable(color);
-        if let Some(last) = self.last_below(engine, color, stable) {
-            self.changed |= self.planner.observe(now, color, last, bytes);
+        let mut last = self.last_below(engine, color, stable);
+        if color.is_wide() {
+            // A sample may name another shard's number, or a stable mark that this process has yet to learn.
+            last = last.max(self.planner.samples_of(color).next_back().map(|newest| newest.last));
+        }
+        let is_trimmed = engine.trim_point(color).is_some_and(|point| self.planner.trimmed(color, point));
+        let is_sampled = last.is_some_and(|last| self.planner.observe(now, color, last, bytes));
+        if is_trimmed || is_sampled {
+            self.changed.insert(color);
         }
         self.mark(engine, color);
         // Only settled records may be trimmed, and those are below stable.
-        if let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable) {
+        if self.may_trim
+            && let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable)
+        {
             self.send(engine, color, stable, Request::Trim { id: color.0, color, upto });
         }
+        last
     }
 
     /// Samples the tails of the colors that were appended to since the last call. Returns whether colors remain, in
@@ -191,6 +254,7 @@ impl Enforcer {
         if set != 0 {
             logging::info!(seconds = set, "the clock was set");
             self.times.shift(set);
+            self.journal = Journal::default();
         }
         self.last_reading = now;
         if self.moved.len() == 0 {
@@ -201,6 +265,10 @@ impl Enforcer {
         for (color, end) in batch {
             let stable = engine.stable(color);
             self.reaper.has_moved(color);
+            if engine.growth().bytes(color).is_some() {
+                // Records may be copied, or settle long after they were staged.
+                self.wake(engine, color);
+            }
             if stable < end {
                 // Not all settled yet, so sample the color again for the next point.
                 engine.growth_mut().has_moved(color, end);
@@ -214,6 +282,7 @@ impl Enforcer {
             }
         }
         if !next.is_empty() {
+            self.new_points.push(Point { at: self.last_reading.wall, next: next.clone() });
             self.times.observe(self.last_reading.wall, next);
             let now = self.now();
             self.unwritten.get_or_insert(now);
@@ -236,6 +305,9 @@ impl Enforcer {
             return Some(SeqNum::new(stable.epoch(), counter));
         }
         // The number before the first of an epoch is the end of an earlier epoch, which only the member knows.
+        if !color.is_wide() {
+            return engine.current_member()?.last_number(color);
+        }
         match self.ends.get(&color) {
             Some((at, last)) if *at == stable => *last,
             _ => {
@@ -261,7 +333,9 @@ impl Enforcer {
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
                 logging::debug!(color = id, %point, "trimmed a color to its retention");
-                self.changed |= self.planner.trimmed(Color(id), point);
+                if self.planner.trimmed(Color(id), point) {
+                    self.changed.insert(Color(id));
+                }
                 (id, None)
             }
             Answer::Record { id, number, .. } => (id, Some(Some(number))),
@@ -289,20 +363,30 @@ impl Enforcer {
     pub(crate) fn take_changed(&mut self) -> Option<PendingWrite> {
         let now = self.now();
         let late = self.unwritten.is_some_and(|first| now - first >= UNWRITTEN_SECS);
-        if !std::mem::take(&mut self.changed) && !late {
-            return None;
-        }
-        self.unwritten = None;
-        let colors = self.planner.samples().collect();
-        let points = self.times.points().to_vec();
-        let snapshot = Snapshot { time: now, colors, points };
-        let anchor = self.clock.note(Reading::now());
-        Some(PendingWrite { path: self.path.clone(), cluster: self.cluster, snapshot, anchor })
+        (late || !self.changed.is_empty()).then(|| self.take_write())
     }
 
-    /// Reports that the last [`PendingWrite`] failed, so that it is repeated.
+    /// The changes if the journal has space for them, and otherwise the whole state.
+    fn take_write(&mut self) -> PendingWrite {
+        let time = self.now();
+        self.unwritten = None;
+        let changed = mem::take(&mut self.changed).into_iter();
+        let colors = changed.map(|color| (color, self.planner.samples_of(color).collect())).collect();
+        let mut snapshot = Snapshot { time, colors, points: mem::take(&mut self.new_points) };
+        let base = self.journal.reserve(&snapshot);
+        if base.is_none() {
+            snapshot =
+                Snapshot { time, colors: self.planner.samples().collect(), points: self.times.points().to_vec() };
+            self.journal = Journal::after(&snapshot);
+        }
+        let anchor = self.clock.note(Reading::now());
+        PendingWrite { path: self.path.clone(), cluster: self.cluster, snapshot, base, anchor }
+    }
+
+    /// Reports that the last [`PendingWrite`] failed, so that the whole state is written next.
     pub(crate) fn write_failed(&mut self, error: &io::Error) {
-        self.changed = true;
+        self.journal = Journal::default();
+        self.unwritten = Some(0);
         let path = self.path.display();
         logging::warn!(
             %error, "cannot write {path}: if the node stops before it can, records live longer than they should"
@@ -312,13 +396,12 @@ impl Enforcer {
     /// Brings the state up to date and returns it for the final write at shutdown.
     pub(crate) fn take_last(&mut self, engine: &mut Engine) -> Option<PendingWrite> {
         while self.sample(engine) {}
-        if self.is_idle() && !self.changed && self.unwritten.is_none() {
+        let journal = mem::take(&mut self.journal);
+        if self.is_idle() && self.changed.is_empty() && self.unwritten.is_none() && journal.is_empty() {
             return None;
         }
-        self.cursor = None;
-        self.check_all(engine);
-        self.changed = true;
-        self.take_changed()
+        self.check_active(engine);
+        Some(self.take_write())
     }
 }
 
@@ -327,6 +410,8 @@ pub(crate) struct PendingWrite {
     path: PathBuf,
     cluster: ClusterId,
     snapshot: Snapshot,
+    /// If the snapshot has only changes: the time of the file that they apply to.
+    base: Option<u64>,
     anchor: Anchor,
 }
 
@@ -341,7 +426,10 @@ impl PendingWrite {
     /// # Errors
     /// A file cannot be written, synced or renamed.
     pub(crate) fn write(self) -> io::Result<()> {
-        file::write(&self.path, self.cluster, self.snapshot)?;
+        match self.base {
+            Some(base) => file::append(&self.path, self.cluster, base, self.snapshot)?,
+            None => file::write(&self.path, self.cluster, self.snapshot)?,
+        }
         self.anchor.write(&anchor_file(&self.path))
     }
 }

@@ -141,6 +141,45 @@ fn a_full_ring_keeps_every_second_sample_and_the_newest() {
     assert_eq!(left, expected);
 }
 
+#[test]
+fn ages_and_sizes_survive_a_series_of_new_members_with_other_clocks() {
+    for (age, bytes) in [(6400, 0), (0, 64_000)] {
+        let mut member = planner(age, bytes);
+        let mut now = 100_000;
+        let mut trimmed = 0;
+        for counter in 0..2000 {
+            now += 10;
+            member.observe(now, RED, n(counter), member.bytes(RED) + 100);
+            if counter % 77 == 0 {
+                let ages = member.ages(now, RED);
+                now = 50_000 + now * 7 % 90_001;
+                member = planner(age, bytes);
+                member.observe(now, RED, n(counter), 0);
+                member.adopt(now, RED, 0, &ages);
+                member.adopt(now, RED, member.bytes(RED), &ages);
+            }
+            if let Some(upto) = member.due(now, RED) {
+                member.trimmed(RED, upto);
+                trimmed = upto.counter();
+            }
+            let kept = counter - trimmed;
+            assert!((counter.min(640)..=652).contains(&kept), "{kept} records at {counter}");
+        }
+    }
+}
+
+#[test]
+fn an_idle_color_has_a_deadline_for_its_last_sample_and_then_for_its_trim() {
+    let mut planner = planner(6400, 0);
+    planner.observe(10, RED, n(0), 0);
+    assert_eq!(planner.deadline(RED, Some(n(1))), Some(110));
+    assert!(planner.observe(110, RED, n(1), 0));
+    assert_eq!(planner.deadline(RED, Some(n(1))), Some(6411));
+    assert_eq!(planner.due(6411, RED), Some(n(0)));
+    planner.trimmed(RED, n(1));
+    assert_eq!(planner.deadline(RED, Some(n(1))), None);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Seconds pass.
@@ -161,6 +200,8 @@ enum Step {
     Bounds(u64, u64),
     /// The server restarts, with the state saved at the last check or (`true`) with none.
     Restart(bool),
+    /// A new member takes over, with the samples of this one.
+    Replace,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -172,6 +213,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (1_u32..20, 0_u64..200).prop_map(|(count, each)| Step::Append(count, each)),
         1 => (0_u64..500).prop_map(Step::Stage),
         1 => Just(Step::NewEpoch),
+        1 => Just(Step::Replace),
         8 => Just(Step::Check),
         1 => Just(Step::FailedCheck),
         1 => (0_usize..10).prop_map(Step::Trim),
@@ -317,6 +359,14 @@ proptest! {
                     }
                 }
                 Step::Restart(lost) => world.restart(lost),
+                Step::Replace => {
+                    let ages = world.planner.ages(world.clock, RED);
+                    world.restart(true);
+                    world.clock += 10_000;
+                    world.check(false)?;
+                    world.planner.adopt(world.clock, RED, world.counted, &ages);
+                    world.counted = world.planner.bytes(RED);
+                }
             }
         }
         // Once the clock has caught up, no record is older than the limit plus the sampling delay.

@@ -112,7 +112,7 @@ impl Follower {
         loop {
             self.catalog.set_applied(self.after);
             if self.stale_bounds {
-                let bounds = bounds_of(metadata, self.trimmed_shard()).await?;
+                let bounds = bounds_of(metadata, self.mode.shard()).await?;
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
             }
@@ -174,8 +174,8 @@ impl Follower {
         match value {
             Value::Color(record) if record.is_tombstone() => self.deleter.color_deleted(&record),
             Value::Color(record) => {
-                let is_enforced = self.trimmed_shard().is_some_and(|shard| record.shards.contains(&shard));
-                if is_enforced && self.retention.enforcer().bounds(record.color) != record.retention {
+                let is_sampled = self.mode.shard().is_some_and(|shard| record.shards.contains(&shard));
+                if is_sampled && self.retention.enforcer().bounds(record.color) != record.retention {
                     self.retention
                         .change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
                 }
@@ -210,8 +210,6 @@ impl Follower {
                 if !self.mode.is_single_process() {
                     self.driver.step(|engine| engine.view_known(record.shard, &record.view));
                 }
-                // The first member of the view, which enforces retention, may have changed.
-                self.stale_bounds |= self.mode.replica().is_some_and(|(_, shard)| shard == record.shard);
             }
             Value::ColorName(_) | Value::Access(_) => {}
         }
@@ -252,11 +250,6 @@ impl Follower {
         if let Some(holder) = &self.holder {
             holder.roster().replicas_changed(shard);
         }
-    }
-
-    /// The shard whose retention this server enforces.
-    fn trimmed_shard(&self) -> Option<ShardId> {
-        self.mode.trimmed_shard(&self.catalog.tree())
     }
 
     /// Drops the links to replaced replicas that are no longer in any view.

@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::access::{ClientAuth, Origin, Rights};
+use super::ages;
 use super::catalog::{Catalog, NotServed};
 use super::creation::Creator;
 use super::deletion::Deleter;
@@ -382,7 +383,13 @@ impl MetadataRequests {
                 self.deleter.delete_color(color).await?;
                 Answer::Noted { id, commit: true }
             }
-            MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operations.operate(&json).await?) },
+            MetadataRequest::Operation(json) => {
+                let reply = match serde_json::from_slice(&json) {
+                    Ok(operation) => ages::answer(&self.retention, operation)?,
+                    Err(_) => self.operations.operate(&json).await?,
+                };
+                Answer::Aux { id, value: Some(reply) }
+            }
             MetadataRequest::Labels(request) => {
                 Answer::Labels { id, reply: self.answer_labels(request, |_| true).await? }
             }

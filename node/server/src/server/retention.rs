@@ -26,8 +26,8 @@ const WRITE_EVERY: Duration = Duration::from_secs(10);
 /// Interval between batches of trims for deleted colors or spent idempotency keys, while any remain.
 const REAP_EVERY: Duration = Duration::from_millis(50);
 
-/// The replica's shard, if the replica is the first member of its view and therefore enforces retention for all.
-pub(crate) fn trimmed_by(tree: &Tree, (replica, shard): (ReplicaId, ShardId)) -> Option<ShardId> {
+/// The replica's shard, if the replica is the first member of its view and therefore trims for all.
+pub(super) fn trimmed_by(tree: &Tree, (replica, shard): (ReplicaId, ShardId)) -> Option<ShardId> {
     (tree.shard(shard)?.view.members.first() == Some(&replica)).then_some(shard)
 }
 
@@ -118,7 +118,7 @@ impl RetentionTask {
             tokio::select! {
                 () = self.bounds_changed.notified() => {}
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
-                    enforcer.check_all(engine);
+                    enforcer.check_active(engine);
                     enforcer.sweeper.plan(first_member(engine, &self.mode, &self.catalog.tree()));
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(|enforcer, engine| enforcer.sweeper.sweep(engine)),
@@ -137,6 +137,7 @@ impl RetentionTask {
     }
 
     fn enforce<T>(&self, action: impl FnOnce(&mut Enforcer, &mut Engine) -> T) -> T {
+        self.enforcer().may_trim = self.mode.trimmed_shard(&self.catalog.tree()).is_some();
         let result = action(&mut self.enforcer(), &mut self.driver.engine_mut());
         self.driver.run();
         result
@@ -160,7 +161,7 @@ impl RetentionTask {
         let decided = spawn_local(async move {
             let _guard = task.changing.lock().await;
             let record = operations::set_retention(task.catalog.metadata(), color, change).await?;
-            // With several servers, the enforcing one learns of the change from its metadata watch.
+            // With several servers, each learns of the change from its metadata watch.
             if task.mode.is_only_server() {
                 task.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));
             }
