@@ -362,6 +362,8 @@ proptest! {
                 Step::Replace => {
                     let ages = world.planner.ages(world.clock, RED);
                     world.restart(true);
+                    // The new member has its own file and its own clock.
+                    world.saved = (0, Vec::new());
                     world.clock += 10_000;
                     world.check(false)?;
                     world.planner.adopt(world.clock, RED, world.counted, &ages);
