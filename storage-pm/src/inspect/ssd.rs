@@ -92,7 +92,8 @@ impl Tier {
         orphans.sort_unstable();
         let files = self.listed.as_ref().map(|manifest| manifest.files.clone()).unwrap_or_default();
         orphans.retain(|name| {
-            let is_listed = |id| files.iter().any(|meta| meta.id == id && local_name(meta) == *name);
+            let is_listed =
+                |id| files.binary_search_by_key(&id, |meta| meta.id).is_ok_and(|at| local_name(&files[at]) == *name);
             file_id(name).or_else(|| stub_id(name)).is_some_and(|id| !is_listed(id)) || name.ends_with(".tmp")
         });
         for name in orphans {

@@ -44,6 +44,11 @@ impl Sizes {
             reserve: 16 * segment,
         }
     }
+
+    /// Files of format 1 are cut at 96 MiB, because a read loads their whole index.
+    pub(super) fn in_format(self, format: Format) -> Self {
+        if format == Format::Plain { Self { max_file: 3 * self.small_file, ..self } } else { self }
+    }
 }
 
 /// What the store has told the tier.
@@ -120,7 +125,7 @@ pub(super) struct Plan {
 
 /// Plans a rewrite of some of `files` that writes at most `space` bytes.
 pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> Option<Plan> {
-    let sizes = &settings.sizes;
+    let sizes = &settings.sizes.in_format(settings.format);
     let bytes_of = |files: &[&Entry]| files.iter().map(|entry| entry.live_bytes()).sum::<u64>();
     let may_merge = |entry: &Entry| !settings.has_live_source(entry.file.meta());
     let owned = |files: &[&Entry]| files.iter().copied().cloned().collect();

@@ -82,7 +82,7 @@ impl Rewrite {
     /// Returns `None` if the plan is useless or impossible. The next plan is then another.
     pub(super) fn begin(tier: &Tier, plan: Plan) -> Result<Option<Self>, SsdError> {
         let settings = tier.0.settings.lock().clone();
-        let sizes = settings.sizes;
+        let sizes = settings.sizes.in_format(settings.format);
         let metas = || plan.inputs.iter().map(|entry| entry.file.meta());
         let mut inputs: Vec<u64> = metas().map(|meta| meta.id).collect();
         inputs.sort_unstable();
