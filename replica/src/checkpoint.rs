@@ -390,7 +390,8 @@ pub(crate) fn decode(upto: Lsn, bytes: &Bytes) -> Result<State, RestoreError> {
     let mut colors = Colors::default();
     for bytes in state.colors {
         let color = Color(bytes.color);
-        *colors.entry(color) = decode_color(bytes)?;
+        let decoded = decode_color(bytes)?;
+        colors.update(color, |state| *state = decoded);
     }
     let view = state.view.map(|view| View {
         number: ViewNumber(view.number),

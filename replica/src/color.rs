@@ -76,6 +76,13 @@ impl Settled {
             .or((n >= self.stable).then_some(NumberStatus::Unsettled))
     }
 
+    /// Drops the lowest holes, up to the first that is not trimmed.
+    fn drop_holes(&mut self, mut is_trimmed: impl FnMut(SeqNum, u32) -> bool) {
+        while let Some(hole) = self.holes.first_entry().filter(|hole| is_trimmed(*hole.key(), *hole.get())) {
+            hole.remove();
+        }
+    }
+
     /// Returns whether the trim point moves.
     fn raise_trim(&mut self, upto: SeqNum) -> bool {
         let before = self.trim;
@@ -178,8 +185,8 @@ impl ColorState {
 #[derive(Debug, Default)]
 pub(crate) struct Colors {
     all: FxHashMap<Color, ColorState>,
-    /// An upper bound on the number of holes, if known. They are recounted when it reaches the limit.
-    max_holes: Option<usize>,
+    /// The number of holes in all colors.
+    holes: usize,
 }
 
 impl Colors {
@@ -187,12 +194,13 @@ impl Colors {
         self.all.get(&color)
     }
 
+    /// A change that may add or remove holes needs [`Colors::update`] instead.
     pub(crate) fn entry(&mut self, color: Color) -> &mut ColorState {
         self.all.entry(color).or_insert_with(|| ColorState::new(color))
     }
 
     pub(crate) fn forget(&mut self, color: Color) {
-        self.all.remove(&color);
+        self.holes -= self.all.remove(&color).map_or(0, |state| state.settled().holes.len());
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
@@ -211,20 +219,24 @@ impl Colors {
         self.iter().filter_map(|(color, state)| Some((color, state.trim_point()?)))
     }
 
-    /// Raises the upper bound on holes by `new`.
-    pub(crate) fn count_holes(&mut self, new: usize) {
-        self.max_holes = self.max_holes.map(|holes| holes + new);
+    /// Changes a color, and counts the holes that it gains or loses.
+    pub(crate) fn update<T>(&mut self, color: Color, change: impl FnOnce(&mut ColorState) -> T) -> T {
+        let state = self.entry(color);
+        let before = state.settled().holes.len();
+        let result = change(state);
+        let after = state.settled().holes.len();
+        self.holes = self.holes + after - before;
+        result
     }
 
     /// Whether there is space for another void append, whose hole stays until it is trimmed.
-    pub(crate) fn has_space_for_holes(&mut self) -> bool {
-        self.max_holes.take_if(|holes| *holes >= limits::MAX_HOLES);
-        let count = || self.all.values().map(|color| color.settled().holes.len()).sum();
-        *self.max_holes.get_or_insert_with(count) < limits::MAX_HOLES
+    pub(crate) fn has_space_for_holes(&self) -> bool {
+        self.holes < limits::MAX_HOLES
     }
 
     /// The ends of all colors for a seal report, sorted by color.
     pub(crate) fn ends(&self) -> Vec<ColorEnd> {
+        debug_assert_eq!(self.holes, self.all.values().map(|color| color.settled().holes.len()).sum::<usize>());
         let end_of = |(color, state): (Color, &ColorState)| {
             let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
             let stable = state.stable();
@@ -238,5 +250,43 @@ impl Colors {
         let mut ends: Vec<ColorEnd> = self.iter().filter_map(end_of).collect();
         ends.sort_unstable_by_key(|end| end.color);
         ends
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn n(counter: u32) -> SeqNum {
+        SeqNum::new(Epoch(1), counter)
+    }
+
+    #[test]
+    fn a_trim_visits_only_the_holes_that_it_drops() {
+        for count in [100, 1000] {
+            let mut settled = Settled { holes: (0..count).map(|at| (n(2 * at), 1)).collect(), ..Settled::default() };
+            let mut visited = 0;
+            settled.drop_holes(|first, _| {
+                visited += 1;
+                first < n(6)
+            });
+            assert_eq!((visited, settled.holes.len()), (4, count as usize - 3));
+        }
+    }
+
+    #[test]
+    fn the_limit_on_holes_needs_no_recount() {
+        let color = Color(1);
+        let mut colors = Colors { holes: limits::MAX_HOLES - 2, ..Colors::default() };
+        colors.update(color, |state| state.hole(n(0), 1)).unwrap();
+        colors.update(color, |state| state.hole(n(1), 1)).unwrap();
+        assert!(colors.has_space_for_holes(), "adjacent holes count as one");
+        colors.entry(color).assign(n(2), 1).unwrap();
+        colors.update(color, |state| state.hole(n(3), 1)).unwrap();
+        assert!(!colors.has_space_for_holes());
+        colors.update(color, |state| state.trim(n(2)));
+        assert!(colors.has_space_for_holes());
+        colors.forget(color);
+        assert_eq!(colors.holes, limits::MAX_HOLES - 2);
     }
 }

@@ -227,8 +227,8 @@ impl State {
         hidden_appends: &BTreeMap<tags::Start, Hidden>,
         io: &mut Io,
     ) -> Result<(), OutOfOrder> {
-        let color = self.colors.entry(run.color);
         if hidden_appends.is_empty() {
+            let color = self.colors.entry(run.color);
             color.assign(run.first, run.count())?;
             if let ColorState::Wide(wide) = color
                 && self.phases.committed(run.color) == Phase::Importing
@@ -241,10 +241,10 @@ impl State {
         let parts = tags::parts(run, hidden_appends);
         for &(first, count, hidden) in &parts {
             if hidden == Some(Hidden::Void) {
-                color.hole(first, count)?;
+                self.colors.update(run.color, |color| color.hole(first, count))?;
                 io.out.push(Output::Void { color: run.color, first, count });
             } else {
-                color.assign(first, count)?;
+                self.colors.entry(run.color).assign(first, count)?;
             }
         }
         for (first, count, hidden) in parts {
@@ -257,7 +257,7 @@ impl State {
 
     /// Applies a committed trim. Returns whether the trim point moved.
     pub(crate) fn commit_trim(&mut self, color: Color, upto: SeqNum) -> bool {
-        let has_moved = self.colors.entry(color).trim(upto);
+        let has_moved = self.colors.update(color, |state| state.trim(upto));
         if has_moved {
             self.undecided.trim(color, upto);
             self.tags.on_color_trimmed(color, upto);
@@ -339,13 +339,14 @@ impl State {
         if numbers.is_empty() {
             return;
         }
-        self.colors.count_holes(numbers.len());
-        if let (ColorState::Narrow(state), false) = (self.colors.entry(color), commit) {
-            for (first, count) in numbers {
-                state.void(first, count);
-                io.out.push(Output::Void { color, first, count });
+        self.colors.update(color, |state| {
+            if let (ColorState::Narrow(state), false) = (state, commit) {
+                for (first, count) in numbers {
+                    state.void(first, count);
+                    io.out.push(Output::Void { color, first, count });
+                }
             }
-        }
+        });
     }
 
     /// Replaces this state with a donor's, and sends its holes and trims to the store.

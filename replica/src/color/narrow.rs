@@ -86,7 +86,7 @@ impl Narrow {
         // The last span stays: it determines the next number.
         let trimmed_spans = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
         self.spans.drain(..trimmed_spans.min(self.spans.len().saturating_sub(1)));
-        self.settled.holes.retain(|first, count| first.plus(*count).is_none_or(|end| end > upto));
+        self.settled.drop_holes(|first, count| first.plus(count).is_some_and(|end| end <= upto));
         true
     }
 

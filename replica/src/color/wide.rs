@@ -115,7 +115,7 @@ impl Wide {
         if !self.settled.raise_trim(upto) {
             return false;
         }
-        self.settled.holes.retain(|first, count| last_of(*first, *count) > upto);
+        self.settled.drop_holes(|first, count| last_of(first, count) <= upto);
         self.ends.retain(|_, next| predecessor(SeqNum::first_of(*next)) > upto);
         true
     }

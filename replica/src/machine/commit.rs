@@ -67,7 +67,6 @@ impl Replica {
         match &entry.body {
             Body::Assign(runs) => {
                 let hidden_appends = state.tags.commit(entry.lsn);
-                state.colors.count_holes(hidden_appends.len());
                 for run in runs {
                     state.commit_run(run, &hidden_appends, io)?;
                     batch.touch(run.color, readers);
@@ -75,8 +74,7 @@ impl Replica {
                 self.acknowledge_pulled(runs);
             }
             &Body::Hole { color, first, count } => {
-                state.colors.entry(color).hole(first, count)?;
-                state.colors.count_holes(1);
+                state.colors.update(color, |color| color.hole(first, count))?;
                 batch.touch(color, readers);
             }
             &Body::EpochEnd { color, end, next } => {
