@@ -208,8 +208,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             Input::ColorDeleted(color) => self.reads().fail_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
             Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
-            Input::Damaged { damage, since } if self.repairs.is_repaired_since(since, &damage) => {}
-            Input::Damaged { damage, .. } => self.repair().on_scrub_damaged(damage),
+            Input::Damaged { damage, since } => self.repair().on_scrub_damaged(damage, since),
             Input::Tick => self.tick(),
         }
     }

@@ -1,4 +1,7 @@
-//! Repairs damaged records: each is requested from another member of the view, then served and rewritten.
+//! Repairs damaged records: they are requested from another member of the view, then served and rewritten.
+//!
+//! Consecutive records, such as those of a compressed block, are requested as one range. A member answers with a prefix
+//! of it, and the rest is requested next. If no member can, each record is requested separately.
 //!
 //! Reads that found the damage wait for a bounded time. Members are asked in turn. A record is lost only when all of
 //! them have answered that they lack an intact copy, and that is reported with its color and number. While any member
@@ -16,14 +19,14 @@ use std::ops::Range;
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::internal::PeerMessage;
-use flexlog_protocol::{Color, ReplicaId, SeqNum, Time};
+use flexlog_protocol::{Color, ReplicaId, SeqNum, Tag, Time};
 
 use crate::catch_up::donor::{CopyRequest, Donor};
 use crate::color::ColorState;
 use crate::internal::Output;
 use crate::io::Io;
 use crate::message::{CopyPurpose, Damage, FetchId, Persist, Records};
-use crate::readers::{ClientFetch, ReadHandler, Readers};
+use crate::readers::{ClientFetch, QueryKind, ReadHandler, Readers};
 use crate::state::State;
 use crate::{Validity, ensure};
 
@@ -41,12 +44,27 @@ const MAX_BACKOFF_MICROS: u64 = 32_000_000;
 /// The maximum number of concurrent repairs, and of reads that wait for them.
 const MAX_REPAIRS: usize = 1024;
 const MAX_WAITING: usize = 4096;
+/// The most records of a narrow color in one repair: those of a block.
+const MAX_RANGE: u64 = 1024;
+/// Further damage is deferred while this many records of narrow colors are requested.
+const MAX_REQUESTED: u64 = 4 * MAX_RANGE;
 
 /// A read that can wait for a repair.
 #[derive(Debug)]
 pub(crate) enum Read {
     Client(ClientFetch),
     Peer(CopyRequest),
+}
+
+impl Read {
+    fn tag(&self, readers: &mut Readers) -> Option<Tag> {
+        if let Self::Client(read) = self { readers.tag_of(read) } else { None }
+    }
+
+    /// Whether it wants the last record of a range, and not the first.
+    fn is_backward(&self) -> bool {
+        matches!(self, Self::Client(ClientFetch::Search { query, .. }) if matches!(query.kind, QueryKind::Prev(_)))
+    }
 }
 
 /// A repair in progress.
@@ -92,6 +110,27 @@ fn same_numbers(one: &Damage, other: &Damage) -> bool {
     (one.color, one.number, one.end) == (other.color, other.number, other.end)
 }
 
+/// The number of possibly damaged numbers.
+fn width(damage: &Damage) -> u64 {
+    damage.end.to_raw().saturating_sub(damage.number.to_raw())
+}
+
+/// The settled numbers that one repair requests: the first ones of `damage`, or the last. In a narrow color each of
+/// them has a record, and they lie beyond the damage if that has none.
+fn range_to_request(state: &State, damage: &Damage, is_backward: bool) -> Option<Range<SeqNum>> {
+    let stable = state.colors.stable(damage.color);
+    let end = damage.end.min(stable);
+    let ColorState::Narrow(color) = state.colors.get(damage.color)? else {
+        return (damage.number < end).then_some(damage.number..end);
+    };
+    let first = color.next_record(damage.number).filter(|first| *first < stable)?;
+    let is_damaged = |number: &SeqNum| (first..end).contains(number) && color.next_record(*number) == Some(*number);
+    let start = if is_backward && first < end { color.prev_record(end.below()?)? } else { first };
+    let next = |number: &SeqNum| if is_backward { number.below() } else { number.plus(1) }.filter(is_damaged);
+    let stop = std::iter::successors(Some(start), next).take(MAX_RANGE as usize).last()?;
+    Some(start.min(stop)..start.max(stop).above())
+}
+
 impl Repairs {
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let waiting = self.running.iter().flat_map(|repair| &repair.waiting).map(|(deadline, _)| *deadline);
@@ -99,7 +138,7 @@ impl Repairs {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.deferred.len() + self.running.len() >= MAX_REPAIRS / 2
+        self.deferred.len() + self.running.len() >= MAX_REPAIRS / 2 || !self.has_capacity()
     }
 
     pub(crate) fn unreported(&self) -> usize {
@@ -108,7 +147,7 @@ impl Repairs {
 
     /// Whether damage was repaired after the fetch that found it began. The others may have lost the record meanwhile,
     /// so they are not asked again.
-    pub(crate) fn is_repaired_since(&self, fetch: FetchId, damage: &Damage) -> bool {
+    fn is_repaired_since(&self, fetch: FetchId, damage: &Damage) -> bool {
         let covers = |number| number == damage.number || (damage.number..damage.end).contains(&number);
         self.repaired.iter().any(|&(color, number, at)| color == damage.color && covers(number) && fetch.0 <= at.0)
     }
@@ -117,6 +156,16 @@ impl Repairs {
         ensure(is_member || self.running.is_empty(), "only a member repairs")?;
         ensure(self.running.len().max(self.repaired.len()) <= MAX_REPAIRS, "repairs are bounded")?;
         ensure(self.deferred.is_empty() || self.retry_at.is_some(), "deferred damage has a timer")
+    }
+
+    fn was_repaired(&self, color: Color, number: SeqNum) -> bool {
+        self.repaired.iter().any(|&(of, repaired, _)| (of, repaired) == (color, number))
+    }
+
+    /// Whether a repair that no read waits for may start.
+    fn has_capacity(&self) -> bool {
+        let narrow = self.running.iter().map(|repair| &repair.damage).filter(|damage| !damage.color.is_wide());
+        self.running.len() < MAX_REPAIRS && narrow.map(width).sum::<u64>() < MAX_REQUESTED
     }
 
     fn position(&self, copy: u64) -> Option<usize> {
@@ -178,7 +227,11 @@ impl RepairHandler<'_> {
     }
 
     /// Repairs damage that a scrub found, now or later.
-    pub(crate) fn on_scrub_damaged(&mut self, damage: Damage) {
+    pub(crate) fn on_scrub_damaged(&mut self, damage: Damage, since: FetchId) {
+        // The repair of one record says nothing about the others in a range.
+        if width(&damage) <= 1 && self.repairs.is_repaired_since(since, &damage) {
+            return;
+        }
         let known = self.repairs.deferred.iter().position(|(known, _)| same_numbers(known, &damage));
         let reported = known.map_or(Reported::No, |at| self.repairs.deferred.swap_remove(at).1);
         self.start_or_defer(damage, reported);
@@ -188,21 +241,21 @@ impl RepairHandler<'_> {
         let Damage { color, end, .. } = damage;
         let mut has_started = false;
         let stable = self.state.colors.stable(color);
-        while self.knows_settled(&damage) && self.repairs.running.len() < MAX_REPAIRS {
-            let Some(narrow) = self.state.colors.get(color).and_then(ColorState::narrow) else {
+        if let Some(trim) = self.state.colors.trim_point(color).filter(|trim| trim.above() < end) {
+            damage.number = damage.number.max(trim.above());
+        }
+        while self.knows_settled(&damage) && self.repairs.has_capacity() {
+            if self.state.colors.get(color).and_then(ColorState::narrow).is_none() {
                 self.start(damage.clone(), None, reported);
                 if stable < end && end < SeqNum::MAX {
                     self.repairs.defer(self.io.now, Damage { number: stable, ..damage }, Reported::Yes);
                 }
                 return;
-            };
-            // Each record is requested separately.
-            if damage.number < end {
-                let Some(first) = narrow.next_record(damage.number).filter(|n| *n < end.min(stable)) else { return };
-                damage.number = first;
             }
+            let range = range_to_request(self.state, &damage, false);
+            let Some(range) = range.filter(|range| range.start < end || damage.number >= end) else { return };
             self.start(damage.clone(), None, reported);
-            damage.number = damage.number.above();
+            damage.number = range.end;
             reported = Reported::No;
             has_started = true;
             if damage.number >= end {
@@ -211,7 +264,7 @@ impl RepairHandler<'_> {
         }
         self.io.watch(&self.state.colors, color);
         // Records that were numbered since cannot be the damaged ones.
-        let is_done = has_started && self.repairs.running.len() < MAX_REPAIRS;
+        let is_done = has_started && self.repairs.has_capacity();
         if !is_done && self.repairs.deferred.len() < MAX_REPAIRS {
             self.repairs.defer(self.io.now, damage, reported);
         }
@@ -230,18 +283,12 @@ impl RepairHandler<'_> {
 
     fn start(&mut self, damage: Damage, read: Option<Read>, reported: Reported) {
         let Damage { color, number, end, .. } = damage;
-        let colors = &self.state.colors;
         if self.is_trimmed(color, number) {
             return self.retry_after_trim(read);
         }
-        let range = colors.get(color).and_then(|state| match state {
-            // In a narrow color, the numbers that have records are known.
-            ColorState::Narrow(state) => state.next_record(number).map(|first| (first, first.above())),
-            ColorState::Wide(_) => Some((number, end)),
-        });
-        self.io.watch(colors, color);
-        let settled = range.map(|(first, upto)| (first, upto.min(colors.stable(color))));
-        let Some((first, upto)) = settled.filter(|(first, upto)| first < upto) else {
+        self.io.watch(&self.state.colors, color);
+        let is_backward = read.as_ref().is_some_and(Read::is_backward);
+        let Some(Range { start: first, end: upto }) = range_to_request(self.state, &damage, is_backward) else {
             // An unsettled record must not be written under a number.
             return self.fail(read, &Failure::Unreadable(damage.why));
         };
@@ -253,6 +300,12 @@ impl RepairHandler<'_> {
             return self.fail(read, &self.io.catching_up());
         }
         let damage = Damage { number: first, end: upto, ..damage };
+        let has_first =
+            |Repair { damage, .. }: &Repair| damage.color == color && (damage.number..damage.end).contains(&first);
+        // A read by tag meets repaired damage again; see `ask_next_member`.
+        let is_repeated = self.repairs.running.iter().any(has_first)
+            || read.as_ref().is_some_and(|read| read.tag(self.readers).is_some())
+                && self.repairs.was_repaired(color, first);
         let running = &mut self.repairs.running;
         let waiting: usize = running.iter().map(|repair| repair.waiting.len()).sum();
         let known = running.iter().position(|repair| same_numbers(&repair.damage, &damage));
@@ -267,7 +320,7 @@ impl RepairHandler<'_> {
             running[at].is_deferrable |= is_deferrable;
             return running[at].waiting.extend(waiting);
         }
-        if reported == Reported::No {
+        if reported == Reported::No && !is_repeated {
             self.io.out.push(Output::Damaged(damage.clone()));
         }
         let copy = self.io.next_copy(CopyPurpose::Repair);
@@ -292,15 +345,20 @@ impl RepairHandler<'_> {
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
         if self.is_trimmed(color, number) {
             let repair = self.repairs.running.remove(at);
+            if !self.is_trimmed(color, end.below().unwrap_or(end)) {
+                self.start_or_defer(repair.damage, Reported::Yes);
+            }
             return self.retry_after_trim(repair.waiting.into_iter().map(|(_, read)| read));
         }
+        // An overlapping repair may have written it meanwhile.
+        let was_repaired = self.repairs.was_repaired(color, number);
         let repair = &mut self.repairs.running[at];
         let now = self.io.now;
         let members = self.state.log.view().into_iter().flat_map(|view| &view.members).copied();
         // A read by tag scans the SSD files between the area's records with that tag. So it meets a damaged block again
         // even if the area has repaired copies of its other records, which a read by number finds.
-        let mut is_by_tag = |read: &Read| matches!(read, Read::Client(read) if self.readers.tag_of(read).is_some());
-        let own = repair.waiting.iter().any(|(_, read)| is_by_tag(read)).then_some(self.io.id);
+        let is_by_tag = repair.waiting.iter().any(|(_, read)| read.tag(self.readers).is_some());
+        let own = (is_by_tag || was_repaired).then_some(self.io.id);
         let mut sources = members.filter(|id| *id != self.io.id).chain(own);
         repair.asked = sources.find(|id| !repair.lacking.contains(id) && !repair.unresponsive.contains(id));
         if let Some(peer) = repair.asked {
@@ -308,7 +366,10 @@ impl RepairHandler<'_> {
             return self.io.send_peer(peer, PeerMessage::CopyRead { copy, color, from: number, upto: end });
         }
         if repair.unresponsive.is_empty() {
-            let Repair { damage, waiting, .. } = self.repairs.running.remove(at);
+            let Repair { damage, waiting, is_deferrable, .. } = self.repairs.running.remove(at);
+            if (2..=MAX_RANGE).contains(&width(&damage)) {
+                return self.split(&damage, waiting, is_deferrable);
+            }
             let shard = self.io.shard;
             let why =
                 format!("{}; and no other member of shard {shard} has the record {color}/{number} whole", damage.why);
@@ -326,22 +387,57 @@ impl RepairHandler<'_> {
         }
     }
 
+    /// Requests each number of a range separately, since a refusal does not say which record is damaged.
+    fn split(&mut self, damage: &Damage, waiting: Vec<(Time, Read)>, is_deferrable: bool) {
+        let single = |raw| Damage { number: SeqNum::from_raw(raw), end: SeqNum::from_raw(raw + 1), ..damage.clone() };
+        let numbers = damage.number.to_raw()..damage.end.to_raw();
+        for (_, read) in waiting {
+            let nearest = if read.is_backward() { numbers.end - 1 } else { numbers.start };
+            self.start(single(nearest), Some(read), Reported::Yes);
+        }
+        if is_deferrable {
+            for number in numbers {
+                self.start_or_defer(single(number), Reported::Yes);
+            }
+        }
+    }
+
+    /// Returns the end of the prefix of `numbers` that an answer accounts for, and voids the removed records in it.
+    fn accept(&mut self, color: Color, numbers: Range<SeqNum>, records: &Records) -> SeqNum {
+        if !(records.iter().all(|(found, _)| numbers.contains(found)) && records.is_sorted_by(|a, b| a.0 < b.0)) {
+            return numbers.start;
+        }
+        let end = records.last().map_or(numbers.end, |(last, _)| last.above());
+        if color.is_wide() {
+            return end;
+        }
+        // Each number has a record. If that is trimmed under its tags, others may have discarded it, even before the
+        // trim is committed here.
+        for number in (numbers.start.to_raw()..end.to_raw()).map(SeqNum::from_raw) {
+            if records.binary_search_by_key(&number, |(found, _)| *found).is_err() {
+                if Some(number) > self.state.tags.may_lack_upto(color) {
+                    return number;
+                }
+                self.io.out.push(Output::Void { color, first: number, count: 1 });
+            }
+        }
+        end
+    }
+
     /// Handles a member's records for the damaged range.
     pub(crate) fn on_copied(&mut self, from: ReplicaId, copy: u64, records: &Records) {
         let Some(at) = self.repairs.position(copy) else { return };
         let Damage { color, number, end, .. } = self.repairs.running[at].damage;
-        // For a narrow color, one record was requested. If it is trimmed under its tags, others may have discarded it,
-        // even before that trim is committed here.
-        let is_removed = !color.is_wide() && records.is_empty() && Some(number) <= self.state.tags.may_lack_upto(color);
-        let is_in_range = records.iter().all(|(found, _)| (number..end).contains(found));
-        if is_removed {
-            self.io.out.push(Output::Void { color, first: number, count: 1 });
-        } else if !(is_in_range && (color.is_wide() || records.len() == 1)) {
-            let will_be_removed = records.is_empty() && Some(number) <= self.state.log.uncommitted_tag_trim(color);
+        let covered = self.accept(color, number..end, records);
+        if covered == number {
+            let will_be_removed = Some(number) <= self.state.log.uncommitted_tag_trim(color);
             return self.on_refused(from, copy, !will_be_removed);
         }
+        let records = &records[..records.partition_point(|(found, _)| *found < covered)];
         let repair = self.repairs.running.remove(at);
-        self.repairs.deferred.retain(|(other, _)| (other.color, other.number) != (color, number) || other.end > end);
+        self.repairs
+            .deferred
+            .retain(|(other, _)| other.color != color || !(number..end).contains(&other.number) || other.end > end);
         for (number, record) in records {
             if !self.is_trimmed(color, *number) && !self.io.is_stopped() {
                 self.io.persist(Persist::Repair { color, number: *number, record: record.clone() });
@@ -351,12 +447,24 @@ impl RepairHandler<'_> {
         // A read that begins from here on sees the repair.
         self.io.next_fetch();
         self.repairs.repaired.drain(..self.repairs.repaired.len().saturating_sub(MAX_REPAIRS));
+        let rest = Damage { number: covered, ..repair.damage };
         for (_, read) in repair.waiting {
             // Filter here instead of rereading by tag, since the store need not find a rewritten record by its tag.
-            let tag = if let Read::Client(read) = &read { self.readers.tag_of(read) } else { None };
-            let mut found = records.clone();
-            found.retain(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag)));
-            if found.is_empty() { self.skip(read, number..end) } else { self.deliver(read, found) }
+            let tag = read.tag(self.readers);
+            let matching = records.iter().filter(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag)));
+            let found: Records = match read {
+                _ if read.is_backward() && covered < end => {
+                    self.start(rest.clone(), Some(read), Reported::Yes);
+                    continue;
+                }
+                // More could exceed its credit.
+                Read::Client(ClientFetch::Subscription { .. }) => matching.take(1).cloned().collect(),
+                _ => matching.cloned().collect(),
+            };
+            if found.is_empty() { self.skip(read, number..covered) } else { self.deliver(read, found) }
+        }
+        if covered < end {
+            self.start_or_defer(rest, Reported::Yes);
         }
     }
 

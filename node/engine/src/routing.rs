@@ -128,9 +128,13 @@ impl<S: LogStore> Engine<S> {
                 Output::Answer { to, answer } => self.answer(to, answer),
                 Output::Staged { to, report } => self.report_staged(to, report),
                 Output::Damaged(damage) => {
-                    self.members[index].damaged += 1;
+                    // Only a narrow color's range is known to have no gaps.
+                    let numbers = damage.end.to_raw() - damage.number.to_raw();
+                    let records = if damage.color.is_wide() { 1 } else { numbers };
+                    self.members[index].damaged += records;
                     tracing::warn!(
-                        replica = %from, why = damage.why, "found a damaged record; fetching it from another replica"
+                        replica = %from, why = damage.why, records,
+                        "found a damaged record; fetching it from another replica"
                     );
                 }
                 Output::Lost(damage) => {

@@ -253,7 +253,9 @@ pub(crate) fn merge(
     // A file's unreadable range, which other files may still cover, with the index of its cursor.
     let mut damage: Option<(usize, Unreadable)> = None;
     while let Some((bound, nth)) = cursors.iter().zip(0..).filter_map(|(it, nth)| Some((it.bound()?, nth))).min() {
-        if damage.as_ref().is_some_and(|(_, unreadable)| unreadable.number < bound) {
+        if let Some((_, unreadable)) = damage.as_mut().filter(|(_, unreadable)| unreadable.number < bound) {
+            // Another file may have repaired copies from there on.
+            unreadable.end = unreadable.end.min(bound);
             break;
         }
         let cursor: &mut Cursor = &mut cursors[nth];
@@ -307,6 +309,8 @@ pub(crate) fn last(cursors: Vec<Cursor>) -> Result<Option<(SeqNum, Record)>, Ssd
         Ok((number, _)) => (number.above(), 2),
         Err(unreadable) => (unreadable.end, u8::from(unreadable.is_unavailable())),
     };
-    let best = cursors.into_iter().filter_map(last_of).max_by_key(rank);
-    best.map(|(item, cursor)| item.map_err(|unreadable| cursor.error(unreadable))).transpose()
+    let found: Vec<_> = cursors.into_iter().filter_map(last_of).collect();
+    let intact_end = found.iter().filter_map(|(item, _)| Some(item.as_ref().ok()?.0.above())).max().unwrap_or_default();
+    let Some((item, cursor)) = found.into_iter().max_by_key(rank) else { return Ok(None) };
+    item.map(Some).map_err(|it| cursor.error(Unreadable { number: it.number.max(intact_end), ..it }))
 }
