@@ -25,6 +25,7 @@ mod filter;
 mod folder;
 mod format;
 mod handles;
+mod locate;
 mod manifest;
 mod postings;
 mod query;
@@ -46,6 +47,8 @@ pub use file::{Fault, FileIndex, SsdFile};
 pub use folder::{DirFolder, Folder, Reading, Writing};
 pub use format::ColorRow;
 pub(crate) use format::file_id;
+#[doc(hidden)]
+pub use locate::{BlockPlace, locate};
 pub use manifest::{FileMeta, MANIFEST, Manifest};
 pub use sim::SimFolder;
 #[expect(deprecated, reason = "kept for programs that name it")]

@@ -575,6 +575,10 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
             payload.extend_from_slice(&world.chooser.draw().to_le_bytes());
         }
         payload.truncate(len as usize);
+        // Half of the payloads compress. Their first bytes keep them distinct.
+        if let Some((start, rest)) = payload.split_at_mut_checked(24).filter(|(start, _)| start[7] % 2 == 0) {
+            rest.fill(start[0]);
+        }
         let tags = if world.chooser.one_in(6) { world.chooser.between(1, 3) } else { 0 };
         let record = Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?;
         records.push(with_attributes(with_extensions(record)?));

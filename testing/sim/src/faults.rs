@@ -85,6 +85,10 @@ pub(crate) struct Kind {
     pub(crate) transfers: bool,
     /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
     pub(crate) small_areas: bool,
+    /// Records move at once and clients append in bulk, so that there are enough SSD files to be merged.
+    pub(crate) many_files: bool,
+    /// Decides when each store starts to compress, with two bits for each.
+    compression: u64,
     /// The number of events before the faults end.
     pub(crate) events: u64,
     /// The weight of scrubs among the actions; 0 for none before the end of the run.
@@ -163,11 +167,19 @@ impl Kind {
         let small_areas = of_space || config.small_areas || is_plain && !transfers && chooser.fork().below(16) == 1;
         // Nodes have areas of the usual size, whose segments are too small for a bulk load.
         let small_areas = small_areas && !config.nodes;
+        let mut of_files = apart.fork().fork();
+        let many_files = config.many_files || is_plain && !transfers && of_files.one_in(8);
+        let many_files = many_files && !small_areas && !config.nodes;
         // A move or a cut takes many round trips, with every member there.
-        let stretch = if transfers || small_areas { 3 } else { 1 };
+        let stretch = if transfers || small_areas || many_files { 3 } else { 1 };
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
+        let payloads = match (small_areas, many_files) {
+            (true, _) => [1000, 2000, 3000],
+            (_, true) => [600, 1000, 1200],
+            _ => [64, 200, 600],
+        };
         let kind = Self {
             versions: Versions::draw(chooser, config),
             fixed,
@@ -179,13 +191,15 @@ impl Kind {
             fences,
             numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),
             colors: chooser.between(1, 4),
-            payload: chooser.pick(if small_areas { &[1000, 2000, 3000] } else { &[64, 200, 600] }),
+            payload: chooser.pick(&payloads),
             conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
             applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
             wants_durable: of_durable || is_plain,
             transfers,
             small_areas,
+            many_files,
+            compression: if is_plain || many_files { of_files.draw() } else { 0 },
             events: config.events.saturating_mul(stretch),
             // A longer run has the same number of faults, so that it makes more progress between them.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),
@@ -193,6 +207,15 @@ impl Kind {
             faults,
         };
         if config.nodes { kind.for_nodes(chooser, config) } else { kind }
+    }
+
+    /// Whether a replica's store is told to compress, after it was opened `opened` times.
+    pub(crate) fn compresses(&self, at: usize, opened: u64) -> bool {
+        match self.compression.rotate_right(2 * at as u32) % 4 {
+            0 => false,
+            1 => opened >= 2,
+            _ => true,
+        }
     }
 
     /// Adapts a kind to a run of nodes, whose servers fail together and whose copies take many events.

@@ -63,7 +63,7 @@ use world::World;
 pub struct Config {
     /// The size of the first view, if there is only one shard. Some runs have more replicas, which join later.
     pub members: usize,
-    /// Events before the faults end; three times as many in a run with moves and cuts, or with small areas.
+    /// Events before the faults end; three times as many in a run with moves and cuts, small areas or many files.
     pub events: u64,
     /// Whether there are faults.
     pub faults: bool,
@@ -75,6 +75,8 @@ pub struct Config {
     pub transfers: bool,
     /// Whether every run has the smallest areas and a bulk load. Otherwise only some do.
     pub small_areas: bool,
+    /// Whether every run moves a bulk load to SSD files at once, so that they are merged. Otherwise only some do.
+    pub many_files: bool,
     /// Whether the run is of `flexlog serve` nodes, whose tree the planner shapes. It has three times as many events.
     pub nodes: bool,
     /// Whether to keep the text of the last events, and to hash that of all. It is slower.
@@ -97,6 +99,7 @@ impl Default for Config {
             tree: true,
             transfers: false,
             small_areas: false,
+            many_files: false,
             nodes: false,
             record: false,
             bug: None,
@@ -151,6 +154,10 @@ pub struct Counts {
     pub refused_images: u64,
     /// How often records moved to an SSD file.
     pub moves: u64,
+    /// Rewrites of SSD files.
+    pub rewrites: u64,
+    /// Those of them that replaced several files.
+    pub merges: u64,
     /// View changes in the metadata.
     pub views: u64,
     /// Replicas that joined a view.
@@ -167,6 +174,10 @@ pub struct Counts {
     pub truncations: u64,
     /// Records that bit rot damaged on some medium.
     pub rotten: u64,
+    /// Blocks of SSD files that lost all their records to bit rot.
+    pub rotten_blocks: u64,
+    /// Those of them whose head was hit.
+    pub rotten_heads: u64,
     /// Records that were repaired.
     pub mended: u64,
     /// Retryable refusals of appends.
@@ -214,11 +225,15 @@ impl std::ops::AddAssign for Counts {
         self.takeovers += other.takeovers;
         self.refused_images += other.refused_images;
         self.moves += other.moves;
+        self.rewrites += other.rewrites;
+        self.merges += other.merges;
         self.views += other.views;
         self.added += other.added;
         self.copies += other.copies;
         self.truncations += other.truncations;
         self.rotten += other.rotten;
+        self.rotten_blocks += other.rotten_blocks;
+        self.rotten_heads += other.rotten_heads;
         self.mended += other.mended;
         self.refusals += other.refusals;
         self.outcomes += other.outcomes;

@@ -3,6 +3,7 @@
 //! The steps are those of a server, with the metadata operations between them. A crash may follow each step, or
 //! interrupt one if the medium has an injected fault.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_engine::internal::Message;
@@ -13,7 +14,7 @@ use flexlog_protocol::{ClusterId, Incarnation, ReplicaId, ShardId, StoreId};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
-use flexlog_storage_pm::ssd::SimFolder;
+use flexlog_storage_pm::ssd::{Folder, SimFolder};
 use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner};
 use flexlog_tree_config::identity::{self, Opening};
 use uuid::Uuid;
@@ -172,6 +173,8 @@ pub(crate) struct Machine {
     pub(crate) staged_limit: u64,
     /// Whether its process is of a version with the fast path.
     pub(crate) has_fast_path: bool,
+    /// Whether its store compresses from the next opening on.
+    pub(crate) compresses: bool,
 }
 
 impl Machine {
@@ -201,6 +204,7 @@ impl Machine {
             options,
             staged_limit,
             has_fast_path: false,
+            compresses: false,
         }
     }
 
@@ -210,6 +214,12 @@ impl Machine {
 
     pub(crate) fn up_mut(&mut self) -> Option<&mut Member> {
         if let Process::Up(member) = &mut self.process { Some(member) } else { None }
+    }
+
+    /// The names of its SSD files.
+    pub(crate) fn ssd_files(&self) -> BTreeSet<String> {
+        let names = self.ssd.iter().flat_map(|ssd| ssd.list().unwrap_or_default());
+        names.filter(|name| name.ends_with(".ssd")).collect()
     }
 
     /// Cuts the power. Any subset of the unfenced writes is lost.
@@ -334,7 +344,10 @@ impl Machine {
                     return Err(OpenFailure::Store("an older image was taken for the replica's store".to_owned()));
                 }
                 let opened = advanced.identity().opened;
-                let (store, recovered) = advanced.finish().map_err(store)?;
+                let (mut store, recovered) = advanced.finish().map_err(store)?;
+                if self.compresses {
+                    store.enable_compression().map_err(|error| OpenFailure::Store(error.to_string()))?;
+                }
                 self.opened = opened;
                 if self.image.as_ref().is_none_or(|(n, _)| opened > n + 2) {
                     self.image = Some((opened, (self.media.copy(), self.ssd.as_ref().map(SimFolder::copy))));

@@ -38,6 +38,9 @@ struct Arguments {
     /// Use the smallest areas and a bulk load in every run, not only in a share of them.
     #[arg(long, conflicts_with_all = ["scenario", "transfers"])]
     small_areas: bool,
+    /// Move a bulk load to SSD files at once in every run, so that they are merged and rewritten.
+    #[arg(long, conflicts_with_all = ["scenario", "small_areas", "nodes"])]
+    many_files: bool,
     /// Run clusters of `flexlog serve` nodes, with the planner and with faults of whole nodes and zones.
     #[arg(long, conflicts_with_all = ["scenario", "fixed", "one", "transfers", "small_areas", "members"])]
     nodes: bool,
@@ -107,6 +110,7 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
     }
     flags.push_str(if small.transfers { " --transfers" } else { "" });
     flags.push_str(if small.small_areas { " --small-areas" } else { "" });
+    flags.push_str(if small.many_files { " --many-files" } else { "" });
     flags.push_str(if small.nodes { " --nodes" } else { "" });
     if small.members != Config::default().members {
         flags.push_str(&format!(" --members {}", small.members));
@@ -132,6 +136,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         tree: !arguments.one,
         transfers: arguments.transfers,
         small_areas: arguments.small_areas,
+        many_files: arguments.many_files,
         nodes: arguments.nodes,
         bug: arguments.bug,
         scenario: arguments.scenario,
@@ -192,12 +197,14 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         ..
     } = counts;
     let Counts { views, added, lost_in_turns, anew, copies, truncations, rotten, mended, durable, .. } = counts;
+    let Counts { rewrites, merges, rotten_blocks, rotten_heads, .. } = counts;
     writeln!(
         out,
         "{done} seeds ({:.1}/s), {failed} failed; {events} events ({:.0}/s), {faults} faults: {crashes} crashes, \
          {partitions} partitions, {lost_streams} lost streams, {refused_images} older images refused; {appends} appends \
          acknowledged, {durable} called durable, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
-         {truncations} truncations, {moves} moves to SSD files, {rotten} records rotten, {mended} written again, \
+         {truncations} truncations, {moves} moves to SSD files, {rewrites} rewrites ({merges} merges), \
+         {rotten} records rotten ({rotten_blocks} with their blocks, {rotten_heads} heads), {mended} written again, \
          {switched} colors moved ({switched_early} amid faults), {cancelled} moves cancelled, {cuts} cuts; {seconds:.1} s",
         f64::from(u32::try_from(done).unwrap_or(u32::MAX)) / seconds,
         events as f64 / seconds,

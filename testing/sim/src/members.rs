@@ -6,7 +6,6 @@ use flexlog_engine::internal::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, StagedReport};
 use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::internal::{NodeMessage, ToLeader, ToMember};
-use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, SealReport};
 use flexlog_protocol::{Body, Incarnation};
 use flexlog_replica::ConnId;
@@ -127,9 +126,16 @@ impl World {
     pub(crate) fn work(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let Some((store, work)) = member.job.take() else { return Ok(()) };
-        let before = member.store().usage().ssd_records;
+        let before = self.machines[at].ssd_files();
         work();
-        self.counts.moves += u64::from(member.store().usage().ssd_records > before);
+        let after = self.machines[at].ssd_files();
+        if !after.is_subset(&before) {
+            let replaced = before.difference(&after).count();
+            self.counts.moves += u64::from(replaced == 0);
+            self.counts.rewrites += u64::from(replaced > 0);
+            self.counts.merges += u64::from(replaced > 1);
+            self.record(|| format!("         the SSD files of member {at} are {after:?}"));
+        }
         self.at_member(at, |engine| engine.work_done(store))
     }
 

@@ -3,23 +3,22 @@
 //!
 //! It promises that no more rots than the cluster must survive: of each record, however small a view may become, one of
 //! its members keeps a good copy. For that each replica's [`Rot`] says of which records it may have none, and forgets
-//! that only when a good one is known to be durable. Only tags and payload rot, and only of what has its number and is
-//! known, by a later entry on the same medium, to have been durable: damage to more than that a store may refuse.
+//! that only when a good one is known to be durable. Only records and their blocks rot, and only numbered records
+//! that a later entry on the same medium shows to have been durable: a store may refuse other damage.
+
+mod inject;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
-use flexlog_protocol::record::headers;
-use flexlog_protocol::{Color, Record, SeqNum, Token};
+use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_replica::Damage;
-use flexlog_storage_pm::ssd::Folder;
 
 use crate::invariants::{Checked, mended};
 use crate::ledger::Write;
 use crate::store::read_one;
 use crate::world::{Action, World};
 
-/// What is shorter may look like another record's.
-const SHORTEST: usize = 16;
 /// How often everything is read, and as long as what a member waits before it asks again passes in between.
 const ROUNDS: usize = 40;
 const ROUND_MICROS: u64 = 1_000_000;
@@ -32,6 +31,8 @@ pub(crate) struct Rot {
     rotten: BTreeSet<(Color, SeqNum)>,
     /// All that ever were.
     were: BTreeSet<(Color, SeqNum)>,
+    /// The numbers of blocks with damaged heads. Those without a record stay unreadable after the repair.
+    headless: Vec<(Color, Range<SeqNum>)>,
     /// The trim points when the log lost its end. The trims may be lost too, but not the holes that they punched.
     punched: BTreeMap<Color, SeqNum>,
     writes: u64,
@@ -120,7 +121,8 @@ impl Rot {
 
     /// Whether nothing may be rotten here.
     pub(crate) fn is_none(&self) -> bool {
-        self.rotten.is_empty()
+        // Of a wide color, a member needs another one to tell which numbers have no record.
+        self.rotten.is_empty() && !self.headless.iter().any(|(color, _)| color.is_wide())
     }
 
     /// Whether any of these numbers may be rotten here.
@@ -145,7 +147,7 @@ impl Rot {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// At which events it was told, and wrote a record again.
-    told: BTreeMap<(Color, SeqNum), u64>,
+    told: BTreeMap<(Color, SeqNum, SeqNum), u64>,
     mended: BTreeMap<(Color, SeqNum), u64>,
     /// At which event its store last had no space for a repair.
     refused: u64,
@@ -161,102 +163,6 @@ impl Found {
 }
 
 impl World {
-    /// Bits of some records change on one replica's media.
-    pub(crate) fn bits_rot(&mut self) {
-        let at = self.chooser.index(self.machines.len());
-        // What lies in the place of a medium is not what it was written to.
-        if self.machines[at].aside.is_some() {
-            return;
-        }
-        for _ in 0..self.chooser.between(1, 4) {
-            let may = self.may_rot(at);
-            if may.is_empty() {
-                return;
-            }
-            let (color, number) = self.chooser.pick(&may);
-            self.rots(at, color, number);
-        }
-    }
-
-    /// The records that may rot at a member.
-    fn may_rot(&self, at: usize) -> Vec<(Color, SeqNum)> {
-        let shard = self.history.home(at);
-        if !self.history.of(at).view.contains(&at) {
-            return Vec::new();
-        }
-        let replicas = self.shape.shards[shard].replicas.iter().copied();
-        // Each view has at least so many members; and so each has one that has it whole.
-        let most = self.shape.shards[shard].min_view.saturating_sub(1) as usize;
-        let ledger = &self.history.ledgers[at];
-        let mut may = Vec::new();
-        for color in &self.shape.shards[shard].colors {
-            let Some(truth) = self.history.colors.get(color) else { continue };
-            for (number, (token, _)) in &truth.records {
-                let key = (*color, *number);
-                let long =
-                    self.history.record(*color, *number).is_some_and(|record| record.payload().len() >= SHORTEST);
-                let here = truth.is_at(shard, *number);
-                // One that its store may still take for staged has no number there.
-                let numbered = ledger.has_numbered(*token, key) && ledger.rot.is_known(*token, key);
-                let others = replicas.clone().filter(|other| *other != at);
-                // What was settled while a member seemed to have lost its log's end may not have reached that member.
-                let lacks = |other: usize| {
-                    let ledger = &self.history.ledgers[other];
-                    let is_behind = self.history.of(at).view.contains(&other) && !ledger.has_numbered(*token, key);
-                    is_behind || ledger.rot.rotten.contains(&key)
-                };
-                let rotten = others.filter(|other| lacks(*other)).count();
-                // Its bytes may lie there a second time, without a number.
-                let once = self.history.sent.get(token).is_none_or(|sent| !sent.is_resent);
-                if long && once && here && numbered && rotten < most {
-                    may.push(key);
-                }
-            }
-        }
-        may
-    }
-
-    /// Some bits of a record change wherever it lies, or in one of the places.
-    fn rots(&mut self, at: usize, color: Color, number: SeqNum) {
-        let Some(encoded) = self.history.record(color, number).map(encoded) else { return };
-        let media = self.machines[at].media.clone();
-        let ssd = self.machines[at].ssd.clone();
-        let mut places: Vec<(Option<String>, usize)> = Vec::new();
-        places.extend(find(&media.bytes(), &encoded).map(|place| (None, place)));
-        // A checkpoint in a small area relocates staged appends. Damage to the new copy looks like a torn write, until
-        // a later entry says that it was durable.
-        let rot = &self.history.ledgers[at].rot;
-        if self.kind.small_areas && places.len() > 1 && rot.known < rot.checkpoint {
-            return;
-        }
-        for name in ssd.iter().flat_map(|ssd| ssd.list().unwrap_or_default()) {
-            let bytes = ssd.as_ref().and_then(|ssd| ssd.contents(&name)).unwrap_or_default();
-            places.extend(find(&bytes, &encoded).map(|place| (Some(name.clone()), place)));
-        }
-        if places.is_empty() {
-            return;
-        }
-        if places.len() > 1 && self.chooser.one_in(3) {
-            let one = self.chooser.index(places.len());
-            places = vec![places.swap_remove(one)];
-        }
-        for (file, place) in places {
-            for _ in 0..self.chooser.between(1, 3) {
-                let byte = self.chooser.index(encoded.len());
-                let changed = [encoded[byte] ^ (1 << self.chooser.below(8))];
-                match (&file, &ssd) {
-                    (Some(name), Some(ssd)) => _ = ssd.damage(name, place + byte, &changed),
-                    _ => media.damage((place + byte) as u64, &changed),
-                }
-            }
-            self.record(|| format!("         {color}/{number} rots at member {at}: {file:?} at {place}"));
-        }
-        let rot = &mut self.history.ledgers[at].rot;
-        rot.rotten.insert((color, number));
-        rot.were.insert((color, number));
-        self.counts.rotten += 1;
-    }
-
     /// A store was opened: what can be read is durable.
     pub(crate) fn opened_with_rot(&mut self, at: usize) {
         let Some(member) = self.machines[at].up() else { return };
@@ -267,8 +173,9 @@ impl World {
     /// Whether a member is to be told of this damage.
     pub(crate) fn is_news(&mut self, at: usize, damage: &Damage) -> bool {
         let Some(member) = self.machines[at].up_mut() else { return false };
-        let (found, key) = (&mut member.damage, (damage.color, damage.number));
-        let mended = found.mended.get(&key).copied().unwrap_or_default();
+        let found = &mut member.damage;
+        let key @ (color, number, end) = (damage.color, damage.number, damage.end.max(damage.number.above()));
+        let mended = found.mended.range((color, number)..(color, end)).map(|(_, event)| *event).max().unwrap_or(0);
         if found.told.get(&key).is_some_and(|told| *told > mended) {
             return false;
         }
@@ -339,37 +246,11 @@ impl World {
     }
 }
 
-/// A record's bytes that only its own checksum covers: its attributes, headers and tags, if any, and its payload.
-fn encoded(record: &Record) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    record.attributes().encode(|piece| bytes.extend_from_slice(piece));
-    headers::encode_section(record.encoded_headers(), |piece| bytes.extend_from_slice(piece));
-    if !(bytes.is_empty() && record.tags().is_empty()) {
-        bytes.push(record.tags().len() as u8);
-        for tag in record.tags() {
-            bytes.push(tag.as_bytes().len() as u8);
-            bytes.extend_from_slice(tag.as_bytes());
-        }
-    }
-    bytes.extend_from_slice(record.payload());
-    bytes
-}
-
-/// Where `record` lies in `bytes`.
-fn find<'a>(bytes: &'a [u8], record: &'a [u8]) -> impl Iterator<Item = usize> + use<'a> {
-    let (key, rest) = record.split_at(record.len().min(8));
-    let words = bytes.windows(key.len().max(1)).enumerate();
-    words
-        .filter(move |(_, word)| *word == key)
-        .map(|(at, _)| at)
-        .filter(move |at| bytes.get(at + 8..).is_some_and(|found| found.starts_with(rest)))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use flexlog_protocol::{Append, Epoch, Incarnation, Position};
+    use flexlog_protocol::{Append, Epoch, Incarnation, Position, Record};
     use uuid::Uuid;
 
     use super::*;
@@ -431,12 +312,5 @@ mod tests {
         rot.note(&repair);
         rot.settles();
         assert!(!rot.is_any(KEY.0, KEY.1, after));
-    }
-
-    #[test]
-    fn records_are_found_wherever_they_lie() {
-        let record = b"0123456789abcdef";
-        let bytes = [&b"xx"[..], record, b"01234567", record, &record[..12]].concat();
-        assert_eq!(find(&bytes, record).collect::<Vec<_>>(), [2, 26]);
     }
 }

@@ -143,7 +143,7 @@ impl World {
             script.shape(&kind)
         } else if config.nodes {
             Shape::default()
-        } else if config.tree && !chooser.one_in(5) {
+        } else if config.tree && !chooser.one_in(if kind.many_files { 2 } else { 5 }) {
             Shape::draw(&mut chooser, &kind)
         } else {
             Shape::one(config.members, &kind)
@@ -165,7 +165,11 @@ impl World {
             options.segment_bytes = BULK_SEGMENT;
             options.limit_bytes = limits::AREA_HEAD_BYTES + chooser.pick(&[3, 3, 4]) * BULK_SEGMENT;
         }
-        let tiered = kind.small_areas || !chooser.one_in(3);
+        if kind.many_files {
+            options.segment_bytes = 8192;
+            options.high_mark = 1;
+        }
+        let tiered = kind.small_areas || kind.many_files || !chooser.one_in(3);
         let small = tiered && chooser.one_in(4) && script.is_none() && !kind.small_areas && !config.nodes;
         // Enough for one append of any size, but not for all that clients may have open.
         let staged_limit = if chooser.one_in(3) { 5 * kind.payload + 600 } else { u64::MAX };
@@ -398,7 +402,8 @@ impl World {
     /// Splits the world into the clients' environment and the clients.
     pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
         let Self { chooser, history, net, shape, kind, .. } = self;
-        let Kind { payload, conditions, small_areas: is_bulk, .. } = *kind;
+        let Kind { payload, conditions, .. } = *kind;
+        let is_bulk = kind.small_areas || kind.many_files;
         let outside = Outside { chooser, history, net, shape, payload, is_bulk, conditions };
         (outside, &mut self.clients, &mut self.readers, &mut self.initiators)
     }
@@ -486,6 +491,7 @@ impl World {
         let believing = self.is_bug(Bug::OlderImage);
         let machine = &mut self.machines[at];
         let candidate = machine.candidate;
+        machine.compresses |= self.kind.compresses(at, machine.opened);
         match machine.open_step(&mut self.metadata, nonce, believing) {
             Ok(None) => Ok(()),
             Ok(Some((store, recovered))) => {

@@ -97,6 +97,16 @@ fn the_smallest_areas_take_a_bulk_load() {
     assert!(often(counts.moves, 2000) && often(counts.refusals, 1000), "{counts:?}");
 }
 
+#[test]
+fn files_are_merged_and_their_blocks_repaired() {
+    let mut counts = Counts::default();
+    for seed in seeds(1, 200) {
+        counts += survives(seed, Config { many_files: true, ..Config::default() }).counts;
+    }
+    assert!(often(counts.rewrites, 600) && often(counts.merges, 300), "{counts:?}");
+    assert!(often(counts.rotten_blocks, 200) && often(counts.rotten_heads, 60), "{counts:?}");
+}
+
 /// The shard keeps its first view, whatever happens.
 #[test]
 fn nothing_is_lost_while_the_view_stays() {
