@@ -513,3 +513,71 @@ fn a_subscription_keeps_to_its_credit_after_damage() {
     let next = harness.fetches.pop().unwrap().query;
     assert_eq!([(query.max_records, query.max_bytes), (next.max_records, next.max_bytes)], [(2, 64); 2]);
 }
+
+/// A damaged block with all three records.
+fn block() -> Damage {
+    Damage { end: n(1, 3), ..damage(0) }
+}
+
+fn copied_range(copy: u64, counters: std::ops::Range<u32>) -> PeerMessage {
+    let covered = n(1, counters.end);
+    let record = Record::with_tags("p", vec![Tag::new("a").unwrap()]).unwrap();
+    let records = counters.map(|counter| (n(1, counter), record.clone())).collect();
+    PeerMessage::Copied { copy, color: COLOR, records, covered, condition: None }
+}
+
+#[test]
+fn a_block_is_reported_once_and_repaired_from_the_parts_that_members_have() {
+    let (mut harness, _) = view_of_three();
+    let outputs = harness.step(scrub_damage(&harness, block()));
+    let (copy, _, first, upto) = copy_request(&outputs);
+    assert_eq!((&outputs[0], first, upto), (&Output::Damaged(block()), n(1, 0), n(1, 3)));
+    let outputs = harness.step(from_peer(OTHER, copied_range(copy, 0..1)));
+    assert_eq!(outputs.len(), 1, "{outputs:?}");
+    let (copy, ..) = copy_request(&outputs);
+    assert_eq!(copy_request(&harness.step(from_peer(OTHER, damaged_reply(copy)))), (copy, THIRD, n(1, 1), n(1, 3)));
+    assert_eq!(harness.step(from_peer(THIRD, copied_range(copy, 1..3))), []);
+    assert_eq!(repairs(&harness).len(), 3);
+}
+
+#[test]
+fn a_lost_record_does_not_prevent_the_repair_of_its_block() {
+    let (mut harness, _) = view_of_three();
+    let mut outputs = harness.step(scrub_damage(&harness, block()));
+    let mut lost = Vec::new();
+    while let Some(output) = outputs.pop() {
+        if let Output::ToPeer { to, message: PeerMessage::CopyRead { copy, from, upto, .. } } = output {
+            let reply =
+                if from == n(1, 0) { damaged_reply(copy) } else { copied_range(copy, from.counter()..upto.counter()) };
+            outputs.extend(harness.step(from_peer(to, reply)));
+        } else if let Output::Lost(damage) = output {
+            lost.push((damage.number, damage.end));
+        }
+    }
+    assert_eq!((lost, repairs(&harness).len()), (vec![(n(1, 0), n(1, 1))], 2));
+}
+
+#[test]
+fn the_repair_of_a_block_continues_above_a_trim() {
+    let (mut harness, _) = view_of_three();
+    harness.step(scrub_damage(&harness, block()));
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
+    let (.., first, upto) = copy_request(&harness.step(Input::PeerReplaced(OTHER)));
+    assert_eq!((first, upto), (n(1, 1), n(1, 3)));
+}
+
+#[test]
+fn a_backward_read_gets_the_last_record_of_a_damaged_block() {
+    let (mut harness, session) = view_of_three();
+    for seq in 4..=7 {
+        send(&mut harness, &tagged(session, seq, None, &["a"]));
+    }
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 4, 4, n(1, 3))]));
+    harness.ask(Request::ReadPrev { id: 9, color: COLOR, tag: Tag::new("a").ok(), upto: n(1, 5), wait_micros: 0 });
+    let fetch = harness.fetches.pop().unwrap().id;
+    let result = Err(Damage { end: n(1, 6), ..damage(3) });
+    let (copy, ..) = copy_request(&harness.step(Input::Fetched { fetch, result }));
+    let (copy, ..) = copy_request(&harness.step(from_peer(OTHER, copied_range(copy, 3..4))));
+    assert_eq!(numbers(&harness.step(from_peer(OTHER, copied_range(copy, 4..6)))), [n(1, 5)]);
+}
