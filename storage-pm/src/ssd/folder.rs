@@ -9,7 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flexlog_protocol::disk;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
@@ -118,13 +118,15 @@ pub trait Reading: Send + Sync + Debug {
 #[derive(Debug)]
 pub struct DirFolder {
     path: PathBuf,
+    /// Stays open, since a sync that fails for lack of a descriptor would be final.
+    opened: OnceLock<File>,
 }
 
 impl DirFolder {
     /// The existing folder at `path`.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into() }
+        Self { path: path.into(), opened: OnceLock::new() }
     }
 
     /// The folder's path.
@@ -174,7 +176,11 @@ impl Folder for DirFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        disk::sync_folder(&self.path)
+        if let Some(folder) = self.opened.get() {
+            return folder.sync_all();
+        }
+        let folder = File::open(self.path.join("."))?;
+        self.opened.get_or_init(|| folder).sync_all()
     }
 
     fn drop_caches(&self) -> io::Result<()> {

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use tracing::warn;
 
 use super::error::lacks_descriptor;
@@ -54,25 +55,23 @@ impl Handles {
 pub(super) struct Handle {
     handles: Arc<Handles>,
     name: Arc<str>,
-    /// Keeps a removed file open for the reads in flight.
-    pinned: OnceLock<Arc<dyn Reading>>,
+    /// Keeps a removed file open for the reads in flight. If it could not be opened, they are told to try again.
+    pinned: OnceLock<Option<Arc<dyn Reading>>>,
 }
 
 impl Handle {
     fn file(&self) -> io::Result<Arc<dyn Reading>> {
-        let pinned = || self.pinned.get().cloned();
+        let pinned = || self.pinned.get().map(|file| file.clone().ok_or_else(|| Errno::MFILE.into()));
         // It may be removed between the first two steps.
-        pinned().map_or_else(|| self.handles.get(&self.name).or_else(|error| pinned().ok_or(error)), Ok)
+        pinned().unwrap_or_else(|| self.handles.get(&self.name).or_else(|error| pinned().unwrap_or(Err(error))))
     }
 
     /// Removes a file that is no longer listed. If that fails, the next opening does it.
     pub(super) fn remove(&self) {
         let folder = &*self.handles.folder;
-        let removed = self.file().and_then(|file| {
-            self.pinned.get_or_init(|| file);
-            folder.remove(&self.name)
-        });
-        if let Err(error) = removed {
+        let file = self.file().ok();
+        self.pinned.get_or_init(|| file);
+        if let Err(error) = folder.remove(&self.name) {
             warn!(file = path(folder, &self.name), %error, "cannot remove a file that is not needed");
         }
     }

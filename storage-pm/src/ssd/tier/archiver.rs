@@ -30,8 +30,10 @@ use crate::ssd::manifest::{FileMeta, path};
 
 /// The number of rounds between listings of the archive, which check that it still has every file.
 const ROUNDS_PER_LISTING: u32 = 600;
-/// The most rewrites in one round. Their files stay on the disk until the round uploads them.
+/// The most rewrites in one round, after which the replaced objects are deleted.
 const REWRITES_PER_ROUND: usize = 4;
+/// Bytes of a rewrite for which uploads wait.
+const STEP_BYTES: u64 = 64 << 20;
 /// The size of each read when an upload is verified.
 const READ_BACK_BYTES: u64 = 8 * CHUNK;
 
@@ -122,7 +124,7 @@ impl Archiver {
             // Run every step even if one fails: without permission to delete, uploads can still free the disk.
             let deleted = self.delete_dead(&mut objects);
             // Replaced objects are deleted in the next round, so that reads in flight can finish.
-            let compacted = self.compact(&objects);
+            let compacted = self.compact(&mut objects);
             self.move_oldest(&mut objects).and(deleted).and(compacted).map(|()| objects)
         });
         *self.archiving.failure.lock() = result.as_ref().err().cloned();
@@ -171,15 +173,18 @@ impl Archiver {
     }
 
     /// Rewrites archived files that are mostly trimmed, or small. The new files are local, and move like any others.
-    fn compact(&self, objects: &BTreeMap<u64, u64>) -> Result<(), String> {
-        // A missing object must not hold up the others.
-        let is_readable = |meta: &FileMeta| meta.archived && objects.get(&meta.id) == Some(&meta.bytes);
+    fn compact(&self, objects: &mut BTreeMap<u64, u64>) -> Result<(), String> {
         for _ in 0..REWRITES_PER_ROUND {
+            // A missing object must not hold up the others.
+            let is_readable = |meta: &FileMeta| meta.archived && objects.get(&meta.id) == Some(&meta.bytes);
             let Some(plan) = self.tier.plan(is_readable).filter(|_| !self.is_stopped()) else { break };
             let object = plan.inputs[0].file.blocks_location().to_owned();
             let failed = |error| format!("trimmed records stay in {object}: {error}");
-            if let Some(rewrite) = Rewrite::begin(&self.tier, plan).map_err(failed)? {
-                rewrite.step(&self.tier, u64::MAX, &|| self.is_stopped()).map_err(failed)?;
+            let mut next = Rewrite::begin(&self.tier, plan).map_err(failed)?;
+            while let Some(rewrite) = next {
+                next = rewrite.step(&self.tier, STEP_BYTES, &|| self.is_stopped()).map_err(failed)?;
+                // Moves keep filling the disk. The round's last step reports uploads that fail.
+                let _ = self.move_oldest(objects);
             }
         }
         Ok(())

@@ -6,6 +6,7 @@ use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 use tracing::warn;
 
+use super::plan::plan_for_full_disk;
 use super::rewrite::Rewrite;
 use super::tag_files::TagMerge;
 use super::{Reclaimed, Tier};
@@ -25,7 +26,7 @@ pub(crate) struct Changes {
 }
 
 /// When the next step is needed, if nothing else happens.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum NextStep {
     Soon,
     AfterPause,
@@ -45,7 +46,7 @@ impl Tier {
     /// overdue rewrites advance. Returns the bytes that trims freed.
     ///
     /// # Errors
-    /// As [`Tier::trim`].
+    /// `Failed`, which is final. After other errors the work is tried again later.
     pub(crate) fn maintain(
         &self,
         changes: Changes,
@@ -55,41 +56,45 @@ impl Tier {
         live_segments.sort_unstable();
         self.0.settings.lock().live_segments = live_segments;
         let mut reclaimed = Reclaimed::default();
-        self.change(|state| {
+        let mut work = self.0.maintenance.lock();
+        let found = self.change(|state| {
             self.note_trims(state, changes.trims);
             self.note_removals(state, &changes.removals);
-            self.reclaim(state, &mut reclaimed)
-        })?;
-        let mut work = self.0.maintenance.lock();
-        let next = match work.step(self, is_behind) {
+            self.reclaim(state, &mut reclaimed)?;
+            Ok(match self.next_unsampled(state).map(|id| self.sample(state, id)) {
+                _ if !state.trimmed.is_empty() => NextStep::Soon,
+                Some(true) => NextStep::Soon,
+                Some(false) => NextStep::AfterPause,
+                None => NextStep::Never,
+            })
+        });
+        let next = match found.and_then(|next| Ok(next.min(work.step(self, is_behind)?))) {
             Ok(next) => next,
             Err(error @ SsdError::Failed { .. }) => return self.change(|_| Err(error)),
             Err(error) => {
-                warn!(%error, "a rewrite of SSD files was given up, and is tried again later");
+                warn!(%error, "freeing or merging SSD files was given up, and is tried again later");
                 work.abandon(self);
-                NextStep::Never
+                NextStep::AfterPause
             }
         };
         self.count_usage();
-        let next = self.change(|state| {
-            Ok(match self.next_unsampled(state) {
-                _ if next == NextStep::Soon || !state.trimmed.is_empty() => NextStep::Soon,
-                Some(id) if self.sample(state, id) => NextStep::Soon,
-                Some(_) => NextStep::AfterPause,
-                None => next,
-            })
-        })?;
         Ok((reclaimed.bytes, next))
     }
 
-    /// Gives up the unfinished rewrites of local files to free their space. Returns whether there were any.
+    /// Frees space for a move that found the disk full, and returns whether it should try again. It gives up unfinished
+    /// rewrites, or else rewrites one file with many dead records in the space that the move could not use.
     pub(crate) fn abandon_rewrites(&self) -> bool {
         let mut work = self.0.maintenance.lock();
-        let had_any = work.rewrite.is_some() || work.tags.is_some();
-        if had_any {
+        if work.rewrite.is_some() || work.tags.is_some() {
             work.abandon(self);
+            return true;
         }
-        had_any
+        let space = self.room().map_or(0, |(available, _)| available / 4 * 3);
+        let Some(plan) = plan_for_full_disk(self.catalog().files.values(), space) else { return false };
+        let Ok(Some(mut rewrite)) = Rewrite::begin(self, plan) else { return false };
+        rewrite.may_use_reserve = true;
+        // The move reports a lack of space, and meets a final failure when it tries again.
+        !matches!(rewrite.step(self, u64::MAX, &|| false), Err(SsdError::Full { .. }))
     }
 
     /// Fails unless a rewrite may write more than `bytes`.
@@ -131,6 +136,10 @@ impl Maintenance {
         if let Some(tags) = self.tags.take() {
             self.tags = tags.step(tier, step)?;
             next = NextStep::Soon;
+        }
+        // Nothing else tells the tier when the disk has space again.
+        if next == NextStep::Never && tier.plan_within(u64::MAX, |meta| !meta.archived).is_some() {
+            next = NextStep::AfterPause;
         }
         Ok(next)
     }

@@ -136,7 +136,9 @@ pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> O
     let is_overdue = files.len() > sizes.fan_in * sizes.fan_in;
 
     // Dead bytes come first, unless that would let the catalog grow without bound.
-    let window = similar_neighbors(&files, sizes.fan_in).find(|window| bytes_of(window) <= space);
+    // The newest files go first, since retention may delete one of the oldest, and so end the rewrite, again and again.
+    let window = similar_neighbors(&files, sizes.fan_in).filter(|window| bytes_of(window) <= space).last();
+    due.reverse();
     if let Some(window) = window.filter(|_| due.is_empty() || is_overdue) {
         let small = window.iter().filter(|entry| entry.is_small(sizes)).count();
         return Some(Plan { inputs: owned(window), must_join_runs: 2 * small <= window.len(), is_overdue });
@@ -148,6 +150,14 @@ pub(super) fn plan(mut files: Vec<&Entry>, settings: &Settings, space: u64) -> O
     let most = due.iter().take(sizes.fan_in).take_while(|entry| may_merge(entry)).count();
     let count = (2..=most).rfind(fits).unwrap_or(1);
     Some(Plan { inputs: owned(due.get(..count)?), must_join_runs: false, is_overdue })
+}
+
+/// Plans the rewrite of one local file that frees the most, and writes at most `space` bytes.
+pub(super) fn plan_for_full_disk<'a>(files: impl Iterator<Item = &'a Entry>, space: u64) -> Option<Plan> {
+    let local = files.filter(|entry| !entry.file.meta().archived && entry.condition != Condition::Damaged);
+    let due = local.filter(|entry| entry.is_due(Format::Plain) && entry.live_bytes() <= space);
+    let best = due.max_by_key(|entry| entry.file.local_bytes().saturating_sub(entry.live_bytes()))?;
+    Some(Plan { inputs: vec![best.clone()], must_join_runs: false, is_overdue: true })
 }
 
 /// Groups of `count` adjacent files of one level. As in Lucene's log merge policy, a level reaches to the last file that

@@ -9,7 +9,7 @@ use super::plan::is_sparse;
 use super::{Reclaimed, Tier, WriterState};
 use crate::ssd::catalog::Condition;
 use crate::ssd::dead::Removal;
-use crate::ssd::error::SsdError;
+use crate::ssd::error::{Refusal, SsdError, lacks_descriptor};
 use crate::ssd::file::{BlockIndex, SsdFile, is_trimmed};
 use crate::ssd::rows::ALL_KEYS;
 
@@ -95,6 +95,10 @@ impl Tier {
                 Ok(true) => {
                     dead.push(id);
                     dead_bytes += file.local_bytes();
+                }
+                Err(SsdError::Refused(Refusal::Io { file, source })) if lacks_descriptor(&source) => {
+                    state.trimmed.extend(dead.into_iter().chain([id]));
+                    return Err(SsdError::Full { what: file, source });
                 }
                 Err(error) => {
                     warn!(%error, "cannot tell what of a file is trimmed: its space stays until the next start")

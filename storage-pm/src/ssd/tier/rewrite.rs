@@ -35,6 +35,8 @@ pub(super) struct Rewrite {
     sizes: Sizes,
     /// An estimate of the bytes that it writes.
     bytes: u64,
+    /// It runs in place of a move that did not fit, so no append could use the reserve.
+    pub(super) may_use_reserve: bool,
 }
 
 impl Tier {
@@ -49,6 +51,10 @@ impl Tier {
     pub(super) fn plan(&self, is_eligible: impl Fn(&FileMeta) -> bool) -> Option<Plan> {
         // Estimates may be low, and appends continue meanwhile.
         let space = Some(self.spare_space() / 4 * 3).filter(|space| *space > 0)?;
+        self.plan_within(space, is_eligible)
+    }
+
+    pub(super) fn plan_within(&self, space: u64, is_eligible: impl Fn(&FileMeta) -> bool) -> Option<Plan> {
         let settings = self.0.settings.lock().clone();
         plan(self.catalog().files.values().filter(|entry| is_eligible(entry.file.meta())).collect(), &settings, space)
     }
@@ -128,6 +134,7 @@ impl Rewrite {
             outputs: [(); 2].map(|()| Output::new(options, upto, sources.clone(), inputs.clone())),
             inputs,
             large,
+            may_use_reserve: false,
             sizes,
             bytes: plan.inputs.iter().map(Entry::live_bytes).sum(),
         }))
@@ -188,7 +195,9 @@ impl Rewrite {
     }
 
     fn write(&mut self, tier: &Tier, state: &mut WriterState, pieces: Vec<Piece>) -> Result<(), SsdError> {
-        tier.require_space(self.bytes.saturating_sub(self.merge.read))?;
+        if !self.may_use_reserve {
+            tier.require_space(self.bytes.saturating_sub(self.merge.read))?;
+        }
         for piece in pieces {
             let (Piece::Record((color, _), ..) | Piece::Block(Row { first: (color, _), .. }, _)) = &piece;
             let output = &mut self.outputs[usize::from(self.large.contains(color))];

@@ -5,7 +5,7 @@ mod rewrites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Epoch, Lsn, Record, Tag};
@@ -32,6 +32,7 @@ struct Counts {
     read: AtomicU64,
     written: AtomicU64,
     open: AtomicU64,
+    has_no_descriptor: AtomicBool,
 }
 
 /// Counts the use of a folder and its files.
@@ -49,6 +50,9 @@ impl Folder for Counting {
         self.0.create(name)
     }
     fn open(&self, name: &str) -> io::Result<Arc<dyn Reading>> {
+        if self.1.has_no_descriptor.load(Ordering::Relaxed) {
+            return Err(rustix::io::Errno::MFILE.into());
+        }
         let file = self.0.open(name)?;
         self.1.open.fetch_add(1, Ordering::Relaxed);
         Ok(Arc::new(CountedFile(file, self.1.clone())))

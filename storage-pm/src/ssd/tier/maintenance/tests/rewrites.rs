@@ -151,12 +151,47 @@ fn a_rewrite_leaves_the_reserve_to_appends() {
         assert_ne!(log.folder.list().unwrap(), before);
         // The disk fills while it runs.
         log.folder.set_limit(log.folder.used() + 4 * SEGMENT);
-        log.settle();
-        let has_given_way = log.folder.list().unwrap() == before;
+        let keeps_trying = (0..30).all(|_| log.step() == NextStep::AfterPause);
+        let has_given_way = keeps_trying && log.folder.list().unwrap() == before;
         log.folder.set_limit(u64::MAX);
         log.settle();
         has_given_way && log.tier.files().len() == 1
     });
+}
+
+#[test]
+fn a_disk_too_full_for_a_move_is_freed_of_colors_that_share_their_blocks() {
+    let mut log = Harness::new(1, SEGMENT, true);
+    for at in 0..10 {
+        let records = (0..200).map(|color| (key(color, at), log.noise(160, Vec::new()))).collect();
+        log.add(records);
+    }
+    let before = log.tier.usage().bytes;
+    log.folder.set_limit(log.folder.used() + 6 * SEGMENT);
+    for color in (0..200).filter(|color| color % 4 != 0) {
+        log.trim(key(color, 9));
+    }
+    log.step();
+    assert_eq!(log.tier.usage().bytes, before);
+    assert_eq!((0..20).take_while(|_| log.tier.abandon_rewrites()).count(), 10);
+    assert!(log.tier.usage().bytes < before / 3);
+    log.check(&[]).unwrap();
+}
+
+#[test]
+fn a_lack_of_descriptors_is_not_damage_and_leaks_no_file() {
+    let mut log = Harness::new(1, SEGMENT, true);
+    for at in 0..40 {
+        let record = log.noise(10_000, Vec::new());
+        log.add(Records::from([(key(1, at), record)]));
+    }
+    log.counts.has_no_descriptor.store(true, Ordering::Relaxed);
+    assert!(matches!(log.read(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX)), Err(SsdError::Unavailable { .. })));
+    log.trim(key(1, 38));
+    assert_eq!(log.step(), NextStep::AfterPause);
+    log.counts.has_no_descriptor.store(false, Ordering::Relaxed);
+    log.settle();
+    assert_eq!(log.folder.list().unwrap(), [&file_name(40), "manifest", "spare"]);
 }
 
 #[test]
