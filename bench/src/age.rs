@@ -136,7 +136,9 @@ async fn grow(args: &AgeArgs, lines: &Lines, stages: &mut Vec<Stage>) -> Outcome
     let totals = if args.only_ingest { vec![last] } else { vec![last / 100, last / 10, last] };
     for (index, total) in totals.into_iter().enumerate() {
         let announce = |phase| eprintln!("{:4} s  {} MB: {phase}", begin.elapsed().as_secs(), total as f64 / MB);
-        stages.push(Stage::from([(Cost::AppendedMb, total as f64 / MB)]));
+        // Moves, files and runs follow the size of a segment.
+        let equivalent = total as f64 * (SEGMENT_BYTES / sizes.segment) as f64 / 1e12;
+        stages.push(Stage::from([(Cost::AppendedMb, total as f64 / MB), (Cost::EquivalentTb, equivalent)]));
         let stage = &mut stages[index];
         announce("appending");
         ingest(&rig, &mut workload, total, stage).await?;

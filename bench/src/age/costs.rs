@@ -15,6 +15,7 @@ pub(super) type Stage = BTreeMap<Cost, f64>;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Cost {
     AppendedMb,
+    EquivalentTb,
     OldRecordMb,
     RareTagMb,
     KafkaSeekMb,
@@ -46,6 +47,7 @@ impl Cost {
     fn label(self) -> &'static str {
         match self {
             Self::AppendedMb => "MB appended",
+            Self::EquivalentTb => "TB that it stands for with default sizes",
             Self::OldRecordMb => "MB read for one old record",
             Self::RareTagMb => "MB read for one rare tag",
             Self::KafkaSeekMb => "MB read for Kafka's seek by time",
@@ -83,7 +85,7 @@ impl Cost {
         match self {
             _ if self.is_lookup() => Some(0.5),
             Self::StartMb => Some(500.0),
-            Self::Files => Some(64.0 + stage.get(&Self::FilesMb)? / 4.0),
+            Self::Files => Some(64.0 + 32_000.0 * stage.get(&Self::EquivalentTb)?),
             Self::FilesToLive => Some(2.0),
             Self::CatchUpPerByte if is_compressible => Some(1.1),
             Self::StoredPerByte if is_compressible => Some(0.3),
@@ -92,12 +94,14 @@ impl Cost {
     }
 
     /// By how much it may exceed twice its value at a tenth of the size. This covers what is bounded, but need not have
-    /// reached its bound by then: the index of one file, a small area, the cache of open files.
-    fn allowance(self) -> Option<f64> {
+    /// reached its bound by then: the index of one file, a small area, the cache of open files. The catalog grows
+    /// with the files, at a bounded rate.
+    fn allowance(self, stage: &Stage) -> Option<f64> {
         match self {
             _ if self.is_lookup() => Some(0.25),
-            Self::TrimMb | Self::IndexMb => Some(0.5),
-            Self::StartMb => Some(70.0),
+            Self::TrimMb => Some(0.5),
+            Self::IndexMb => Some(0.5 + 64.0 * stage.get(&Self::EquivalentTb)?),
+            Self::StartMb => Some(70.0 + 500.0 * stage.get(&Self::EquivalentTb)?),
             Self::CatchUpPerByte => Some(0.5),
             Self::Descriptors => Some(256.0),
             _ => None,
@@ -122,7 +126,7 @@ pub(super) fn misses(stages: &[Stage], is_compressible: bool) -> Vec<String> {
             return misses;
         }
         for (cost, value) in last {
-            if let Some((before, allowance)) = previous.get(cost).zip(cost.allowance())
+            if let Some((before, allowance)) = previous.get(cost).zip(cost.allowance(last))
                 && *value > 2.0 * before + allowance
             {
                 misses.push(format!("{}: grew from {before:.3} to {value:.3}", cost.label()));
