@@ -7,7 +7,7 @@ pub use flexlog_server::{engine, links, metrics};
 /// A cluster in one process.
 pub mod embedded {
     pub use flexlog_server::embedded::{
-        AgesError, DEFAULT_REPLICAS, Embedded, MIN_SEGMENT_BYTES, Options, Ready, SsdPlace, StartError, run,
+        AgesError, DEFAULT_REPLICAS, Embedded, MIN_SEGMENT_BYTES, Options, Ready, SsdPlace, StartError, finalize, run,
         suitable_shards,
     };
 }

@@ -125,6 +125,9 @@ fields! {
         /// In the root's record: a copy of [`ClusterRecord::next_replica`] that is never newer than the replicas of a
         /// tree, because the root is read first.
         next_replica, with_next_replica: ReplicaId;
+        /// In the root's record: whether the cluster compresses its SSD files, and cannot be rolled back.
+        #[doc(hidden)]
+        is_finalized, with_finalized: bool;
         /// The nodes that may hold it, if it leads no shard.
         hosts, with_hosts: Vec<String>;
         /// The zone in which its holder, and those of the positions below it, should run.

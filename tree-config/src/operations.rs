@@ -8,6 +8,7 @@ mod adopt;
 mod create;
 mod delete;
 mod file_revision;
+mod finalize;
 mod grow;
 mod labels;
 mod layout;
@@ -38,6 +39,7 @@ pub use self::delete::{
     allow_forgetting, delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones,
 };
 pub use self::file_revision::{check_file_revision, record_file_revision};
+pub use self::finalize::finalize;
 pub use self::grow::{add_shard, remove_shard};
 pub use self::labels::replace_labels;
 pub(crate) use self::layout::create_with_record;

@@ -26,6 +26,8 @@ mod restore_epoch;
 pub mod snapshot;
 mod space;
 pub mod steward;
+#[doc(hidden)]
+pub mod upgrade;
 
 pub use cluster::Cluster;
 pub use error::Error;

@@ -16,6 +16,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
 
+use flexlog_admin::upgrade::UpgradeOperation;
+use flexlog_client::{Client, StatusError};
 use flexlog_engine::standby::CandidateConfig;
 use flexlog_protocol::net::in_process::{self, Connector};
 use flexlog_protocol::{ClusterId, ShardId, limits};
@@ -79,6 +81,15 @@ fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
     let max_by_space = free_bytes.and_then(|free| free.checked_div(shard_bytes)).unwrap_or(u64::MAX);
     // The other half is for clients, the kernel's network stack, and the threads that read and write files.
     (cores / 2).min(max_by_space).clamp(1, MAX_SUITABLE_SHARDS) as u32
+}
+
+/// Finalizes the upgraded cluster of `client`, like `flexlog cluster finalize`: it compresses its SSD files from now
+/// on, and earlier releases no longer open its folder. This cannot be undone. A new cluster is already finalized.
+///
+/// # Errors
+/// The client lacks the role `admin` on all colors, or the metadata cannot be written.
+pub async fn finalize(client: &Client) -> Result<(), StatusError> {
+    client.operate(serde_json::json!(UpgradeOperation::Finalize).to_string().into()).await.map(drop)
 }
 
 /// Runs a single-process cluster until `stopped` completes. Calls `ready` once it serves.

@@ -467,7 +467,11 @@ impl<'a> Process<'a> {
             _ => false,
         };
         let is_own = |name: &str| name == self.name && !lacks_store;
-        let cluster = operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, is_own).await?;
+        let new_id = ClusterId(Uuid::new_v4());
+        let cluster = operations::adopt_as(metadata, new_id, self.topology, is_own).await?;
+        if cluster.id == new_id {
+            preflight::finalize_new_cluster(metadata).await;
+        }
         // Later revisions are recorded by the commands that apply them.
         if cluster.file_revision().is_none() && !cluster.is_reshaped() && self.topology.revision().is_some() {
             operations::record_file_revision(metadata, self.topology).await?;

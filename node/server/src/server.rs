@@ -18,6 +18,7 @@ mod creation;
 mod deletion;
 mod dialer;
 mod driver;
+mod finalizer;
 mod follow;
 mod forgetting;
 mod handover;
@@ -73,6 +74,7 @@ use self::deletion::Deleter;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
+use self::finalizer::Finalizer;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
 use self::forgetting::Forgetter;
@@ -156,6 +158,7 @@ pub(crate) struct Server {
     rebalancer: Rc<Rebalancer>,
     deleter: Rc<Deleter>,
     versions: Rc<Versions>,
+    finalizer: Rc<Finalizer>,
     monitor: Rc<Monitor>,
     reporter: Rc<StatusReporter>,
     rights: Rc<Rights>,
@@ -201,8 +204,9 @@ impl Server {
             let deleter = Rc::new(Deleter::new(&driver, &catalog, &retention));
             let versions = Rc::new(Versions::new(&catalog, &mode));
             let creator = Rc::new(Creator::new(&name, &catalog, &mode, holder, &versions));
+            let finalizer = Rc::new(Finalizer::new(&driver, &catalog, &mode));
             let operations =
-                Operations::new(&name, &catalog, &mode, holder, &rebalancer, &creator, &deleter, &versions);
+                Operations::new(&name, &catalog, &mode, holder, &rebalancer, &creator, &deleter, &versions, &finalizer);
 
             // Rights and reports.
             let rights = Rc::new(Rights::new(&name, &access, &driver, &catalog, &mode, &connections));
@@ -233,6 +237,7 @@ impl Server {
                 rebalancer,
                 deleter,
                 versions,
+                finalizer,
                 monitor,
                 reporter,
                 rights,
@@ -255,6 +260,7 @@ impl Server {
             let server = Rc::clone(self);
             Box::new(move || server.node_connector())
         };
+        spawn_local(Rc::clone(&self.finalizer).follow());
         self.monitor.start();
         self.rights.start(&metadata, &connect());
         Rc::new(LinkEvents::new(driver, mode, holder)).start();

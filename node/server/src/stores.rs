@@ -12,7 +12,7 @@ use flexlog_protocol::media::{Recovered, StoreIdentity};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View, limits};
 use flexlog_replica::{Damage, Replica};
-use flexlog_storage_pm::device::AnyDevice;
+use flexlog_storage_pm::device::{AnyDevice, is_on_disk};
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
 use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, ReplicaStore};
 use flexlog_tree_config::metadata::MAX_PAGE;
@@ -27,6 +27,10 @@ use crate::error::StartError;
 use crate::logging;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 use crate::rollback::check_folder;
+
+/// By default, records leave an area on a disk above this use, because each start reads all that is used. The rest of
+/// the area is for bursts.
+const DISK_HIGH_MARK_BYTES: u64 = 256 << 20;
 
 /// The replicas of one shard in this process.
 pub(crate) struct LocalReplicas {
@@ -185,8 +189,14 @@ pub(crate) async fn open(
             return Err(StartError::MetadataBehind { path, metadata: what, lacks });
         }
     }
-    for (index, replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
+    for (index, replica, path, (StoreIdentity { id, opened }, nonce), core, mut store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
+        if options.rebuild_metadata && store.is_compressing() {
+            operations::finalize(metadata).await?;
+        }
+        if options.chosen_high_mark().is_none() && is_on_disk(path) {
+            store.move_above(DISK_HIGH_MARK_BYTES);
+        }
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
         let core = core.opened(opened);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
@@ -327,12 +337,13 @@ async fn begin_opening(
     path: &Path,
 ) -> Result<Intended<AnyDevice>, StartError> {
     let fresh = StoreId(Uuid::new_v4());
+    let defaults = flexlog_storage_pm::Options::default();
     let store_options = flexlog_storage_pm::Options {
         segment_bytes: test_segment_bytes().unwrap_or(options.segment_bytes),
         limit_bytes: options.area_limit,
-        high_mark: options.high_mark,
+        high_mark: options.chosen_high_mark().unwrap_or(defaults.high_mark),
         cache_bytes: options.cache_bytes,
-        ..flexlog_storage_pm::Options::default()
+        ..defaults
     };
     let mut closed = Closed::open_folder(path, options.device, owner, fresh, store_options)?;
     let ssd = match &options.ssd {

@@ -4,6 +4,7 @@
 
 mod apply;
 mod balance;
+mod finalize;
 mod give_up;
 pub(super) mod init;
 mod set;
@@ -56,6 +57,8 @@ pub(crate) enum ClusterCommand {
     Balance(balance::BalanceArgs),
     /// Give up a shard that has lost all replicas: delete its colors, so that they can be restored, and remove it.
     GiveUp(give_up::GiveUpArgs),
+    /// Finish an upgrade: compress SSD files from now on. The cluster can no longer be rolled back.
+    Finalize(finalize::FinalizeArgs),
 }
 
 /// The name of each process, and the arguments that start it.
@@ -128,6 +131,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         ClusterCommand::Apply(args) => return apply::run(args).await,
         ClusterCommand::Balance(args) => return balance::run(args).await,
         ClusterCommand::GiveUp(args) => return give_up::run(args).await,
+        ClusterCommand::Finalize(args) => return finalize::run(args).await,
     };
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]

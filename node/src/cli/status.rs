@@ -51,13 +51,15 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
     let asked = client.status().await?;
+    let is_finalized = is_finalized(&client, &asked).await;
     let (mut sampled, nodes) = sample(client, asked, args.common.builder(TIMEOUT)?).await?;
     let interval = args.interval.unwrap_or(if sampled.len() == 1 { 0 } else { INTERVAL });
     if interval > 0 {
         sleep(Duration::from_millis(interval)).await;
         sampled = concurrently(sampled.into_iter().map(ask_again)).await?;
     }
-    let report = Report::new(sampled.into_iter().map(|(process, _)| process).collect(), nodes, args.common.warnings());
+    let processes = sampled.into_iter().map(|(process, _)| process).collect();
+    let report = Report::new(processes, nodes, is_finalized, args.common.warnings());
     let mut output = args.common.output();
     if !output.is_json() {
         text::of(&report, args.tree).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
@@ -72,9 +74,19 @@ pub(crate) async fn as_json(
     builder: ClientBuilder,
 ) -> Result<serde_json::Value, flexlog_http::Problem> {
     let asked = client.status().await?;
+    let is_finalized = is_finalized(client, &asked).await;
     let sampled = sample(client.clone(), asked, builder.connect_timeout(TIMEOUT)).await;
     let (sampled, nodes) = sampled.map_err(|_| flexlog_http::Problem::unavailable("the node stops"))?;
-    Ok(json::of(&Report::new(sampled.into_iter().map(|(process, _)| process).collect(), nodes, Vec::new())))
+    let processes = sampled.into_iter().map(|(process, _)| process).collect();
+    Ok(json::of(&Report::new(processes, nodes, is_finalized, Vec::new())))
+}
+
+/// Whether the cluster is finalized; `None` if the process has no cluster, runs an older program or does not answer.
+async fn is_finalized(client: &Client, asked: &Status) -> Option<bool> {
+    if waiting(asked).is_some() {
+        return None;
+    }
+    Cluster::new(client.clone(), Client::builder()).is_finalized().await.ok()?
 }
 
 /// What a node without a cluster waits for; `None` for any other process.

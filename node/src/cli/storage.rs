@@ -33,9 +33,9 @@ pub(super) struct StorageArgs {
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SSD_LIMIT_BYTES), value_parser = amount::bytes,
           requires = "archive")]
     ssd_limit: u64,
-    /// Percent of an area above which its oldest records move to SSD files.
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = amount::within::<u8>(1, 99))]
-    high_mark: u8,
+    /// Percent of an area above which its oldest records move to SSD files [default: 50, and on a disk at most 256MiB].
+    #[arg(long, value_name = "PERCENT", value_parser = amount::within::<u8>(1, 99))]
+    high_mark: Option<u8>,
     /// Memory in which each replica keeps records that were read.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(CACHE_BYTES), value_parser = amount::memory)]
     cache: u64,
@@ -55,6 +55,7 @@ pub(super) struct StorageArgs {
 impl StorageArgs {
     /// The settings of a process whose data is in `folder`.
     pub(super) fn options(&self, folder: &Path) -> Options {
+        let defaults = Options::new(absolute(folder));
         Options {
             area_limit: self.area_limit,
             segment_bytes: self.segment,
@@ -62,12 +63,12 @@ impl StorageArgs {
             ssd: self.ssd.clone(),
             archive: self.archive.clone(),
             ssd_limit: self.ssd_limit,
-            high_mark: self.high_mark,
+            high_mark: self.high_mark.unwrap_or(defaults.high_mark),
             cache_bytes: self.cache,
             aux_bytes: self.aux,
             scrub_mib_s: self.scrub_mib_s,
             rebuild_metadata: self.rebuild_metadata,
-            ..Options::new(absolute(folder))
+            ..defaults
         }
     }
 }

@@ -144,6 +144,7 @@ fn a_tree_serves_and_starts_again(quic: bool) {
     let status = status_at(&file, "leaf-1");
     assert_eq!(status["healthy"], true, "{status}");
     assert_eq!(status["metadata_away"], Value::Null);
+    assert_eq!(status["finalized"], true);
     assert_eq!(status["colors"], 4);
     assert_eq!(status["appends"], 200, "{status}");
     assert!(status["appends_per_s"].is_number(), "{status}");

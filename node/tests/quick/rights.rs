@@ -2,6 +2,7 @@
 
 mod cluster;
 mod exposure;
+mod finalize;
 mod limits;
 mod raw;
 mod roles;

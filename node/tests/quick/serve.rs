@@ -46,6 +46,10 @@ fn three_identical_commands_and_an_init_make_a_cluster() {
     assert!(flexlog(2, &["read", "orders", "--json"], "").unwrap().contains("headers"));
     assert_eq!(flexlog(2, &["color", "labels", "orders"], "").unwrap(), "team=shop\n");
 
+    assert_eq!(json_lines(&flexlog(1, &["status", "--json"], "").unwrap())[0]["finalized"], true);
+    let error = flexlog(0, &["color", "move", "orders", "--shard", "99"], "").unwrap_err();
+    assert!(error.contains("cannot be moved") && error.contains("status --tree"), "{error}");
+
     let first = cluster_id(0);
     flexlog(2, &["cluster", "init"], "").unwrap();
     assert_eq!(cluster_id(2), first, "a second init created another cluster");

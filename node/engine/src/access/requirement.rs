@@ -9,6 +9,8 @@ use super::caller::Action;
 
 /// The operation that lists the nodes, as JSON. It is part of the status, so it needs no more than that.
 const LIST_NODES: &[u8] = br#""list""#;
+/// Likewise, the operation that asks whether the cluster is finalized.
+const IS_FINALIZED: &[u8] = br#""is-finalized""#;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,7 +71,9 @@ impl<'a> Requirement<'a> {
             }
             AuxRequest::DeleteColor | AuxRequest::Malformed(AuxKind::DeleteColor) => Self::ById(Action::Delete, color),
             AuxRequest::Locate => Self::ById(Action::Describe, color),
-            AuxRequest::Operation(json) if json == LIST_NODES => Self::AnyColor(Action::Describe, "status"),
+            AuxRequest::Operation(json) if json == LIST_NODES || json == IS_FINALIZED => {
+                Self::AnyColor(Action::Describe, "status")
+            }
             AuxRequest::Shard(_)
             | AuxRequest::Operation(_)
             | AuxRequest::Malformed(AuxKind::Shard | AuxKind::Operation) => Self::ByName(Action::Manage, ""),

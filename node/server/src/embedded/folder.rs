@@ -120,6 +120,7 @@ async fn open_metadata(
     for shard in (2..=shards).map(ShardId) {
         add_shard(&*metadata, shard, replicas).await?;
     }
+    operations::finalize(&*metadata).await?;
     Ok((metadata, cluster))
 }
 

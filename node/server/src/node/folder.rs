@@ -25,8 +25,10 @@ use crate::options::NODE_IDENTITY_FILE as IDENTITY_FILE;
 use crate::rollback::{Rollback, is_missing};
 
 const LOCK_FILE: &str = "node.lock";
-/// The newest format of the identity file.
+/// The first format of the identity file.
 const FORMAT: u32 = 1;
+/// The same content, in a finalized cluster. An older program must not start there, since it cannot open the stores.
+const FINALIZED_FORMAT: u32 = 2;
 
 /// A node's identity, and the last known addresses of its cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,6 +54,11 @@ impl Identity {
         Self { format: FORMAT, name, address: address.to_owned(), cluster: None, voters: Vec::new(), nodes: Vec::new() }
     }
 
+    /// Makes older programs refuse the folder.
+    pub(super) fn finalize(&mut self) {
+        self.format = FINALIZED_FORMAT;
+    }
+
     /// Reads the identity in a folder; `None` if it has none.
     pub(super) fn read(folder: &Path) -> Result<Option<Self>, StartError> {
         #[derive(Deserialize)]
@@ -71,10 +78,10 @@ impl Identity {
             read => read.map_err(|error| unreadable(error.to_string()))?,
         };
         let Header { format } = serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
-        if format > FORMAT {
+        if format > FINALIZED_FORMAT {
             return Err(StartError::Topology(format!(
-                "{} has format {format}, and this program reads only up to format {FORMAT}. Nothing was changed: start \
-                 the newer program that wrote it",
+                "{} has format {format}, and this program reads only up to format {FINALIZED_FORMAT}. Nothing was \
+                 changed: start the newer program that wrote it",
                 file.display()
             )));
         }

@@ -196,6 +196,9 @@ async fn tidy(node: Rc<LocalNode>) {
         let updated = node.folder.update(|identity| {
             identity.voters = node.voter.locator().voters();
             identity.nodes = nodes::nodes(&tree).into_iter().map(|record| record.address).collect();
+            if tree.is_finalized() {
+                identity.finalize();
+            }
         });
         if let Err(error) = &updated
             && !has_warned

@@ -91,6 +91,7 @@ impl LocalVoter {
         let cluster = ClusterId(Uuid::new_v4());
         let store = Embedded::open(&staging)?;
         nodes::create_cluster(&store, cluster, &self.name, members, settings).await?;
+        operations::finalize(&store).await?;
         let record = operations::cluster(&store).await?;
         drop(store);
         // This fails if the leader of an existing cluster has given this node a copy meanwhile.

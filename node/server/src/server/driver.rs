@@ -39,7 +39,7 @@ pub(super) struct Driver {
     armed: Cell<Option<Time>>,
     rearm: Notify,
     readers: Semaphore,
-    /// Limits background work to one store at a time, because each holds the segments that it moves in memory.
+    /// Limits background work to one store for each core: a move compresses, and holds its segments in memory.
     worker: Semaphore,
     busy_poll: Option<BusyPoll>,
 }
@@ -54,7 +54,7 @@ impl Driver {
             armed: Cell::new(None),
             rearm: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
-            worker: Semaphore::new(1),
+            worker: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
             busy_poll: BusyPoll::from_env(),
         }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flexlog_admin::node::NodeOperation;
 use flexlog_admin::operation::{NameOperation, Operation, Outcome, ShardOperation, Survey, Target, Transfer};
+use flexlog_admin::upgrade::UpgradeOperation;
 use flexlog_engine::standby::Input;
 use flexlog_protocol::api::{self, ColorInfo, Failure};
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId};
@@ -17,6 +18,7 @@ use tokio::time::sleep;
 use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
 use super::creation::Creator;
 use super::deletion::Deleter;
+use super::finalizer::Finalizer;
 use super::lost_shards::give_up;
 use super::mode::Mode;
 use super::position::PositionHolder;
@@ -59,6 +61,7 @@ pub(super) struct Operations {
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
     versions: Rc<Versions>,
+    finalizer: Rc<Finalizer>,
 }
 
 impl Operations {
@@ -72,6 +75,7 @@ impl Operations {
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
         versions: &Rc<Versions>,
+        finalizer: &Rc<Finalizer>,
     ) -> Self {
         Self {
             name: name.to_owned(),
@@ -82,6 +86,7 @@ impl Operations {
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
             versions: Rc::clone(versions),
+            finalizer: Rc::clone(finalizer),
         }
     }
 
@@ -110,6 +115,11 @@ impl Operations {
             }
             Ok(ShardOperation::Drained) => return reply(self.roster().map(Roster::drained).unwrap_or_default()),
             _ => {}
+        }
+        match serde_json::from_slice(json) {
+            Ok(UpgradeOperation::IsFinalized) => return reply(self.catalog.tree().is_finalized()),
+            Ok(UpgradeOperation::Finalize) => return reply(self.finalizer.finalize().await?),
+            Err(_) => {}
         }
         if let Ok(operation) = serde_json::from_slice(json) {
             return self.operate_node(operation).await;
@@ -308,7 +318,7 @@ fn resolve(
     }
     if let Some(shard) = shards.iter().find(|shard| !is_below(Position(0), &[**shard])) {
         return Err(Failure::Placement(format!(
-            "there is no shard {shard} that takes colors: `flexlog status` names all"
+            "there is no shard {shard} that takes colors: `flexlog status --tree` lists the shards"
         )));
     }
     let leaf = shards.first().and_then(|shard| tree.shard(*shard)).filter(|_| width == 1).map(|record| record.leaf);

@@ -4,6 +4,7 @@ use clap::Args;
 use flexlog_admin::operation::{Operation, Survey, Target, Transfer};
 use flexlog_admin::{Cluster, mover};
 use flexlog_protocol::ShardId;
+use flexlog_protocol::api::Failure;
 use flexlog_tree_config::access::composed;
 use serde_json::json;
 
@@ -41,7 +42,11 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
             .result(&json!({ "color": color, "cancelled": true }), [format!("cancelled {color}")]);
     }
     let target = Target { owner: args.owner, width: args.width, shards: args.shard.into_iter().map(ShardId).collect() };
-    if let Some(transfer) = mover::request(&cluster, color, target).await? {
+    let requested = mover::request(&cluster, color, target).await;
+    if let Err(flexlog_admin::Error::Failed(Failure::Placement(why))) = &requested {
+        return Err(Stop::Failed(format!("color '{color}' cannot be moved there: {why}")));
+    }
+    if let Some(transfer) = requested? {
         mover::wait(&cluster, &transfer).await?;
     }
     let info = cluster.client().color_info(color).await?;

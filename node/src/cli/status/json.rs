@@ -21,6 +21,8 @@ pub(super) fn of(report: &Report) -> Value {
         "appends": appends,
         "appends_per_s": rate,
         "healthy": report.is_healthy(),
+        "finalized": report.is_finalized,
+        "upgrade": report.upgrade_advice(),
         "metadata_away": tree.stale,
         "warnings": report.warnings(),
         "positions": tree.positions.iter().map(|info| position(report, info)).collect::<Vec<_>>(),

@@ -47,6 +47,8 @@ pub(super) struct Report {
     pub(super) asked: Status,
     /// Only in a cluster of `flexlog serve`.
     pub(super) nodes: Option<NodeList>,
+    /// `None` if the first process does not say.
+    pub(super) is_finalized: Option<bool>,
     /// Warnings about the machine where this command runs.
     own: Vec<String>,
 }
@@ -74,9 +76,22 @@ pub(super) fn is_well(status: &ReplicaStatus) -> bool {
 
 impl Report {
     /// The first of `processes` has answered.
-    pub(super) fn new(processes: Vec<Process>, nodes: Option<NodeList>, own: Vec<String>) -> Self {
+    pub(super) fn new(
+        processes: Vec<Process>,
+        nodes: Option<NodeList>,
+        is_finalized: Option<bool>,
+        own: Vec<String>,
+    ) -> Self {
         let asked = processes.first().and_then(Process::status).cloned().unwrap_or_default();
-        Self { processes, asked, nodes, own }
+        Self { processes, asked, nodes, is_finalized, own }
+    }
+
+    /// How to finish an upgrade, if that is still to do.
+    pub(super) fn upgrade_advice(&self) -> Option<&'static str> {
+        (self.is_finalized == Some(false)).then_some(
+            "not finalized: `flexlog cluster finalize` starts compressing SSD files, and rules out a rollback to an \
+             earlier release",
+        )
     }
 
     pub(super) fn tree(&self) -> &TreeInfo {

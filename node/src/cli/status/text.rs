@@ -55,6 +55,9 @@ pub(super) fn style_of(is_well: bool) -> Style {
 }
 
 fn warnings(report: &Report, lines: &mut Lines) {
+    if let Some(advice) = report.upgrade_advice() {
+        add(PLAIN, "upgrade    ", advice, lines);
+    }
     report.warnings().iter().for_each(|warning| add(WARNING, "warning    ", warning, lines));
 }
 

@@ -36,6 +36,8 @@ fn an_older_client_reads_and_follows_records_without_their_headers() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let Some(old) = release::flexlog("776c075", folder.path()) else { return };
     let data = folder.path().join("data");
+    // The stores of a new cluster would have a later format from the start.
+    up(&old, &data).terminate();
     let server = Server::start(&data);
     let header = format!("--header=k={}", "v".repeat(100_000));
     let tags: Vec<String> = (0..64).map(|nth| format!("--tag={nth}")).collect();
@@ -46,7 +48,7 @@ fn an_older_client_reads_and_follows_records_without_their_headers() {
     assert_eq!(ask(&old, &server.address, &["read", "a"], ""), lines);
     assert_eq!(ask(&old, &server.address, &["read", "a", "--tag", "63"], ""), lines);
     assert_eq!(ask(&old, &server.address, &["tail", "a", "--tag", "63", "--last", "1"], ""), "127\n");
-    let first = json_lines(&ask(&old, &server.address, &["read", "a", "1.0", "--json"], "")).remove(0);
+    let first = json_lines(&ask(&old, &server.address, &["read", "a", "2.0", "--json"], "")).remove(0);
     assert_eq!((first["tags"].as_array().unwrap().len(), first.get("headers")), (8, None));
 
     let mut follow = command(&old, &server.address, &["tail", "a", "--from", "0.0", "--follow"]);

@@ -1,11 +1,9 @@
 //! A cluster of the first release is updated one process at a time, while clients of both releases use it.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fs;
 use std::io::Write as _;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,6 +15,8 @@ use flexlog_testkit::{On, folder, turn};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
+
+use super::finalize::contents;
 
 /// Of the current client: name, owner, width.
 const COLORS: [(&str, &str, u32); 3] = [("of-leaf", "leaf-1", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
@@ -43,15 +43,6 @@ async fn changes(fleet: &Fleet, backup: &Path) -> [Result<String, String>; 3] {
         fleet.ask(&["backup", backup.to_str().unwrap()]).await,
         fleet.apply().await,
     ]
-}
-
-/// Each file below a folder, with its bytes.
-fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let of =
-        |path: PathBuf| if path.is_dir() { contents(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() };
-    // A lock says who has had the folder last.
-    paths.filter(|path| !path.ends_with("lock")).flat_map(of).collect()
 }
 
 async fn update(fleet: &Fleet, backup: &Path) {

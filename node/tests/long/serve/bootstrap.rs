@@ -227,9 +227,9 @@ fn unsafe_options_and_foreign_folders_are_refused_untouched() {
     converting.args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--dir"]).arg(empty.path());
     converting.env("FLEXLOG_CONVERT", "1");
     assert_fails(outcome(converting, ""), "was not converted");
-    let newer = r#"{"format":2}"#;
+    let newer = r#"{"format":3}"#;
     fs::write(folder.path().join("node.json"), newer).unwrap();
-    assert_fails(serve(&[]), "has format 2");
+    assert_fails(serve(&[]), "has format 3");
     assert_eq!(fs::read_to_string(folder.path().join("node.json")).unwrap(), newer);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
 }

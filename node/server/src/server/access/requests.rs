@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_admin::upgrade::UpgradeOperation;
 use flexlog_protocol::access::AppendNotice;
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
@@ -81,6 +82,16 @@ fn detail_of(request: &Request) -> Option<String> {
         Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
         _ => None,
     }
+}
+
+/// The action of a request in the audit log. Finalizing cannot be undone, so it is not aggregated with others.
+fn audited_action(request: &Request, action: Action) -> &'static str {
+    if let Request::Aux { request: AuxRequest::Operation(json), .. } = request
+        && let Ok(UpgradeOperation::Finalize) = serde_json::from_slice(json)
+    {
+        return "finalize";
+    }
+    action.name()
 }
 
 impl RequestFilter {
@@ -217,7 +228,7 @@ impl Admission<'_> {
             Requirement::ByName(action, name) => {
                 let name = composed(&name.chars().take(MAX_NAME_CHARS).collect::<String>());
                 let refusal = (!caller.may(action, &name)).then(|| caller.refusal(action, Some(&name)));
-                (action.name(), Authorization { name: Some(name.into()), refusal })
+                (audited_action(&request, action), Authorization { name: Some(name.into()), refusal })
             }
             Requirement::ById(action, color) => (action.name(), authorize(rights, &caller, action, color).await?),
         };
