@@ -240,7 +240,8 @@ impl World {
             self.make_room(round);
             self.wait(JOIN_MICROS)?;
         }
-        Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}")))
+        let usage: Vec<_> = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage()).collect();
+        Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}; {usage:?}")))
     }
 
     /// Describes a shard whose view is not exactly its replicas without `away`, if there is one.
