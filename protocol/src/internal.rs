@@ -6,11 +6,13 @@
 mod answer;
 mod extend;
 mod peer;
+mod refill;
 mod request;
 
 pub use answer::Answer;
 pub use extend::{Extends, with_released};
 pub use peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
+pub use refill::{Chunks, CopyRange, REFILL_WINDOW, RefillMessage, RefillStore};
 pub use request::{AuxKind, AuxRequest, Request};
 
 pub use crate::wire::proto::FailureCode;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::entry::Entry;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
+use crate::internal::RefillStore;
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
 
@@ -409,6 +410,12 @@ pub trait LogStore {
     /// # Errors
     /// `Full` (nothing was written) and `Failed` (final), as for [`LogStore::stage`].
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError>;
+
+    /// The operations of a refill, if the store supports them.
+    #[doc(hidden)]
+    fn refill(&mut self) -> Option<&mut dyn RefillStore> {
+        None
+    }
 
     /// Replaces the damaged record at a committed number with another member's copy, which reads return from then on,
     /// also after a restart. Returns `false` without writing if the number is trimmed or its record is readable.

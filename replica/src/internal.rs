@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRequest, StagedReport};
-use flexlog_protocol::internal::{Answer, PeerMessage, Request, ToLeader, ToMember};
+use flexlog_protocol::internal::{Answer, CopyRange, PeerMessage, RefillMessage, Request, ToLeader, ToMember};
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::LeaderEnvelope;
-use flexlog_protocol::{Color, Position, Record, ReplicaId, SeqNum, Tag, Token, extend_enum};
+use flexlog_protocol::{Color, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, extend_enum};
 
 use crate::message::{ConnId, Damage, Fetch, FetchId, Persist};
 
@@ -38,6 +38,15 @@ extend_enum! {
         Damaged { damage: Damage, since: FetchId },
         Tick,
     }
+    added {
+        /// The store has written more of a refill.
+        RefillAdvanced,
+        /// A refill has ended. Its ranges are durable, except for `missing`.
+        Refilled { copy: u64, missing: Vec<CopyRange> },
+    }
+    into_released {
+        Self::RefillAdvanced | Self::Refilled { .. } => None,
+    }
 }
 
 extend_enum! {
@@ -58,5 +67,14 @@ extend_enum! {
         Damaged(damage: Damage),
         Lost(damage: Damage),
         Stopped(why: String),
+    }
+    added {
+        /// Gets as much as possible of `ranges` from the donor's files, and answers with [`Input::Refilled`].
+        StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
+        /// A peer's message that the engine should act on.
+        Refill { from: ReplicaId, copy: u64, message: RefillMessage },
+    }
+    into_released {
+        Self::StartRefill { .. } | Self::Refill { .. } => None,
     }
 }

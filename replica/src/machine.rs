@@ -192,6 +192,8 @@ impl Replica {
                 self.puller.verifier.restart();
                 self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io);
             }
+            Input::RefillAdvanced => _ = self.io.send_leader(ToLeader::Learning),
+            Input::Refilled { copy, missing } => self.step_learner(|learner, io| learner.on_refilled(copy, missing, io)),
             Input::CopyRefused => self.on_copy_refused(),
             // The checkpoint that ends a copy is required, since the log continues from it.
             Input::CheckpointRefused if self.role.copied_upto().is_some() => self.io.stop(
@@ -396,6 +398,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
                 }),
                 CopyPurpose::Repair => self.repair().on_copied(peer, copy, &records),
             },
+            PeerMessage::Refill { copy, message } => self.on_refill(peer, copy, message),
             PeerMessage::CannotCopy { copy, damaged, .. } => match CopyPurpose::of(copy) {
                 CopyPurpose::Repair => self.repair().on_refused(peer, copy, damaged),
                 // The leader will see no progress.

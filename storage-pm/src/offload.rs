@@ -290,6 +290,12 @@ impl Offload {
         })
     }
 
+    /// Returns a job that is neither a move nor maintenance.
+    pub(crate) fn start_other(&mut self, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
+        self.has_just_moved = false;
+        self.start(Batch::default(), run)
+    }
+
     /// Returns the job that moves `batch` from `sources`. All of it was numbered at or below the committed lsn `upto`.
     pub(crate) fn start_move(
         &mut self,

@@ -10,6 +10,7 @@ mod final_trims;
 mod moving;
 mod overflow;
 mod read;
+mod refill;
 mod relocation;
 mod removal;
 mod repair;
@@ -22,6 +23,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::internal::RefillStore;
 use flexlog_protocol::media::{
     Background, Device, FenceId, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
@@ -43,6 +45,7 @@ use crate::ssd::{Removal, Tier};
 use crate::superblock::{WITH_ATTRIBUTES, WITH_EXTENSIONS};
 use blockers::Blocker;
 use overflow::Overflow;
+use refill::Refill;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
 
@@ -100,6 +103,7 @@ pub struct ReplicaStore<D> {
     /// The caller reports commits through `background`, not only through checkpoints.
     knows_commits: bool,
     offload: Option<Offload>,
+    refill: Refill,
     overflow: Overflow,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
@@ -148,6 +152,7 @@ impl<D: Device> ReplicaStore<D> {
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
             knows_commits: false,
+            refill: Refill::default(),
             offload: tier.map(|tier| Offload::new(tier, log.segment_bytes(), index.trims().collect())),
             overflow: Overflow::default(),
             high_mark: options.high_mark,
@@ -470,6 +475,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError> {
         self.put_copies(color, first, records)
+    }
+
+    fn refill(&mut self) -> Option<&mut dyn RefillStore> {
+        if self.offload.is_some() { Some(self) } else { None }
     }
 
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {

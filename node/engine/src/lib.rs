@@ -47,6 +47,7 @@ mod large_records;
 mod members;
 mod missing;
 mod position;
+mod refill;
 mod released;
 mod routing;
 mod scrub;
@@ -574,7 +575,9 @@ impl<S: LogStore> Engine<S> {
         }
         // The order matters: starting background work can change what a store reports about its space.
         if self.queue.is_empty() {
+            self.drop_stale_refills();
             self.schedule_background_work(now);
+            self.advance_refills();
             self.check_space(now);
         }
         if self.queue.is_empty() {

@@ -14,6 +14,7 @@ use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, Restor
 use crate::counts::Fences;
 use crate::internal::Message;
 use crate::position::PositionCores;
+use crate::refill::{ChunkRead, Refills};
 use crate::scrub::Scrub;
 use crate::space::SpaceWarning;
 use crate::{Engine, MAX_SEARCHES, OWN};
@@ -29,23 +30,34 @@ pub(crate) enum Purpose {
 
 /// A read that may block on a disk, and so must run off the engine's thread.
 pub struct SlowRead {
-    pub(crate) index: usize,
-    pub(crate) purpose: Purpose,
-    pub(crate) read: LaterRead,
+    index: usize,
+    read: Box<dyn FnOnce() -> ReadResult + Send>,
 }
 
 /// The result of a [`SlowRead`], for [`Engine::read_done`].
 pub struct ReadDone {
     index: usize,
-    purpose: Purpose,
-    late: Late,
+    result: ReadResult,
+}
+
+enum ReadResult {
+    Records(Purpose, Late),
+    Chunk(ChunkRead),
 }
 
 impl SlowRead {
+    pub(crate) fn of_records(index: usize, purpose: Purpose, read: LaterRead) -> Self {
+        Self { index, read: Box::new(move || ReadResult::Records(purpose, read())) }
+    }
+
+    pub(crate) fn of_chunk(index: usize, read: impl FnOnce() -> ChunkRead + Send + 'static) -> Self {
+        Self { index, read: Box::new(move || ReadResult::Chunk(read())) }
+    }
+
     /// Performs the read. Call it on another thread.
     #[must_use]
     pub fn run(self) -> ReadDone {
-        ReadDone { index: self.index, purpose: self.purpose, late: (self.read)() }
+        ReadDone { index: self.index, result: (self.read)() }
     }
 }
 
@@ -108,6 +120,7 @@ pub struct Member<S> {
     held_copy: Option<(Time, Input)>,
     /// The last copy was refused for lack of space.
     copy_refused: bool,
+    pub(crate) refills: Refills,
     /// Rate limiting of the low-space warning.
     pub(crate) space_warning: SpaceWarning,
     /// The store has background work in flight.
@@ -140,6 +153,7 @@ impl<S: LogStore> Member<S> {
             checkpoint_blocked: false,
             held_copy: None,
             copy_refused: false,
+            refills: Refills::default(),
             space_warning: SpaceWarning::default(),
             working: false,
             failed: None,
@@ -280,7 +294,14 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Takes the result of a [`SlowRead`]. Call [`Engine::run`] next.
-    pub fn read_done(&mut self, ReadDone { index, purpose, late }: ReadDone) {
+    pub fn read_done(&mut self, ReadDone { index, result }: ReadDone) {
+        match result {
+            ReadResult::Records(purpose, late) => self.on_records_read(index, purpose, late),
+            ReadResult::Chunk(read) => self.on_chunk_read(index, read),
+        }
+    }
+
+    fn on_records_read(&mut self, index: usize, purpose: Purpose, late: Late) {
         match purpose {
             Purpose::Scrub(color) => self.scrub_read(index, color, late),
             Purpose::Fetch(mut fetch)
@@ -374,7 +395,7 @@ impl<S: LogStore> Engine<S> {
                 fetch.query.from = covered;
                 self.fetch(index, fetch);
             }
-            Ok(Reading::Later(read)) => self.reads.push(SlowRead { index, purpose: Purpose::Fetch(fetch), read }),
+            Ok(Reading::Later(read)) => self.reads.push(SlowRead::of_records(index, Purpose::Fetch(fetch), read)),
             read => self.fetched(index, fetch.id, records, read.err()),
         }
     }

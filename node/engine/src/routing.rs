@@ -118,6 +118,10 @@ impl<S: LogStore> Engine<S> {
                     };
                     self.send_to_peer(from, to, message);
                 }
+                Output::StartRefill { donor, copy, upto, ranges } => {
+                    self.start_refill(index, donor, copy, upto, ranges)
+                }
+                Output::Refill { from, copy, message } => self.on_refill(index, from, copy, message),
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::DropStaged(_) => {
                     discard(&mut self.members[index].store, output);

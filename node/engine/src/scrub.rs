@@ -108,7 +108,7 @@ impl<S: LogStore> Engine<S> {
                 match member.store.scrub(query, &mut records) {
                     Ok(Reading::Later(read)) => {
                         member.scrub.reading = true;
-                        self.reads.push(SlowRead { index, purpose: Purpose::Scrub(color), read });
+                        self.reads.push(SlowRead::of_records(index, Purpose::Scrub(color), read));
                         break;
                     }
                     Ok(Reading::Done { .. }) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::Extends;
+use super::{Extends, RefillMessage};
 use crate::fast_path::{Notice, Offer};
 use crate::media::LogEnd;
 use crate::peer::{self, FromParent, LeaderEnvelope, Peer, PositionEnvelope, SealReport, Staged, ToParent};
@@ -79,6 +79,12 @@ extend_enum! {
         Copied { copy: u64, color: Color, records: Vec<(SeqNum, Record)>, covered: SeqNum, condition: Option<Guard> },
         CannotCopy { copy: u64, why: String, damaged: bool },
     }
+    added {
+        Refill { copy: u64, message: RefillMessage },
+    }
+    into_released {
+        Self::Refill { .. } => None,
+    }
 }
 
 extend_enum! {
@@ -113,6 +119,7 @@ impl NodeMessage {
             | Self::ToMember { message: LeaderEnvelope { message: ToMember::Notice(_), .. }, .. } => {
                 Capabilities::FAST_PATH_MESSAGES
             }
+            Self::Peer { message: PeerMessage::Refill { .. }, .. } => Capabilities::REFILL,
             _ => Capabilities::NONE,
         }
     }

@@ -1675,7 +1675,7 @@ pub struct MemberToMember {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
 /// Nested message and enum types in `MemberToMember`.
@@ -1698,6 +1698,8 @@ pub mod member_to_member {
         Copied(super::Copied),
         #[prost(message, tag = "11")]
         CannotCopy(super::CannotCopy),
+        #[prost(message, tag = "12")]
+        Refill(super::Refill),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1760,6 +1762,38 @@ pub struct CannotCopy {
     /// The requested data is damaged on that member.
     #[prost(bool, tag = "3")]
     pub damaged: bool,
+}
+/// Needs the capability REFILL.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Refill {
+    #[prost(uint64, tag = "1")]
+    pub copy: u64,
+    #[prost(oneof = "refill::Kind", tags = "2, 3, 4, 5, 6")]
+    pub kind: ::core::option::Option<refill::Kind>,
+}
+/// Nested message and enum types in `Refill`.
+pub mod refill {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "2")]
+        Offer(super::Nothing),
+        #[prost(message, tag = "3")]
+        Start(super::StartRefill),
+        #[prost(bytes, tag = "4")]
+        Chunk(::prost::bytes::Bytes),
+        #[prost(message, tag = "5")]
+        Next(super::Nothing),
+        #[prost(message, tag = "6")]
+        End(super::Nothing),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartRefill {
+    #[prost(uint64, tag = "1")]
+    pub upto: u64,
+    /// color, first number, exclusive end
+    #[prost(uint64, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Pulled {

@@ -25,7 +25,7 @@ use super::{Capabilities, WireError, for_each_message, legacy, scan};
 use crate::entry::{Body, Entry};
 use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
-use crate::internal::{NodeMessage, PeerMessage, ToLeader, ToMember, with_released};
+use crate::internal::{NodeMessage, PeerMessage, RefillMessage, ToLeader, ToMember, with_released};
 use crate::peer::{self, FromParent, LeaderEnvelope, PositionEnvelope, Range, SealReport, ToParent};
 use crate::record::{Append, Record};
 use crate::transfer::Placement;
@@ -223,6 +223,16 @@ wire! {
         <=> Proto::Copied(proto::Copied { copy, color, numbers, records, covered, condition }),
         split records into (numbers, records);
     Self::CannotCopy { copy, why, damaged } <=> Proto::CannotCopy(proto::CannotCopy { copy, why, damaged });
+    Self::Refill { copy, message } <=> Proto::Refill(proto::Refill { copy, kind: message });
+}
+
+wire! {
+    RefillMessage as proto::refill::Kind, required: NO_KIND;
+    Self::Offer <=> Proto::Offer(proto::Nothing {});
+    Self::Start { upto, ranges } <=> Proto::Start(proto::StartRefill { upto, ranges });
+    Self::Chunk(chunk) <=> Proto::Chunk(chunk);
+    Self::Next <=> Proto::Next(proto::Nothing {});
+    Self::End <=> Proto::End(proto::Nothing {});
 }
 
 fn check_peer_message(message: &PeerMessage) -> Result<(), WireError> {

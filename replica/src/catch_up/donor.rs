@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::internal::PeerMessage;
+use flexlog_protocol::internal::{PeerMessage, RefillMessage};
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::{Append, Color, Condition, Guard, Lsn, ReplicaId, SeqNum, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -86,6 +86,7 @@ impl Donor {
             self.snapshot_requests.extract_if(.., |it| it.min_commit <= upto)
         {
             let same = state.log.common_prefix_end(&runs);
+            io.send_peer(peer, PeerMessage::Refill { copy, message: RefillMessage::Offer });
             let mut rest = encoder.encode(state);
             // The encoding is never empty, since it includes the version.
             while !rest.is_empty() {

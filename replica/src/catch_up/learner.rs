@@ -1,15 +1,17 @@
-//! The learner's side of a copy: the donor's snapshot, then its records color by color, then a checkpoint.
+//! The learner's side of a copy: the donor's snapshot, a refill from its files, the remaining records color by color,
+//! and a checkpoint.
 //!
 //! Steps that may end the copy return the [`Snapshot`], for the replica to install.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use flexlog_protocol::internal::{PeerMessage, ToLeader};
+use flexlog_protocol::internal::{CopyRange, PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
 
 use super::COPY_LIMIT;
 use crate::color::{ColorState, Colors};
+use crate::internal::Output;
 use crate::io::Io;
 use crate::log::ShardLog;
 use crate::message::{CopyPurpose, FetchId, Persist, Records};
@@ -26,6 +28,8 @@ pub(crate) struct Learner {
     donor: ReplicaId,
     copy: u64,
     step: Step,
+    /// The donor has offered a refill.
+    pub(crate) may_refill: bool,
     /// Set after the store ran out of space: no request is sent before this time.
     retry_at: Option<Time>,
 }
@@ -34,6 +38,8 @@ pub(crate) struct Learner {
 enum Step {
     /// Receiving the snapshot's chunks.
     Snapshot(BytesMut),
+    /// The engine gets what it can from the donor's files.
+    Refill(Box<Snapshot>),
     Records(Box<Transfer>),
     /// All records are written. The copy is durable once the checkpoint at this lsn is.
     Written(Lsn),
@@ -45,9 +51,6 @@ pub(crate) struct Snapshot {
     pub(crate) bytes: Bytes,
     pub(crate) state: State,
 }
-
-/// A range of a color: its first number and exclusive end.
-type CopyRange = (Color, SeqNum, SeqNum);
 
 #[derive(Debug)]
 struct Transfer {
@@ -76,7 +79,7 @@ impl Learner {
     pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, io: &mut Io) -> Self {
         let copy = io.next_copy(CopyPurpose::CatchUp);
         io.send_peer(donor, PeerMessage::CopyFrom { copy, behind: min_commit, runs: log.runs().to_vec() });
-        Self { donor, copy, step: Step::Snapshot(BytesMut::new()), retry_at: None }
+        Self { donor, copy, step: Step::Snapshot(BytesMut::new()), may_refill: false, retry_at: None }
     }
 
     pub(crate) fn donor(&self) -> ReplicaId {
@@ -119,13 +122,35 @@ impl Learner {
         };
         let mut remaining: Vec<CopyRange> = snapshot.state.colors.iter().filter_map(missing_range).collect();
         remaining.sort_unstable();
+        io.send_leader(ToLeader::Learning);
+        if !self.may_refill || remaining.is_empty() {
+            return self.copy_by_number(snapshot, remaining, io);
+        }
+        let upto = snapshot.state.log.commit();
+        io.out.push(Output::StartRefill { donor: self.donor, copy: self.copy, upto, ranges: remaining });
+        self.step = Step::Refill(Box::new(snapshot));
+        None
+    }
+
+    pub(crate) fn is_refilling(&self) -> bool {
+        matches!(self.step, Step::Refill(_))
+    }
+
+    pub(crate) fn on_refilled(&mut self, copy: u64, missing: Vec<CopyRange>, io: &mut Io) -> Option<Snapshot> {
+        let snapshot = match &mut self.step {
+            Step::Refill(snapshot) if copy == self.copy => std::mem::take(&mut **snapshot),
+            _ => return None,
+        };
+        self.copy_by_number(snapshot, missing, io)
+    }
+
+    fn copy_by_number(&mut self, snapshot: Snapshot, remaining: Vec<CopyRange>, io: &mut Io) -> Option<Snapshot> {
         self.step = Step::Records(Box::new(Transfer {
             snapshot,
             remaining: remaining.into(),
             written: Vec::new(),
             batch: None,
         }));
-        io.send_leader(ToLeader::Learning);
         self.advance(io)
     }
 
@@ -227,7 +252,7 @@ impl Learner {
         let Transfer { remaining, written, batch, .. } = self.transfer()?;
         for (color, from, upto) in written.drain(..).rev() {
             match remaining.front_mut() {
-                Some((next, first, _)) if *next == color => *first = from,
+                Some((next, first, end)) if (*next, *end) == (color, upto) => *first = from,
                 _ => remaining.push_front((color, from, upto)),
             }
         }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use flexlog_protocol::api::AppendRefusal;
-use flexlog_protocol::internal::ToLeader;
+use flexlog_protocol::internal::{PeerMessage, RefillMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, ReplicaId};
 
 use super::Replica;
 use super::role::Role;
 use crate::catch_up::learner::{Learner, Snapshot};
 use crate::checkpoint;
+use crate::internal::Output;
 use crate::io::Io;
 use crate::message::Persist;
 
@@ -61,6 +62,30 @@ impl Replica {
             && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
         {
             self.install(snapshot);
+        }
+    }
+
+    /// Whether the replica is a learner that waits for this refill.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_refill(&self, donor: ReplicaId, copy: u64) -> bool {
+        self.role.learner().is_some_and(|learner| learner.expects(donor, copy) && learner.is_refilling())
+    }
+
+    pub(super) fn on_refill(&mut self, from: ReplicaId, copy: u64, message: RefillMessage) {
+        match message {
+            RefillMessage::Offer => {
+                if let Role::Learner(learner) = &mut self.role {
+                    learner.may_refill |= learner.expects(from, copy);
+                }
+            }
+            // After a restart the store may lack records of the snapshot, and must not call any range complete.
+            RefillMessage::Start { upto, .. } if self.commit() < upto => {
+                let why = format!("replica {} does not know that entry {upto} is committed", self.io.id);
+                self.io.send_peer(from, PeerMessage::CannotCopy { copy, why, damaged: false });
+            }
+            RefillMessage::Chunk(_) | RefillMessage::End if !self.awaits_refill(from, copy) => {}
+            message => self.io.out.push(Output::Refill { from, copy, message }),
         }
     }
 

@@ -94,6 +94,7 @@ struct State {
     fail_append: u64,
     fail_sync: u64,
     fail_read: u64,
+    read_bytes: u64,
     step: Option<Step>,
 }
 
@@ -285,6 +286,13 @@ impl SimFolder {
     /// Plants a bug: from now on, syncs of files whose names end with `suffix` succeed but do nothing.
     pub fn ignore_syncs_of(&self, suffix: &str) {
         self.0.lock().unsynced_suffix = Some(suffix.to_owned());
+    }
+
+    /// The bytes that were read from its files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        self.0.lock().read_bytes
     }
 
     /// Makes the `n`th read from now fail. 1 is the next.
@@ -526,6 +534,7 @@ impl Reading for Handle {
 
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         let mut state = self.folder.0.lock();
+        state.read_bytes += into.len() as u64;
         if due(&mut state.fail_read) {
             return Err(injected_error());
         }

@@ -13,6 +13,7 @@ mod merge;
 mod output;
 mod plan;
 mod reclaim;
+mod refill;
 mod rewrite;
 mod tag_files;
 
@@ -44,6 +45,7 @@ use maintenance::Maintenance;
 pub(crate) use maintenance::{Changes, NextStep};
 use output::Output;
 use plan::{Settings, Sizes};
+use refill::ChunkWriter;
 use tag_files::tag_file_id;
 pub(super) use tag_files::{TagFile, TagLookup};
 
@@ -132,6 +134,7 @@ struct Inner {
     settings: Mutex<Settings>,
     usage: Mutex<TierUsage>,
     /// These are taken in this order, and before those above.
+    chunk_writer: Mutex<ChunkWriter>,
     maintenance: Mutex<Maintenance>,
     state: Mutex<WriterState>,
     tag_files: Mutex<Vec<Arc<TagFile>>>,
@@ -194,6 +197,7 @@ impl Tier {
             dead: RwLock::default(),
             settings: Mutex::new(Settings { format: Format::Plain, sizes, live_segments: Vec::new() }),
             usage: Mutex::default(),
+            chunk_writer: Mutex::default(),
             maintenance: Mutex::default(),
             state: Mutex::new(WriterState { next_id: manifest.next_id, has_manifest, spare, ..WriterState::default() }),
             tag_files: Mutex::default(),
@@ -220,6 +224,7 @@ impl Tier {
                 }
             }
         }
+        tier.chunk_writer().resume(&tier);
         tier.count_usage();
         Ok(tier)
     }

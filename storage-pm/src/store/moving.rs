@@ -70,6 +70,7 @@ impl<D: Device> ReplicaStore<D> {
         if offload.is_busy() {
             return Ok(None);
         }
+        self.refill.is_running = false;
         let is_maintenance_due = offload.is_maintenance_due(now);
         let yields = is_maintenance_due && offload.has_just_moved();
         let wants_move = offload.may_move(now) && (self.is_above_high_mark() || self.is_short_of_space());
@@ -80,7 +81,7 @@ impl<D: Device> ReplicaStore<D> {
             return Ok(Some(job));
         }
         if !is_maintenance_due {
-            return Ok(None);
+            return Ok(self.start_refill_job());
         }
         let is_behind = wants_move && yields && self.is_behind();
         let live_segments = self.log.segments.generations();

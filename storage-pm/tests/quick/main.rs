@@ -18,6 +18,7 @@ mod final_trims;
 mod identity;
 mod inspect;
 mod model;
+mod refill;
 mod repair;
 mod space;
 mod ssd;

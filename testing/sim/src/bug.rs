@@ -173,4 +173,6 @@ pub enum Bug {
     ProcessIdChanges,
     /// A member gets no digests, and takes its own copy of an append for the numbered one.
     DigestsDropped,
+    /// A learner takes a color for complete once a refill has brought some of its records.
+    RefillCompletesColor,
 }

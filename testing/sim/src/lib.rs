@@ -35,6 +35,7 @@ mod noting;
 mod planted;
 mod positions;
 mod readers;
+mod refill;
 mod rot;
 mod scenario;
 mod schedule;
@@ -170,6 +171,8 @@ pub struct Counts {
     pub takeovers: u64,
     /// Writes of copied records.
     pub copies: u64,
+    /// Records that learners got from file to file.
+    pub refilled: u64,
     /// Truncations of diverged logs.
     pub truncations: u64,
     /// Records that bit rot damaged on some medium.
@@ -230,6 +233,7 @@ impl std::ops::AddAssign for Counts {
         self.views += other.views;
         self.added += other.added;
         self.copies += other.copies;
+        self.refilled += other.refilled;
         self.truncations += other.truncations;
         self.rotten += other.rotten;
         self.rotten_blocks += other.rotten_blocks;

@@ -230,6 +230,7 @@ impl World {
         };
         let welcomed = link.outgoing.welcomed_with(process, next, agreed);
         link.sent.welcomed(process, welcomed)?;
+        link.sent.agrees_on(agreed);
         if welcomed == Welcomed::Resumed {
             link.connection = Connection::Open(to, via);
             self.write(from, peer, true)?;

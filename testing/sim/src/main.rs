@@ -196,13 +196,15 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         cuts,
         ..
     } = counts;
-    let Counts { views, added, lost_in_turns, anew, copies, truncations, rotten, mended, durable, .. } = counts;
+    let Counts { views, added, lost_in_turns, anew, copies, refilled, truncations, rotten, mended, durable, .. } =
+        counts;
     let Counts { rewrites, merges, rotten_blocks, rotten_heads, .. } = counts;
     writeln!(
         out,
         "{done} seeds ({:.1}/s), {failed} failed; {events} events ({:.0}/s), {faults} faults: {crashes} crashes, \
          {partitions} partitions, {lost_streams} lost streams, {refused_images} older images refused; {appends} appends \
          acknowledged, {durable} called durable, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
+         {refilled} records refilled, \
          {truncations} truncations, {moves} moves to SSD files, {rewrites} rewrites ({merges} merges), \
          {rotten} records rotten ({rotten_blocks} with their blocks, {rotten_heads} heads), {mended} written again, \
          {switched} colors moved ({switched_early} amid faults), {cancelled} moves cancelled, {cuts} cuts; {seconds:.1} s",

@@ -124,6 +124,7 @@ impl World {
 
     /// Runs a store's pending background work.
     pub(crate) fn work(&mut self, at: usize) -> Checked {
+        let lacking = self.lacking_in_refill(at);
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let Some((store, work)) = member.job.take() else { return Ok(()) };
         let before = self.machines[at].ssd_files();
@@ -136,6 +137,7 @@ impl World {
             self.counts.merges += u64::from(replaced > 1);
             self.record(|| format!("         the SSD files of member {at} are {after:?}"));
         }
+        self.note_refilled(at, lacking);
         self.at_member(at, |engine| engine.work_done(store))
     }
 

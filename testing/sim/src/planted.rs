@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use flexlog_engine::internal::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::internal::{NodeMessage, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::internal::{NodeMessage, PeerMessage, RefillStore, ToLeader, ToMember};
 use flexlog_protocol::media::{LogStore, Query, Room};
 use flexlog_protocol::peer::LeaderEnvelope;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Body, Note, Record};
+use flexlog_protocol::{Body, Note, Record, SeqNum};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{ConnId, CopyPurpose};
 
@@ -34,6 +34,11 @@ impl World {
             (Bug::FullWhileFreeingSpace, Input::Room(Room::Soon)) => Some(Input::Room(Room::None)),
             (Bug::StopsWithAnotherStore, _) if self.has_broken_store() && member.store_failure.is_none() => {
                 Some(Input::StoreFailed("another member's store has failed".to_owned()))
+            }
+            (Bug::RefillCompletesColor, Input::Refilled { copy, mut missing }) => {
+                let whole = |color| [(color, SeqNum::MIN, SeqNum::MAX)];
+                missing.retain(|(color, ..)| member.store().missing(&whole(*color)) == whole(*color));
+                Some(Input::Refilled { copy, missing })
             }
             (Bug::RotNotLookedFor, Input::Damaged { .. }) => None,
             (Bug::EarlyDamageForgotten, Input::Damaged { .. }) if !member.replica().is_led() => None,

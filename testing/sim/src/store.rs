@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::internal::RefillStore;
 use flexlog_protocol::media::{Background, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use flexlog_storage_pm::device::SimDevice;
@@ -124,6 +125,10 @@ impl LogStore for Observed {
             *call = Call::Write(copy_of(from));
         }
         result
+    }
+
+    fn refill(&mut self) -> Option<&mut dyn RefillStore> {
+        self.store.refill()
     }
 
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {

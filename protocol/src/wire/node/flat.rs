@@ -3,6 +3,7 @@
 
 use crate::entry::Assign;
 use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, ShardId, Token};
+use crate::internal::CopyRange;
 use crate::limits::MAX_RECORDS_PER_TOKEN;
 use crate::media::LogEnd;
 use crate::peer::{ColorEnd, Range, Staged};
@@ -119,13 +120,14 @@ layouts! {
     ColorEnd: Self { color, end, closed, stable, own }
         = [color: Color, end: SeqNum, closed: bool, stable: SeqNum, own: Vec<Range>], check: check_color_end;
     (Color, SeqNum): (color, number) = [color: Color, number: SeqNum];
+    CopyRange: (color, from, upto) = [color: Color, from: SeqNum, upto: SeqNum];
     (Lsn, u64): (lsn, digest) = [lsn: Lsn, digest: u64];
     LogEnd: (epoch, lsn) = [epoch: Epoch, lsn: Lsn];
     Order: Self { batch, color, count } = [batch: u64, color: Color, count: u32], check: check_order;
     Grant: Self { batch, color, range, ends } = [batch: u64, color: Color, range: Range, ends: Option<SeqNum>];
 }
 
-lists!(Assign, Staged, ColorEnd, SessionId, (Color, SeqNum), (Lsn, u64), LogEnd, Tail);
+lists!(Assign, Staged, ColorEnd, SessionId, (Color, SeqNum), CopyRange, (Lsn, u64), LogEnd, Tail);
 
 pub(super) fn check_range(range: &Range) -> Result<(), WireError> {
     let fits = range.count > 0 && range.first.plus(range.count).is_some();

@@ -423,6 +423,25 @@ fn answers_keep_their_bytes() {
 }
 
 #[test]
+fn refills_keep_their_bytes_and_are_omitted_without_their_capability() {
+    use internal::RefillMessage::{Chunk, End, Next, Offer, Start};
+    let start = Start { upto: Lsn(5), ranges: vec![(Color(6), SeqNum::from_raw(7), SeqNum::from_raw(8))] };
+    let messages = [Offer, start, Chunk("ab".into()), Next, End].map(|message| {
+        let message = internal::PeerMessage::Refill { copy: 4, message };
+        vec![internal::NodeMessage::Peer { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(3), message }]
+    });
+    let encode = |run: &Vec<_>, out: &mut BytesMut| {
+        assert_eq!((encode_run(run, Capabilities::NONE, out), out.len()), (1, 0));
+        encode_run(run, Capabilities::REFILL, out);
+    };
+    check(include_str!("golden/refill.hex"), &messages, encode, |bytes| {
+        let mut run = Vec::new();
+        decode_runs(&bytes.freeze(), Capabilities::REFILL, &mut run).unwrap();
+        run
+    });
+}
+
+#[test]
 fn offers_and_notices_keep_their_bytes_with_and_without_their_capability() {
     let (shard, member, leader) = (SHARD, ReplicaId(4), incarnation(1));
     let mut messages = Vec::new();

@@ -1,11 +1,13 @@
 //! A link delivers every message once, in order and as it was sent; or it tells its sender of a loss, and that only
-//! where the receiver is another process or has forgotten the stream.
+//! where the receiver is another process or has forgotten the stream. A refill's messages, which have no legacy
+//! encoding, must arrive if both ends have their capability, and must not otherwise.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
 
 use flexlog_protocol::internal::NodeMessage;
 use flexlog_protocol::link::Welcomed;
+use flexlog_protocol::wire::Capabilities;
 use uuid::Uuid;
 
 use super::{Invariant, Violation, check};
@@ -16,11 +18,21 @@ pub(crate) struct Sent {
     under_way: VecDeque<NodeMessage>,
     /// The process that knows the stream.
     receiver: Option<Uuid>,
+    omits_refills: bool,
 }
 
 impl Sent {
     pub(crate) fn sends(&mut self, message: NodeMessage) {
-        self.under_way.push_back(message);
+        if !self.omits_refills || message.needs() != Capabilities::REFILL {
+            self.under_way.push_back(message);
+        }
+    }
+
+    pub(crate) fn agrees_on(&mut self, agreed: Capabilities) {
+        self.omits_refills = !agreed.has(Capabilities::REFILL);
+        for message in std::mem::take(&mut self.under_way) {
+            self.sends(message);
+        }
     }
 
     pub(crate) fn arrives(&mut self, message: &NodeMessage) -> Result<(), Violation> {

@@ -103,7 +103,7 @@ fn files_are_merged_and_their_blocks_repaired() {
     for seed in seeds(1, 200) {
         counts += survives(seed, Config { many_files: true, ..Config::default() }).counts;
     }
-    assert!(often(counts.rewrites, 600) && often(counts.merges, 300), "{counts:?}");
+    assert!(often(counts.rewrites, 600) && often(counts.merges, 300) && often(counts.refilled, 300), "{counts:?}");
     assert!(often(counts.rotten_blocks, 200) && often(counts.rotten_heads, 60), "{counts:?}");
 }
 

@@ -44,7 +44,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::AcksOnArrival | Bug::AskedAfterOne | Bug::CommittedByOne | Bug::NumbersBeforeNewView => {
             &[I::OnEveryMember]
         }
-        Bug::LosesCopies | Bug::NotTruncated => &[I::OnEveryMember],
+        Bug::LosesCopies | Bug::NotTruncated | Bug::RefillCompletesColor => &[I::OnEveryMember],
         // A client counts the answers of the view that it is in.
         Bug::JoinsEarly => &[I::OnEveryMember, I::SettledBeforeShown],
         Bug::ViewWithoutCondition => &[I::OnEveryMember, I::Liveness],
@@ -108,7 +108,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
 }
 
 fn finds(bug: Bug) -> Option<String> {
-    let config = Config { bug: Some(bug), ..Config::default() };
+    let config = Config { bug: Some(bug), many_files: bug == Bug::RefillCompletesColor, ..Config::default() };
     // In some seeds another symptom ends the run first. That does not count as finding the bug.
     let mut others = Vec::new();
     for violation in (1..=SEEDS).filter_map(|seed| run(seed, config).violation) {
@@ -121,6 +121,11 @@ fn finds(bug: Bug) -> Option<String> {
         }
     }
     Some(format!("{bug:?} is found only by {others:?}"))
+}
+
+#[test]
+fn an_incomplete_refill_is_caught() {
+    assert_eq!(finds(Bug::RefillCompletesColor), None);
 }
 
 #[test]
