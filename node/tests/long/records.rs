@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_client::status::ReplicaStatus;
 use flexlog_client::{Client, ColorSpec, Event, FeedOptions, Log, Record, SeqNum, Status, Tag};
-use flexlog_testkit::Server;
+use flexlog_testkit::{Seeded, Server};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -53,11 +53,22 @@ fn tag(name: &str) -> Tag {
     Tag::new(name.to_owned()).unwrap()
 }
 
+/// Bytes that keep their size in an SSD file.
+fn incompressible(seed: usize, len: usize) -> Vec<u8> {
+    let mut random = Seeded::new(seed as u64);
+    let mut bytes = Vec::new();
+    while bytes.len() < len {
+        bytes.extend_from_slice(&random.draw().to_le_bytes());
+    }
+    bytes.truncate(len);
+    bytes
+}
+
 /// Appends more than a segment holds, and waits until every replica has an SSD file.
 async fn fill(client: &Client, log: &Log) -> Vec<SeqNum> {
     let mut numbers = Vec::new();
     for nth in 0..40 {
-        numbers.push(log.append(vec![nth; 300_000 + usize::from(nth)]).await.unwrap());
+        numbers.push(log.append(incompressible(nth, 300_000 + nth)).await.unwrap());
     }
     wait_for(client, "SSD files", |status| replicas(status).all(|replica| replica.ssd_files > 0)).await;
     numbers

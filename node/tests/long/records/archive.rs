@@ -10,7 +10,7 @@ use flexlog_testkit::process::Guard;
 use flexlog_testkit::s3::S3Server;
 use flexlog_testkit::{On, Server, binary, folder, run, text};
 
-use super::{connect, read_all, replicas, wait_for};
+use super::{connect, incompressible, read_all, replicas, wait_for};
 
 fn flexlog(s3: &S3Server, args: &[&str], data: &Path) -> Command {
     let mut command = Command::new(binary());
@@ -36,14 +36,14 @@ async fn start(s3: &S3Server, data: &Path) -> (Server, Client, Log) {
 /// Appends more than a segment holds.
 async fn fill(log: &Log, numbers: &mut Vec<SeqNum>) {
     for _ in 0..30 {
-        numbers.push(log.append(vec![numbers.len() as u8; 300_000]).await.unwrap());
+        numbers.push(log.append(incompressible(numbers.len(), 300_000)).await.unwrap());
     }
 }
 
 async fn assert_whole(log: &Log, numbers: &[SeqNum]) {
     let records = read_all(log).await;
     assert_eq!(Vec::from_iter(records.iter().map(|(number, _)| *number)), numbers);
-    assert!(records.iter().enumerate().all(|(nth, (_, record))| record.payload()[..] == [nth as u8; 300_000]));
+    assert!(records.iter().enumerate().all(|(nth, (_, record))| record.payload()[..] == incompressible(nth, 300_000)));
 }
 
 /// Whether each replica has so many files, and only stubs of them on its disk.

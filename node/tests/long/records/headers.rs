@@ -22,7 +22,7 @@ async fn write(client: &Client) -> Vec<(SeqNum, Record)> {
     let log = create(client, ColorSpec::new("kept").owner("root").label("team", "größe")).await;
     let tagged = |payload| Record::with_tags(payload, (0..MAX_TAGS).map(long_tag).collect()).unwrap();
     let headers = [("k", Some(&b"1"[..])), ("", Some(b"")), ("k", None), ("é", Some(b"\0\xff"))];
-    let largest = tagged("x").with_headers([("k", Some(vec![7; MAX_RECORD_BYTES - 10]))]).unwrap();
+    let largest = tagged("x").with_headers([("k", Some(incompressible(7, MAX_RECORD_BYTES - 10)))]).unwrap();
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse().unwrap();
     let mut written = Vec::new();
     for record in [
