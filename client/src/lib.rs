@@ -44,6 +44,7 @@ mod planted;
 mod position;
 mod quota;
 mod read;
+mod seek;
 mod shell;
 mod stats;
 mod subscription;

@@ -189,9 +189,9 @@ pub enum Request {
 }
 
 /// Implements the accessors that [`Request`] and its internal form share. `$other` are the added variants that have
-/// neither an id nor a color.
+/// neither an id nor a color, and `$both` those that have both.
 macro_rules! accessors {
-    ($request:ty $(, $other:pat)*) => {
+    ($request:ty $(, $other:ident)* $(; $both:ident)*) => {
         impl $request {
             /// The request's id, if the request expects an answer with that id.
             #[must_use]
@@ -211,10 +211,11 @@ macro_rules! accessors {
                     | Self::Aux { id, .. }
                     | Self::Since { id, .. }
                     | Self::Subscribe { id, .. } => Some(*id),
+                    $(Self::$both { id, .. } => Some(*id),)*
                     Self::CloseSession { .. } | Self::Append(_) | Self::Credit { .. } | Self::Unsubscribe { .. } => {
                         None
                     }
-                    $($other => None,)*
+                    $(Self::$other { .. } => None,)*
                 }
             }
 
@@ -231,6 +232,7 @@ macro_rules! accessors {
                     | Self::Aux { color, .. }
                     | Self::Since { color, .. }
                     | Self::Subscribe { color, .. } => Some(*color),
+                    $(Self::$both { color, .. } => Some(*color),)*
                     Self::Lookup { .. }
                     | Self::Colors { .. }
                     | Self::Status { .. }
@@ -241,7 +243,7 @@ macro_rules! accessors {
                     | Self::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. }
                     | Self::Credit { .. }
                     | Self::Unsubscribe { .. } => None,
-                    $($other => None,)*
+                    $(Self::$other { .. } => None,)*
                 }
             }
         }
@@ -249,7 +251,7 @@ macro_rules! accessors {
 }
 
 accessors!(Request);
-accessors!(crate::internal::Request, Self::Bind { .. });
+accessors!(crate::internal::Request, Bind; SeekTime);
 
 /// A batch of a color's tags whose records are all trimmed. It is empty if there are none left.
 ///

@@ -50,6 +50,8 @@ pub mod peer;
 #[doc(hidden)]
 pub mod quota;
 pub mod record;
+#[doc(hidden)]
+pub mod summary;
 pub mod tag_map;
 pub mod transfer;
 pub mod version;

@@ -11,6 +11,7 @@ use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
 use crate::internal::RefillStore;
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
+use crate::summary::{Summarizing, SummaryQuery};
 
 /// The next step in messages about a store that is beyond repair, or that belongs to another replica.
 pub const GIVE_UP: &str = "replace the replica: the new one copies its data from the others. Remove its folder and \
@@ -566,6 +567,12 @@ pub trait LogStore {
             query = query.limit(query.max_records - (into.len() - had), query.max_bytes.saturating_sub(bytes));
         }
         Ok(())
+    }
+
+    /// Starts to answer a query from stored sums. Returns `None` if its first records must be read instead.
+    #[doc(hidden)]
+    fn summarize(&self, _query: &SummaryQuery) -> Option<Summarizing> {
+        None
     }
 
     /// Reads the append that is staged under `token`, if there is one.

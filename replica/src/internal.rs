@@ -6,6 +6,7 @@ use flexlog_protocol::api::{AppendRequest, StagedReport};
 use flexlog_protocol::internal::{Answer, CopyRange, PeerMessage, RefillMessage, Request, ToLeader, ToMember};
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::LeaderEnvelope;
+use flexlog_protocol::summary::{Summary, SummaryQuery};
 use flexlog_protocol::{Color, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, extend_enum};
 
 use crate::message::{ConnId, Damage, Fetch, FetchId, Persist};
@@ -43,9 +44,11 @@ extend_enum! {
         RefillAdvanced,
         /// A refill has ended. Its ranges are durable, except for `missing`.
         Refilled { copy: u64, missing: Vec<CopyRange> },
+        /// The answer to an [`Output::Summarize`].
+        Summarized { fetch: FetchId, query: Box<SummaryQuery>, summary: Box<Summary> },
     }
     into_released {
-        Self::RefillAdvanced | Self::Refilled { .. } => None,
+        Self::RefillAdvanced | Self::Refilled { .. } | Self::Summarized { .. } => None,
     }
 }
 
@@ -73,8 +76,11 @@ extend_enum! {
         StartRefill { donor: ReplicaId, copy: u64, upto: Lsn, ranges: Vec<CopyRange> },
         /// A peer's message that the engine should act on.
         Refill { from: ReplicaId, copy: u64, message: RefillMessage },
+        /// Asks the store for a summary, under the id of `fallback`. If it has none, that is fetched instead.
+        Summarize { query: Box<SummaryQuery>, fallback: Box<Fetch> },
     }
     into_released {
+        Self::Summarize { fallback, .. } => Some(Released::Fetch(*fallback)),
         Self::StartRefill { .. } | Self::Refill { .. } => None,
     }
 }

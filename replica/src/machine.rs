@@ -30,7 +30,7 @@ use crate::follower::Follower;
 use crate::internal::{Input, Output};
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Persist, Records, RestoreError, Summary};
-use crate::readers::{QueryKind, ReadHandler, Readers};
+use crate::readers::{Count, Goal, QueryKind, ReadHandler, Readers};
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
 use crate::{checkpoint, ensure};
@@ -209,6 +209,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             Input::LeftOut => self.leave_view(),
             Input::ColorDeleted(color) => self.reads().fail_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
+            Input::Summarized { fetch, query, summary } => self.reads().on_summarized(fetch, &query, *summary),
             Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             Input::Damaged { damage, since } => self.repair().on_scrub_damaged(damage, since),
             Input::Tick => self.tick(),
@@ -262,6 +263,10 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             Request::ReadPrev { id, color, tag, upto, wait_micros } => {
                 self.reads().query((from, id), color, QueryKind::Prev(upto), tag, wait_micros);
             }
+            Request::SeekTime { id, color, time, upto } => {
+                let goal = time.map_or(Goal::Latest, Goal::FirstAt);
+                self.reads().query((from, id), color, QueryKind::Stats(Count { upto, goal }), None, 0);
+            }
             Request::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
             Request::Trim { id, color, upto } => self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0),
             Request::Note { id, shard, note } => self.reads().note((from, id), shard, note),
@@ -290,7 +295,9 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
                 }
             }
             AuxRequest::StagedQuery(query) => self.on_staged_query(from, query),
-            AuxRequest::Stats { upto } => self.reads().query(requester, color, QueryKind::Stats(upto), None, 0),
+            AuxRequest::Stats { upto } => {
+                self.reads().query(requester, color, QueryKind::Stats(Count { upto, goal: Goal::Tally }), None, 0)
+            }
             AuxRequest::Shard(request) if request.shard != self.io.shard => {
                 self.io.fail(requester, Failure::NoSuchShard(request.shard));
             }

@@ -25,6 +25,7 @@ use notes::Notes;
 pub(crate) use query::QueryKind;
 use query::{Queries, Query};
 use stats::Tallies;
+pub(crate) use stats::{Count, Goal};
 use subscriptions::Subscriptions;
 
 /// The client request that a fetch serves.

@@ -342,6 +342,11 @@ impl Tags {
         self.trims.get(&color)?.get(tag)
     }
 
+    /// The trim points of a color's tags, the highest first.
+    pub(crate) fn highest_trim_points(&self, color: Color) -> impl Iterator<Item = (Tag, SeqNum)> {
+        self.trims.get(&color).into_iter().flat_map(TrimPoints::descending)
+    }
+
     /// Whether a record has tags, and is trimmed under all of them.
     pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
         let Some(trims) = self.trims.get(&color) else { return false };

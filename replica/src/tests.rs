@@ -29,6 +29,7 @@ mod order;
 mod removed_records;
 mod repair;
 mod restart;
+mod stats;
 mod subscriptions;
 mod transfers;
 mod wide;

@@ -4,11 +4,14 @@
 //! releases memory. A number without a record is either between runs, or [`NONE`] within one. A *removed* record (void,
 //! or trimmed under all of its tags) stays readable as long as its segment exists, but does not pin it.
 
+pub(crate) mod zones;
+
 use std::collections::VecDeque;
 
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::index::zones::{AppendSums, Zone, Zones};
 use crate::tag_index::TagIndex;
 
 /// The maximum number of entries in a run.
@@ -90,6 +93,7 @@ pub(crate) struct ColorIndex {
     runs: VecDeque<Run>,
     /// The tag index, if any record has a tag.
     tagged: Option<Box<TagIndex>>,
+    pub(crate) zones: Zones,
 }
 
 /// Maps the sequence numbers of each color to the locations of their records in the area.
@@ -130,12 +134,32 @@ impl Index {
     /// were added.
     #[inline]
     pub(crate) fn insert(&mut self, color: Color, first: SeqNum, count: u32, entry: u64) -> bool {
+        self.insert_summed(color, first, count, entry, None)
+    }
+
+    /// Like [`Index::insert`], with the sums of the records if they are known.
+    #[inline]
+    pub(crate) fn insert_summed(
+        &mut self,
+        color: Color,
+        first: SeqNum,
+        count: u32,
+        entry: u64,
+        sums: Option<AppendSums>,
+    ) -> bool {
         let index = self.color(color);
         let skip = match index.trim {
             Some(trim) if first <= trim && trim.epoch() != first.epoch() => return false,
             Some(trim) if first <= trim => (trim.counter() - first.counter()).saturating_add(1),
             _ => 0,
         };
+        let highest = index.runs.back().map(|run| run.number(run.locs.len() - 1));
+        match (first.plus(count.saturating_sub(1)), sums) {
+            (Some(last), Some(sums)) if skip == 0 && highest < Some(first) => {
+                index.zones.push(highest, Zone { first, last, records: count, sums, has_removed: false });
+            }
+            (last, _) => index.zones.discard(first..=last.unwrap_or(SeqNum::MAX)),
+        }
         let mut added = 0;
         for i in skip..count {
             let Some(number) = first.plus(i) else { break };
@@ -145,9 +169,16 @@ impl Index {
         added == u64::from(count)
     }
 
+    pub(crate) fn discard_zones(&mut self) {
+        for index in &mut self.colors {
+            index.zones = Zones::default();
+        }
+    }
+
     /// Points a number at `loc`, unless it is trimmed. Returns its previous location.
     pub(crate) fn replace(&mut self, color: Color, number: SeqNum, loc: Loc) -> Option<Loc> {
         let index = self.color(color);
+        index.zones.discard(number..=number);
         if let Some(stored) = index.loc_mut(number) {
             return Some(std::mem::replace(stored, loc));
         }
@@ -187,6 +218,7 @@ impl Index {
             if let Some(stored) = index.loc_mut(number) {
                 stored.0 |= REMOVED;
             }
+            index.zones.note_removed(number);
             index.untag(|tagged| tagged.forget(number));
         }
     }
@@ -203,6 +235,7 @@ impl Index {
             return false;
         }
         index.trim = Some(upto);
+        index.zones.discard(SeqNum::MIN..=upto);
         let mut removed = 0;
         while let Some(run) = index.runs.front_mut() {
             let skipped = run.below_or_at(upto).max(run.skipped);
@@ -227,6 +260,7 @@ impl Index {
             return;
         }
         run.locs[offset] = NONE;
+        index.zones.discard(number..=number);
         while run.locs.get(run.skipped) == Some(&NONE) {
             run.skipped += 1;
         }
@@ -300,6 +334,7 @@ impl Index {
         let of_run = |run: &Run| size_of::<Run>() + run.locs.capacity() * size_of::<Loc>();
         let of_color = |index: &ColorIndex| {
             size_of::<ColorIndex>()
+                + index.zones.bytes()
                 + index.runs.iter().map(of_run).sum::<usize>()
                 + index.tagged.as_ref().map_or(0, |tagged| tagged.bytes())
         };

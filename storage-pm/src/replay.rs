@@ -7,6 +7,7 @@ use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag,
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::{self, StagedMeta};
+use crate::index::zones::AppendSums;
 use crate::index::{Index, Loc};
 use crate::layout::{self, Kind, LogAddress};
 use crate::recover::{CachedSegments, Reader, RecoveredLog, RecoveryError, StoredEntry};
@@ -95,6 +96,13 @@ impl Replayed {
             }
         }
         replayed.damaged_entries = reader.replay(found, cached, |stored| replayed.apply(found, stored))?;
+        if !(replayed.damaged_entries.is_empty() && found.damaged_entries.is_empty()) {
+            // Some sums were taken from damaged bytes.
+            replayed.index.discard_zones();
+            for (_, at, _) in replayed.staged.values_mut() {
+                at.sums = None;
+            }
+        }
         let may_be_staged = found.may_be_staged();
         replayed.staged.retain(|token, (address, ..)| may_be_staged(*address) || replayed.restaged.contains(token));
         replayed.staged_marks.retain(|token, _| replayed.staged.contains_key(token));
@@ -203,7 +211,8 @@ impl Replayed {
             // An earlier append with this token may have been staged and dropped.
             self.staged_marks.remove(&staged.token);
         }
-        let location = StagedAt::new(at, staged.color, staged.records, body.len());
+        let sums = AppendSums::of_stored(meta, body);
+        let location = StagedAt { sums, ..StagedAt::new(at, staged.color, staged.records, body.len()) };
         self.staged.insert(staged.token, (address, location, staged));
         Some(())
     }
@@ -211,7 +220,8 @@ impl Replayed {
     fn apply_copied(&mut self, stored: StoredEntry<'_>) -> Option<()> {
         let (meta, first) = codec::decode_copied(stored.body)?;
         if !self.has_moved(stored.address.generation) {
-            self.index.insert(meta.staged.color, first, meta.staged.records, stored.at);
+            let sums = AppendSums::of_stored(meta, stored.body);
+            self.index.insert_summed(meta.staged.color, first, meta.staged.records, stored.at, sums);
         }
         self.register_settled(stored, meta, first)
     }
@@ -295,7 +305,7 @@ impl Replayed {
                             tags: tags.to_vec(),
                         });
                     } else {
-                        self.index.insert(assign.color, first, staged.records, staged.entry);
+                        self.index.insert_summed(assign.color, first, staged.records, staged.entry, staged.sums);
                         self.index.tag_all(assign.color, first, tags);
                         self.segments.note_assignment(slot, entry_slot, assign.color, Span::new(first, staged.records));
                     }

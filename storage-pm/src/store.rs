@@ -16,6 +16,7 @@ mod removal;
 mod repair;
 mod space;
 mod staged;
+mod summary;
 
 use std::cmp;
 use std::collections::VecDeque;
@@ -27,6 +28,7 @@ use flexlog_protocol::internal::RefillStore;
 use flexlog_protocol::media::{
     Background, Device, FenceId, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
+use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
 };
@@ -34,6 +36,7 @@ use rustc_hash::FxHashMap;
 
 use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, Truncation};
 use crate::index::Index;
+use crate::index::zones::AppendSums;
 use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, LogAddress, padded};
 use crate::log::Log;
 use crate::offload::{Cache, Offload};
@@ -264,7 +267,7 @@ impl<D: Device> ReplicaStore<D> {
                 debug_assert!(stayed || self.may_have_moved(lsn), "{token} was numbered but is not staged");
                 continue;
             };
-            if !self.index.insert(assign.color, first, staged.records, staged.entry) {
+            if !self.index.insert_summed(assign.color, first, staged.records, staged.entry, staged.sums) {
                 self.shadowed.insert(token, (lsn, staged.entry));
             }
             if !self.marked.is_empty() {
@@ -363,7 +366,9 @@ impl<D: Device> ReplicaStore<D> {
         let before = self.log.head();
         let entry = self.put_append_leaving(Kind::Staged, append, reserve)?;
         let bytes = (self.log.next_at() - entry) as u32;
-        self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count(), bytes });
+        let sums = Some(AppendSums::of(append.records()));
+        let staged = StagedAt { entry, color: append.color(), records: append.count(), bytes, sums };
+        self.note_staged(append.token(), staged);
         if codec::has_marks(append) {
             self.marked.insert(append.token(), append.marks().tags);
         }
@@ -645,6 +650,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         self.read_last(color, tag, upto, into)
+    }
+
+    fn summarize(&self, query: &SummaryQuery) -> Option<Summarizing> {
+        self.start_summary(query)
     }
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {

@@ -56,12 +56,12 @@ struct Call<C> {
 impl<C> Call<C> {
     /// `None` for requests that are about one node, or whose late duplicate could undo a later request.
     fn hedge_after(&self) -> Option<u64> {
-        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, Tail, Trim};
+        use Request::{Aux, Colors, Lookup, Read, ReadNext, ReadPrev, SeekTime, Tail, Trim};
         match &self.request {
             Lookup { retention, .. } => retention.is_nothing().then_some(HEDGE_LOOKUP_MICROS),
             Colors { .. } => Some(HEDGE_LOOKUP_MICROS),
             Read { .. } | ReadNext { .. } | ReadPrev { .. } | Tail { .. } | Trim { .. } => Some(HEDGE_READ_MICROS),
-            Aux { request: AuxRequest::Stats { .. }, .. } => Some(HEDGE_READ_MICROS),
+            Aux { request: AuxRequest::Stats { .. }, .. } | SeekTime { .. } => Some(HEDGE_READ_MICROS),
             Aux { request: AuxRequest::Locate, .. } => Some(HEDGE_LOOKUP_MICROS),
             _ => None,
         }
@@ -88,11 +88,15 @@ impl<C> Call<C> {
 
     /// The undecided record that blocks this call, if it is a read.
     fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
-        use Request::{Aux, Read, ReadNext, ReadPrev};
+        use Request::{Aux, Read, ReadNext, ReadPrev, SeekTime};
         match (self.to, &self.request) {
             (
                 To::Shard(shard),
-                &(Read { color, .. } | ReadNext { color, .. } | ReadPrev { color, .. } | Aux { color, .. }),
+                &(Read { color, .. }
+                | ReadNext { color, .. }
+                | ReadPrev { color, .. }
+                | SeekTime { color, .. }
+                | Aux { color, .. }),
             ) => Some(InDoubt { decision, color, shard }),
             _ => None,
         }

@@ -9,10 +9,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use flexlog_protocol::api;
+use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::net::internal::{recv, send};
 use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
+use flexlog_protocol::wire::Capabilities;
 
 use super::shared::{Link, Shared};
 use crate::access::Secret;
@@ -100,7 +101,9 @@ async fn serve(
     let heard = (Instant::now(), receiver.received_bytes());
     let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard };
     let mut outbox = Vec::new();
+    let agreed = sender.as_internal().map_or(Capabilities::NONE, |sender| sender.capabilities());
     while !shared.take_requests(link, &mut outbox) {
+        reader.refuse_unsupported(&mut outbox, agreed);
         token.take().inspect(|token| token.precede(&mut outbox));
         if outbox.is_empty() {
             reader.step().await?;
@@ -133,6 +136,15 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Fails the requests that the node would not understand.
+    fn refuse_unsupported(&self, outbox: &mut Vec<Request>, agreed: Capabilities) {
+        for id in outbox.extract_if(.., |request| !agreed.has(request.needs())).filter_map(|it| it.awaited()) {
+            let why = Failure::Unsupported(format!("this request at {}: update that node", self.peer));
+            let (now, node) = (self.shared.now(), self.link.node);
+            self.shared.update(Some(node), |state| state.core.answer_internal(now, node, Answer::failed(id, why)));
+        }
+    }
+
     /// Waits for answers, which it delivers to the core, or for a notification. Cancel safe.
     async fn step(&mut self) -> Result<(), String> {
         tokio::select! {

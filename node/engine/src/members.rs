@@ -7,6 +7,7 @@ use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::{
     FenceId, Late, LaterRead, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
 };
+use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
 use flexlog_replica::internal::{Input, Output};
 use flexlog_replica::{Damage, Fetch, FetchId, Persist, Refusing, Replica, RestoreError};
@@ -43,6 +44,7 @@ pub struct ReadDone {
 enum ReadResult {
     Records(Purpose, Late),
     Chunk(ChunkRead),
+    Summary(Box<Input>),
 }
 
 impl SlowRead {
@@ -297,6 +299,7 @@ impl<S: LogStore> Engine<S> {
     pub fn read_done(&mut self, ReadDone { index, result }: ReadDone) {
         match result {
             ReadResult::Records(purpose, late) => self.on_records_read(index, purpose, late),
+            ReadResult::Summary(input) => self.queue.push_back(Message::Member(index, *input)),
             ReadResult::Chunk(read) => self.on_chunk_read(index, read),
         }
     }
@@ -375,6 +378,19 @@ impl<S: LogStore> Engine<S> {
             self.searches.push_back((index, fetch));
         } else {
             self.read(index, fetch);
+        }
+    }
+
+    pub(crate) fn summarize(&mut self, index: usize, query: Box<SummaryQuery>, fallback: Fetch) {
+        let Some(started) = self.members[index].store.summarize(&query) else { return self.fetch(index, fallback) };
+        let fetch = fallback.id;
+        let input = move |summary| Input::Summarized { fetch, query, summary: Box::new(summary) };
+        match started {
+            Summarizing::Done(summary) => self.queue.push_back(Message::Member(index, input(summary))),
+            Summarizing::Later(summarize) => {
+                let read = Box::new(move || ReadResult::Summary(Box::new(input(summarize()))));
+                self.reads.push(SlowRead { index, read });
+            }
         }
     }
 

@@ -107,6 +107,7 @@ impl<S: LogStore> Engine<S> {
             match output {
                 Output::Persist(write) => self.write(index, write),
                 Output::Fetch(fetch) => self.fetch(index, fetch),
+                Output::Summarize { query, fallback } => self.summarize(index, query, *fallback),
                 Output::FetchStaged { token, to } => {
                     let message = match self.members[index].store.read_staged(token) {
                         Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),

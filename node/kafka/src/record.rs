@@ -61,6 +61,8 @@ impl RecordBuilder {
         let record = Record::from_parts(value.unwrap_or_default(), Vec::new(), headers)?;
         Ok(match nanos {
             Some(nanos) => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)),
+            // The highest time, so that every search by time meets the record.
+            None if timestamp > 0 => record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::MAX)),
             None => record,
         })
     }

@@ -1,13 +1,17 @@
 //! Finds records by their timestamps, which may be in any order.
 //!
-//! The first search at a gateway reads the whole partition, and keeps the largest timestamp of each range of records.
-//! Later ones read the new records, and one range.
+//! A replica finds them by the records' times. If it cannot, or the record that it finds has another timestamp than its
+//! time, the gateway reads the whole partition once, and keeps the largest timestamp of each range of records. Later
+//! such searches read the new records, and one range.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use flexlog_client::{Failure, Log, ReadError, SeqNum};
+use flexlog_protocol::UnixNanos;
+
 use crate::callers::Caller;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::partition::{Bounds, Partition};
 use crate::reader::Reader;
 use crate::record::KafkaRecord;
@@ -15,6 +19,7 @@ use crate::record::KafkaRecord;
 /// A range ends at this many bytes, of which each record counts at least 1 KiB.
 const RANGE_BYTES: usize = 4 << 20;
 const MIN_RECORD_BYTES: usize = 1 << 10;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Consecutive records, up to an exclusive offset.
 struct Range {
@@ -67,8 +72,55 @@ impl TimeIndex {
     }
 }
 
+/// The outcome of a search at a replica.
+enum Sought {
+    Found {
+        number: SeqNum,
+        timestamp: i64,
+    },
+    NoMatch,
+    /// The records' times do not decide it.
+    Unknown,
+}
+
+async fn seek(log: &Log, wanted: Wanted) -> Result<Sought, ReadError> {
+    let least = match wanted {
+        Wanted::AtOrAfter(timestamp) => timestamp,
+        // An earlier record may be of the same millisecond, so a second search follows.
+        Wanted::Largest => {
+            let Some((_, record)) = log.seek_time(None).await? else { return Ok(Sought::Unknown) };
+            let millis = (UnixNanos::to_raw(record.attributes().time) / NANOS_PER_MILLI) as i64;
+            if KafkaRecord::of(&record).timestamp != millis {
+                return Ok(Sought::Unknown);
+            }
+            millis
+        }
+    };
+    let time = UnixNanos::from_raw((least as u64).saturating_mul(NANOS_PER_MILLI).max(1));
+    let Some((number, record)) = log.seek_time(time).await? else { return Ok(Sought::NoMatch) };
+    let timestamp = KafkaRecord::of(&record).timestamp;
+    Ok(if timestamp >= least { Sought::Found { number, timestamp } } else { Sought::Unknown })
+}
+
 /// The offset and timestamp of the first record that matches. If it is cancelled, the next search continues its work.
 pub(crate) async fn find(partition: &Rc<Partition>, caller: &Caller, wanted: Wanted) -> Result<Option<(i64, i64)>> {
+    let (log, slot) = caller.reader(partition).await?;
+    let sought = match seek(&log, wanted).await {
+        Err(ReadError::Failed { why: Failure::Unsupported(_), .. }) => Sought::Unknown,
+        sought => partition.observe(sought)?,
+    };
+    drop(slot);
+    match sought {
+        Sought::Found { number, timestamp } => {
+            let offset = partition.offset_of(number).await?;
+            Ok(Some((offset.ok_or_else(|| Error::unavailable("the partition was trimmed"))?, timestamp)))
+        }
+        Sought::NoMatch => Ok(None),
+        Sought::Unknown => find_by_reading(partition, caller, wanted).await,
+    }
+}
+
+async fn find_by_reading(partition: &Rc<Partition>, caller: &Caller, wanted: Wanted) -> Result<Option<(i64, i64)>> {
     let mut index = partition.times.lock().await;
     let bounds = partition.bounds().await?;
     let source = (partition, caller, &bounds);

@@ -11,8 +11,8 @@ use crate::api::{self, AppendRequest, PayloadFilter, Placement, RequestId, Reten
 use crate::labels::LabelRequest;
 use crate::quota::QuotaRequest;
 use crate::transfer::ShardRequest;
-use crate::wire::legacy;
-use crate::{Color, Note, SeqNum, SessionId, ShardId, Tag, extend_enum};
+use crate::wire::{Capabilities, legacy};
+use crate::{Color, Note, SeqNum, SessionId, ShardId, Tag, UnixNanos, extend_enum};
 
 extend_enum! {
     /// From a client to a node.
@@ -41,10 +41,15 @@ extend_enum! {
         Bind { shard: ShardId },
         /// `color` is 0 in a request about no single color.
         Aux { id: RequestId, color: Color, request: AuxRequest },
+        /// Finds the shard's first record at or after `time`, or for `None` the first with the highest time. Records
+        /// from `upto` on need not be considered. Answered by `Record`, by `NothingBefore` if none matches, or by
+        /// `NotYet` if the request must be repeated with that tail as `upto`.
+        SeekTime { id: RequestId, color: Color, time: Option<UnixNanos>, upto: SeqNum },
     }
     into_released {
         Self::Bind { shard } => Some(Released::bind(shard)),
         Self::Aux { id, color, request } => Some(request.encode(id, color)),
+        Self::SeekTime { .. } => None,
     }
     decode { |request| request.bound_shard().map(|shard| Self::Bind { shard }) }
     from_released {
@@ -53,6 +58,13 @@ extend_enum! {
 }
 
 impl Request {
+    /// The capabilities without which it must not be sent.
+    #[must_use]
+    #[inline]
+    pub fn needs(&self) -> Capabilities {
+        if let Self::SeekTime { .. } = self { Capabilities::SEEK_TIME } else { Capabilities::NONE }
+    }
+
     /// The shard of a [`Request::Bind`].
     #[must_use]
     pub fn bound_shard(&self) -> Option<ShardId> {

@@ -11,10 +11,12 @@ impl Capabilities {
     pub const FAST_PATH_MESSAGES: Self = Self(1 << 0);
     /// Answers that report a failure have a code.
     pub const FAILURE_CODES: Self = Self(1 << 1);
+    /// A replica finds records by their times.
+    pub const SEEK_TIME: Self = Self(1 << 2);
     /// A learner can get its donor's SSD files in file order.
     pub const REFILL: Self = Self(1 << 3);
     /// Those of this program.
-    pub const ALL: Self = Self(Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0 | Self::REFILL.0);
+    pub const ALL: Self = Self(Self::FAST_PATH_MESSAGES.0 | Self::FAILURE_CODES.0 | Self::SEEK_TIME.0 | Self::REFILL.0);
 
     /// The capabilities among a peer's `bits` that this program has too.
     #[must_use]

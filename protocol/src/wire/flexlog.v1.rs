@@ -58,7 +58,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -102,6 +102,8 @@ pub mod request {
         Aux(super::AuxAsk),
         #[prost(message, tag = "19")]
         Since(super::Since),
+        #[prost(message, tag = "20")]
+        SeekTime(super::SeekTime),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -208,6 +210,19 @@ pub struct Since {
     pub color: u64,
     #[prost(uint64, tag = "2")]
     pub unix_secs: u64,
+}
+/// Needs the capability 4. Finds the first record whose own time is at or after a time. Answered by `record`, by
+/// `nothing_before` if none matches, or by `not_yet` if the request must be repeated with that number as `upto`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekTime {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    /// 0: the highest time of any record
+    #[prost(fixed64, tag = "2")]
+    pub unix_nanos: u64,
+    /// records from here on need not be considered
+    #[prost(fixed64, tag = "3")]
+    pub upto: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteAsk {

@@ -14,6 +14,7 @@ use super::{
 use crate::api::{BoundChange, Placement, Request, RetentionChange};
 use crate::internal::{self, Extends};
 use crate::limits::MAX_AUX_BYTES;
+use crate::{Color, SeqNum, UnixNanos};
 
 const UNKNOWN: &str = "unknown request type";
 
@@ -21,13 +22,23 @@ impl Message for internal::Request {
     /// Large appends are split.
     fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
         put_all(requests, out, |frames, request| {
+            if let Self::SeekTime { id, color, time, upto } = *request {
+                let seek = proto::SeekTime { color: color.0, unix_nanos: UnixNanos::to_raw(time), upto: upto.to_raw() };
+                return frames.put(&proto::Request { id, kind: Some(Kind::SeekTime(seek)) });
+            }
             let released = request.clone().into_released();
             put(frames, &released.ok_or(WireError::Malformed(UNKNOWN))?)
         })
     }
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        decode_all(&frame, into, |wire| Request::from_wire(wire).map(Self::from))
+        decode_all(&frame, into, |wire| match wire {
+            (id, Kind::SeekTime(proto::SeekTime { color, unix_nanos, upto })) => {
+                let time = UnixNanos::from_raw(unix_nanos);
+                Ok(Self::SeekTime { id, color: Color(color), time, upto: SeqNum::from_raw(upto) })
+            }
+            released => Request::from_wire(released).map(Self::from),
+        })
     }
 }
 
@@ -95,7 +106,8 @@ wire! {
     Request as (u64, Kind), check: check_request,
     // The module `append` encodes and decodes appends. One reaches this table only if it followed another kind's field.
     write: Self::Append(_) => (0, Kind::Append(proto::Append::default())),
-    refuse: (_, Kind::Append(_)) => "a request has two types";
+    refuse: (_, kind @ (Kind::Append(_) | Kind::SeekTime(_)))
+        => if matches!(kind, Kind::Append(_)) { "a request has two types" } else { UNKNOWN };
     Self::Lookup { id, name, create, retention } <=> (id, Kind::Lookup(proto::Lookup { name, create, retention }));
     Self::Colors { id, after } <=> (id, Kind::Colors(proto::Colors { after }));
     Self::Status { id } <=> (id, Kind::Status(proto::StatusAsk {}));

@@ -11,6 +11,7 @@ use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
 use super::by_color::ByColor;
+use super::stats::Count;
 use crate::color::{ColorState, NumberStatus, predecessor};
 use crate::io::Caller;
 use crate::message::ConnId;
@@ -24,8 +25,8 @@ pub(crate) enum QueryKind {
     Next(SeqNum),
     Prev(SeqNum),
     Tail,
-    /// Statistics of the records below this number, or below the tail.
-    Stats(SeqNum),
+    /// Statistics, or a search by time.
+    Stats(Count),
     Trim(SeqNum),
     /// Trims the query's tag, and optionally forgets its last number.
     TrimTag {
@@ -50,7 +51,7 @@ pub(crate) struct Query {
     pub(crate) tail: Option<(SeqNum, Lsn)>,
     /// The request that was sent to the current leader for this query.
     pub(crate) requested: Option<Requested>,
-    /// A search for the next record has found none below this number. For statistics: the start of the last read.
+    /// A forward search has found no record below this number. For statistics: the start of the last read.
     pub(crate) searched_upto: SeqNum,
     /// The number of reads that found only invisible records; each makes the next read larger. For statistics: the
     /// number of reads.
@@ -187,7 +188,7 @@ impl Query {
                 None => Verdict::NeedTail,
                 Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
             },
-            QueryKind::Stats(upto) => match tail.map(|tail| tail.min(upto)) {
+            QueryKind::Stats(Count { upto, .. }) => match tail.map(|tail| tail.min(upto)) {
                 None => Verdict::NeedTail,
                 Some(upto) if stable < upto => Verdict::Wait,
                 Some(upto) => Verdict::Search { from: SeqNum::MIN, upto },

@@ -31,6 +31,11 @@ impl TrimPoints {
         self.by_tag.iter().map(|(id, point)| (self.by_tag.bytes_of(id), *point))
     }
 
+    /// The tags and their points, the highest point first.
+    pub(super) fn descending(&self) -> impl Iterator<Item = (Tag, SeqNum)> {
+        self.by_point.iter().rev().filter_map(|(point, id)| Some((self.by_tag.tag(*id)?, *point)))
+    }
+
     /// Sets a tag's point. Returns whether it had none.
     pub(super) fn set(&mut self, tag: &Tag, point: SeqNum) -> bool {
         let before = self.get(tag);

@@ -3,6 +3,8 @@
 //! A read takes one stretch after another from the catalog, and opens a file only when it reaches it. Each stretch is
 //! complete by itself, so files may be replaced between two of them.
 
+mod summary;
+
 use std::ops::Range;
 
 use flexlog_protocol::media::Query;

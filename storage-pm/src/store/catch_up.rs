@@ -14,6 +14,7 @@ use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, 
 use super::{ReplicaStore, StagedAt};
 use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, Truncate, Truncation};
 use crate::index::Loc;
+use crate::index::zones::AppendSums;
 use crate::layout::{ENTRY_HEADER, Header, Kind, LogAddress, padded};
 use crate::segments::Span;
 
@@ -32,7 +33,7 @@ impl<D: Device> ReplicaStore<D> {
         };
         let old_head = self.log.head();
         let entry = self.put_append(Kind::Copied, &append)?;
-        self.index.insert(color, first, append.count(), entry);
+        self.index.insert_summed(color, first, append.count(), entry, Some(AppendSums::of(records)));
         for (at, record) in (0..).zip(records) {
             let Some(number) = first.plus(at) else { break };
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use flexlog_protocol::{Color, Token};
 use rustc_hash::FxHashMap;
 
+use crate::index::zones::AppendSums;
 use crate::layout::{ENTRY_HEADER, padded};
 
 /// An append that waits for its numbers.
@@ -19,11 +20,13 @@ pub(crate) struct StagedAt {
     pub(crate) records: u32,
     /// The length of its entry, with header and padding.
     pub(crate) bytes: u32,
+    /// `None` if they are not known without reading it.
+    pub(crate) sums: Option<AppendSums>,
 }
 
 impl StagedAt {
     pub(crate) fn new(entry: u64, color: Color, records: u32, body_len: usize) -> Self {
-        Self { entry, color, records, bytes: padded(ENTRY_HEADER + body_len) as u32 }
+        Self { entry, color, records, bytes: padded(ENTRY_HEADER + body_len) as u32, sums: None }
     }
 }
 
@@ -137,7 +140,7 @@ mod tests {
             for (step, (inserts, session, first, count)) in (0..).zip(steps) {
                 for seq in first..first + count {
                     let token = token(session, seq);
-                    let staged = StagedAt { entry: 16 * step + seq, color: Color(1), records: 1, bytes: 16 };
+                    let staged = StagedAt { entry: 16 * step + seq, color: Color(1), records: 1, bytes: 16, sums: None };
                     if inserts {
                         prop_assert_eq!(map.insert(token, staged), model.insert(token, staged));
                     } else {

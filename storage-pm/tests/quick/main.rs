@@ -26,4 +26,5 @@ mod ssd_archive;
 mod ssd_folder;
 mod ssd_format;
 mod store;
+mod summary;
 mod tagged;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::internal::RefillStore;
 use flexlog_protocol::media::{Background, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage};
+use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use flexlog_storage_pm::device::SimDevice;
 
@@ -238,6 +239,10 @@ impl LogStore for Observed {
 
     fn prev(&self, color: Color, tag: Option<&Tag>, upto: SeqNum, into: &mut Records) -> Result<Reading, ReadError> {
         self.store.prev(color, tag, upto, into)
+    }
+
+    fn summarize(&self, query: &SummaryQuery) -> Option<Summarizing> {
+        self.store.summarize(query)
     }
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {

@@ -47,6 +47,7 @@ impl<'a> Requirement<'a> {
             Request::Read { color, .. }
             | Request::ReadNext { color, .. }
             | Request::ReadPrev { color, .. }
+            | Request::SeekTime { color, .. }
             | Request::Subscribe { color, .. } => Self::ById(Action::Read, color),
             Request::Trim { color, .. } => Self::ById(Action::Trim, color),
             Request::Note { ref note, .. } => match *note {

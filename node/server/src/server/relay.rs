@@ -198,6 +198,7 @@ impl<'a> Relays<'a> {
             | Request::Tail { color, .. }
             | Request::Trim { color, .. }
             | Request::Since { color, .. }
+            | Request::SeekTime { color, .. }
             | Request::Subscribe { color, .. } => *color,
             Request::Aux { color, request, .. } => match request {
                 AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),

@@ -157,6 +157,7 @@ impl Dispatcher {
                 | Request::Trim { .. }
                 | Request::Note { .. }
                 | Request::Since { .. }
+                | Request::SeekTime { .. }
                 | Request::Subscribe { .. }
                 | Request::Credit { .. }
                 | Request::Unsubscribe { .. } => {

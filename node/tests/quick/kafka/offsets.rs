@@ -54,3 +54,44 @@ fn a_time_finds_the_first_record_that_is_not_earlier() {
     kafka.call(2, &delete_records_request("t", 5001));
     assert_eq!(times.map(|time| kafka.offset("t", time)), [5001, 5001, 5001, 9501, 10_000, 10_000]);
 }
+
+#[test]
+fn timestamps_that_no_time_represents_are_found() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    let (future, huge, largest) = (1 << 43, 1 << 50, -3);
+    for (timestamps, expected) in [([5, -1, 7], [2, -1, -1, 2]), ([huge, future, huge + 1], [2, 3, 5, 5])] {
+        for timestamp in timestamps {
+            kafka.produce("t", timed_batch(NO_PRODUCER, [(String::new(), timestamp)])).unwrap();
+        }
+        assert_eq!([6, future, huge + 1, largest].map(|time| kafka.offset("t", time)), expected);
+    }
+}
+
+#[test]
+fn statistics_and_searches_by_time_read_little_after_a_restart() {
+    let mut up = Up::start();
+    let mut kafka = up.with_topic();
+    // More than the area holds. The values compress only to a half.
+    let noise: String =
+        (0..4000_u64).map(|n| format!("{:016x}", n.pow(3).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+    for first in (0..4000).step_by(4) {
+        let record = |n: i64| (noise[n as usize % 4 * 16_000..][..16_000].to_owned(), if n == 900 { 9000 } else { n });
+        kafka.produce("t", timed_batch(NO_PRODUCER, (first..first + 4).map(record))).unwrap();
+    }
+    kafka.call(2, &delete_records_request("t", 101));
+    up.server.kill();
+    let options = ["--kafka", &up.address, "--http", "none", "--scrub-mib-s", "0"];
+    up.server = Server::start_at(&up.folder.path().join("data"), "127.0.0.1:0", &options);
+    let bytes_read = || {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", up.server.pid())).unwrap();
+        io.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let mut kafka = up.connect();
+    let before = bytes_read();
+    assert_eq!([0, 500, 901, 9001, -3].map(|time| kafka.offset("t", time)), [101, 500, 900, -1, 900]);
+    let info: serde_json::Value = serde_json::from_str(&up.server.run(&["info", "t", "--json"])).unwrap();
+    assert_eq!([&info["count"], &info["bytes"]], [3899, 3899 * 16_000]);
+    let read = bytes_read() - before;
+    assert!(read < 500_000, "{read} bytes were read");
+}

@@ -476,6 +476,13 @@ fn offers_and_notices_keep_their_bytes_with_and_without_their_capability() {
 }
 
 #[test]
+fn a_search_by_time_keeps_its_bytes() {
+    let (time, upto) = (UnixNanos::from_raw(2), SeqNum::from_raw(4));
+    let request = internal::Request::SeekTime { id: 1, color: Color(3), time, upto };
+    check_frames(include_str!("golden/seek_time.hex"), &[request]);
+}
+
+#[test]
 fn failure_codes_keep_their_bytes_and_override_the_text() {
     let why = Failure::NotReady("a".into());
     let failed = |code| internal::Answer::Failed { id: 1, code, why: why.clone() };

@@ -1,0 +1,124 @@
+//! Statistics and searches by time, with a store that has sums and with one that has none.
+
+use flexlog_protocol::api::{StatsReport, Tally};
+use flexlog_protocol::internal::{self as api, AuxRequest, Extends};
+use flexlog_protocol::summary::{Summary, SummaryQuery, Totals, Wanted};
+use flexlog_protocol::{Note, UnixNanos};
+
+use super::conditions::{numbers, run, send, tagged};
+use super::*;
+use crate::internal;
+
+const TIMES: [u64; 8] = [0, 20, 90, 30, 50, 40, 50, 10];
+
+/// Records with [`TIMES`], of which the third has a tag, and then a hole of two numbers.
+fn timed() -> Harness {
+    let (mut harness, session) = Harness::serving();
+    for seq in 1..=8 {
+        send(&mut harness, &tagged(session, seq, None, if seq == 3 { &["a"] } else { &[] }));
+    }
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 8, n(1, 0))]));
+    harness.commit(Body::Hole { color: COLOR, first: n(1, 8), count: 2 });
+    harness.keeps_removed = true;
+    for (record, time) in harness.records.values_mut().zip(TIMES) {
+        record.change_attributes(|attributes| attributes.time = UnixNanos::from_raw(time));
+    }
+    harness
+}
+
+fn trim_tag() -> Body {
+    Body::Note(Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto: n(1, 5), forget: false })
+}
+
+/// Sums up to three records, and leaves the next to be read.
+fn summarize(harness: &Harness, SummaryQuery { numbers, wanted, .. }: &SummaryQuery) -> Summary {
+    let mut totals = Totals::default();
+    let records = harness.records.range((COLOR, numbers.start)..(COLOR, numbers.end));
+    for (nth, (&(_, number), record)) in records.enumerate() {
+        match wanted {
+            Wanted::SkipBefore(time) if record.attributes().time < Some(*time) => {}
+            Wanted::Totals(hidden) if nth < 3 => {
+                assert_eq!(hidden.holes.first(), Some(&(n(1, 8)..n(1, 10))));
+                if !hidden.tags.iter().any(|(tag, point)| record.has_tag(tag) && number <= *point) {
+                    totals.add(&Totals::of(number, record));
+                }
+            }
+            _ => return Summary { totals, to_read: number..number.above() },
+        }
+    }
+    Summary { totals, to_read: numbers.end..numbers.end }
+}
+
+/// Runs a request to its answer. `meanwhile` commits while the first summary is in flight.
+fn ask(harness: &mut Harness, request: api::Request, has_sums: bool, mut meanwhile: Option<Body>) -> api::Answer {
+    let mut input = internal::Input::Request { from: CLIENT, request };
+    loop {
+        let mut outputs = Vec::new();
+        harness.replica.handle_internal(harness.now, input, &mut outputs);
+        assert_eq!(outputs.len(), 1, "{outputs:?}");
+        input = match outputs.remove(0) {
+            internal::Output::Answer { answer, .. } => return answer,
+            internal::Output::Summarize { query, fallback } if has_sums => {
+                let summary = Box::new(summarize(harness, &query));
+                if let Some(body) = meanwhile.take() {
+                    harness.commit(body);
+                }
+                internal::Input::Summarized { fetch: fallback.id, query, summary }
+            }
+            other => match other.into_released() {
+                Some(Output::Fetch(fetch)) => harness.read_store(&fetch).into(),
+                Some(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } })) => {
+                    let message = ToMember::Tail { ask, tail: n(1, 10), after: Lsn(0) };
+                    Input::Leader(LeaderEnvelope { leader, message }).into()
+                }
+                other => panic!("{other:?}"),
+            },
+        };
+    }
+}
+
+/// The counter of the first record at or after `time`; for 0, of the first with the highest time.
+fn seek(harness: &mut Harness, time: u64, has_sums: bool) -> Option<u32> {
+    let request = api::Request::SeekTime { id: 9, color: COLOR, time: UnixNanos::from_raw(time), upto: SeqNum::MAX };
+    match ask(harness, request, has_sums, None) {
+        api::Answer::NothingBefore { .. } => None,
+        found => Some(numbers(&[answer(found.into_released().unwrap())])[0].counter()),
+    }
+}
+
+#[test]
+fn a_search_by_time_finds_the_first_visible_record() {
+    let times = [1, 21, 50, 90, 91, 0];
+    let cases = [
+        (None, [Some(1), Some(2), Some(2), Some(2), None, Some(2)]),
+        (Some(trim_tag()), [Some(1), Some(3), Some(4), None, None, Some(4)]),
+        (Some(Body::Trim { color: COLOR, upto: n(1, 4) }), [Some(5), Some(5), Some(6), None, None, Some(6)]),
+    ];
+    for (has_sums, is_cached) in [(true, true), (true, false), (false, true), (false, false)] {
+        for (change, expected) in &cases {
+            let found = times.map(|time| {
+                let mut harness = timed();
+                if is_cached {
+                    seek(&mut harness, 0, has_sums);
+                }
+                if let Some(body) = change.clone() {
+                    harness.commit(body);
+                }
+                seek(&mut harness, time, has_sums)
+            });
+            assert_eq!(found, *expected, "{change:?}, sums: {has_sums}, cached: {is_cached}");
+        }
+    }
+}
+
+#[test]
+fn a_summary_that_a_trim_has_overtaken_is_not_counted() {
+    let trim = Body::Trim { color: COLOR, upto: n(1, 1) };
+    for (meanwhile, records, first) in [(None, 8, 0), (Some(trim_tag()), 7, 0), (Some(trim), 6, 2)] {
+        let end = |at: u32| Some((n(1, at), UnixNanos::from_raw(TIMES[at as usize])));
+        let report = StatsReport::Counted(Tally { records, bytes: records, first: end(first), last: end(7) });
+        let request = AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR);
+        assert_eq!(ask(&mut timed(), request, true, meanwhile), api::Answer::Stats { id: 9, report });
+    }
+}
