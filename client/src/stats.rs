@@ -35,8 +35,8 @@ impl Log {
     /// The color's statistics, reflecting every append and trim acknowledged before this call. Holes, void records and
     /// trimmed records are excluded.
     ///
-    /// A replica reads each record once for this, and caches the sums. So the first call after a replica starts scans
-    /// the whole color, and later calls scan only new records. The request timeout applies to each step of a few MiB.
+    /// A replica adds up stored sums, and reads only the records that have none, once. The request timeout applies to
+    /// each step of a few MiB.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
