@@ -25,8 +25,8 @@ mod layout;
 mod log;
 mod offload;
 mod open;
-#[cfg(test)]
-mod planted;
+#[doc(hidden)]
+pub mod planted;
 mod recover;
 mod replay;
 mod segments;

@@ -1,8 +1,9 @@
-//! Bugs planted to test the crash enumeration, which must find each of them.
+//! Bugs planted to test the crash enumeration, the tests of rewrites and the simulator.
 
 /// A bug that a test can switch on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Bug {
+#[non_exhaustive]
+pub enum Bug {
     /// An entry's checksum covers only a fixed-size prefix, without the length field.
     ChecksumWithoutLength,
     /// An opening continues the generations from the recovered log instead of the durable limit.
@@ -28,7 +29,7 @@ pub(crate) enum Bug {
 }
 
 /// [`Bug::ChecksumWithoutLength`]: leaves out the length and all but 16 bytes of the body.
-#[cfg(debug_assertions)]
+#[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]
 pub(crate) fn crc_without_length(entry: &[u8], covered: usize, seed: u32) -> u32 {
     use crate::layout::{CRC_AT, ENTRY_HEADER};
 

@@ -1,5 +1,7 @@
-//! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of
+//! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Release builds have none of
 //! this.
+
+use flexlog_storage_pm::planted::Bug as StoreBug;
 
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -175,4 +177,19 @@ pub enum Bug {
     DigestsDropped,
     /// A learner takes a color for complete once a refill has brought some of its records.
     RefillCompletesColor,
+    /// A rewrite of SSD files drops the record after a trim point.
+    RewriteDropsFirstLiveRecord,
+    /// A rewrite drops damaged records that are not repaired.
+    RewriteHidesDamage,
+}
+
+impl Bug {
+    /// Its switch in the store, if it is planted there.
+    pub(crate) fn in_store(self) -> Option<StoreBug> {
+        match self {
+            Self::RewriteDropsFirstLiveRecord => Some(StoreBug::RewriteDropsFirstLiveRecord),
+            Self::RewriteHidesDamage => Some(StoreBug::RewriteHidesDamage),
+            _ => None,
+        }
+    }
 }

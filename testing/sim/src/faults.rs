@@ -143,6 +143,7 @@ impl Kind {
                 Bug::EarlyDamageForgotten
                 | Bug::LosesRepairs
                 | Bug::MendsWithOtherBytes
+                | Bug::RewriteHidesDamage
                 | Bug::RotNotLookedFor
                 | Bug::RottenBytesShown,
             ) => faults.push((Fault::BitsRot, 20)),
@@ -168,7 +169,8 @@ impl Kind {
         // Nodes have areas of the usual size, whose segments are too small for a bulk load.
         let small_areas = small_areas && !config.nodes;
         let mut of_files = apart.fork().fork();
-        let many_files = config.many_files || is_plain && !transfers && of_files.one_in(8);
+        let of_rewrites = config.bug.and_then(Bug::in_store).is_some();
+        let many_files = of_rewrites || config.many_files || is_plain && !transfers && of_files.one_in(8);
         let many_files = many_files && !small_areas && !config.nodes;
         // A move or a cut takes many round trips, with every member there.
         let stretch = if transfers || small_areas || many_files { 3 } else { 1 };

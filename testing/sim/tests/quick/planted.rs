@@ -27,7 +27,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // Nor is a silent member noticed, which owes nothing but its confirmation of a tail.
         Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
-        Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended, I::Recovery],
+        Bug::TrimsOneMore | Bug::RewriteDropsFirstLiveRecord | Bug::RewriteHidesDamage => {
+            &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended, I::Recovery]
+        }
         Bug::ReachNotTold | Bug::HolderNotFollowed | Bug::ClaimAgainDropped => &[I::Liveness],
         Bug::CapabilitiesAssumed => &[I::Links],
         Bug::AckedWhenWritten | Bug::ResentParcelPassedOver | Bug::ResentParcelTakenTwice => &[I::Links],
@@ -131,6 +133,11 @@ fn an_incomplete_refill_is_caught() {
 #[test]
 fn reused_positions_are_caught() {
     assert_eq!([Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch].map(finds), [None, None]);
+}
+
+#[test]
+fn bugs_in_rewrites_are_caught() {
+    assert_eq!([Bug::RewriteDropsFirstLiveRecord, Bug::RewriteHidesDamage].map(finds), [None, None]);
 }
 
 #[test]
