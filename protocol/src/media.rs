@@ -290,6 +290,25 @@ pub struct Late {
     pub error: Option<ReadError>,
 }
 
+/// A step of the scrub of a store's files, which may wait for a disk.
+#[doc(hidden)]
+pub type LaterScrub = Box<dyn FnOnce() -> FileScrub + Send>;
+
+/// The result of a [`LaterScrub`].
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct FileScrub {
+    /// Bytes that were read from the disk.
+    pub bytes: u64,
+    /// Bytes of the records in them, before compression.
+    pub payload: u64,
+    /// The numbers of damaged blocks. [`LogStore::scrub`] tells which of them have no intact copy.
+    pub suspects: Vec<(Color, Range<SeqNum>)>,
+    /// The pass has ended, and the next step begins another. Such a step has no suspects.
+    pub is_done: bool,
+}
+
 /// A store's background job, to be run on another thread.
 pub type Background = Box<dyn FnOnce() + Send>;
 
@@ -541,6 +560,21 @@ pub trait LogStore {
     /// # Errors
     /// The error of the first unreadable record, as for [`LogStore::read`].
     fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
+
+    /// Like [`LogStore::scrub`], but skips the records that [`LogStore::scrub_files`] checks.
+    ///
+    /// # Errors
+    /// As [`LogStore::scrub`].
+    #[doc(hidden)]
+    fn scrub_area(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
+        self.scrub(query, into)
+    }
+
+    /// Returns a check of about the next `bytes` of the store's files, unless it has none.
+    #[doc(hidden)]
+    fn scrub_files(&self, _bytes: u64) -> Option<LaterScrub> {
+        None
+    }
 
     /// Reads the last record of `color` at or before `upto`, if there is one; with a `tag`, the last that carries it.
     ///

@@ -26,7 +26,7 @@ use crate::codec::StagedMeta;
 use crate::index::Loc;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, LogAddress};
 use crate::segments::Spans;
-use crate::ssd::{self, Changes, NextStep, Removal, SsdError, Tier};
+use crate::ssd::{self, Changes, NextStep, Removal, Scrubber, SsdError, Tier};
 
 /// The delay before trimmed space is reclaimed, and before an abandoned move is retried: 1 s, in microseconds.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
@@ -130,6 +130,7 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct Offload {
     pub(crate) tier: Tier,
+    pub(crate) scrubber: Arc<Scrubber>,
     /// The running job, and the channel for its outcome.
     running: Option<(Batch, Receiver<Outcome>)>,
     /// The durable trims and removals that the tier does not know yet.
@@ -161,6 +162,7 @@ impl Offload {
         tier.set_segment_bytes(segment_bytes);
         Self {
             needs_maintenance: !tier.is_empty(),
+            scrubber: Arc::new(Scrubber::new(tier.clone())),
             tier,
             running: None,
             changes: Changes { trims, removals: Vec::new() },
@@ -248,6 +250,7 @@ impl Offload {
 
     /// Takes the outcome of the running job, if it has finished.
     pub(crate) fn take_outcome(&mut self, now: Time) -> Option<(Batch, Outcome)> {
+        self.needs_maintenance |= self.scrubber.take_maintenance_request();
         let outcome = match self.running.as_ref()?.1.try_recv() {
             Ok(outcome) => outcome,
             Err(TryRecvError::Empty) => return None,

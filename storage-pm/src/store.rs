@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::internal::RefillStore;
 use flexlog_protocol::media::{
-    Background, Device, FenceId, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
+    Background, Device, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{
@@ -640,6 +640,15 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
         self.read_with(query, read::Purpose::Scrub, into)
+    }
+
+    fn scrub_area(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
+        self.read_with(query, read::Purpose::ScrubArea, into)
+    }
+
+    fn scrub_files(&self, bytes: u64) -> Option<LaterScrub> {
+        let scrubber = self.offload.as_ref().filter(|offload| !offload.tier.is_empty())?.scrubber.clone();
+        Some(Box::new(move || scrubber.step(bytes)))
     }
 
     fn prev(

@@ -5,7 +5,7 @@ use std::mem;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::internal::PeerMessage;
 use flexlog_protocol::media::{
-    FenceId, Late, LaterRead, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
+    FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
 };
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
@@ -26,7 +26,7 @@ const HOLD_MICROS: u64 = 100_000;
 /// The reason for a read of a store.
 pub(crate) enum Purpose {
     Fetch(Fetch),
-    Scrub(Color),
+    Scrub,
 }
 
 /// A read that may block on a disk, and so must run off the engine's thread.
@@ -44,6 +44,7 @@ pub struct ReadDone {
 enum ReadResult {
     Records(Purpose, Late),
     Chunk(ChunkRead),
+    Scrub(FileScrub),
     Summary(Box<Input>),
 }
 
@@ -54,6 +55,10 @@ impl SlowRead {
 
     pub(crate) fn of_chunk(index: usize, read: impl FnOnce() -> ChunkRead + Send + 'static) -> Self {
         Self { index, read: Box::new(move || ReadResult::Chunk(read())) }
+    }
+
+    pub(crate) fn of_scrub(index: usize, check: LaterScrub) -> Self {
+        Self { index, read: Box::new(move || ReadResult::Scrub(check())) }
     }
 
     /// Performs the read. Call it on another thread.
@@ -135,6 +140,8 @@ pub struct Member<S> {
     pub(crate) damaged: u64,
     pub(crate) repaired: u64,
     pub(crate) lost: u64,
+    /// The number after the last repair, and whether that was written. Consecutive repairs are logged once.
+    next_repair: Option<(Color, SeqNum, bool)>,
 }
 
 impl<S: LogStore> Member<S> {
@@ -164,6 +171,7 @@ impl<S: LogStore> Member<S> {
             damaged: 0,
             repaired: 0,
             lost: 0,
+            next_repair: None,
         }
     }
 
@@ -216,6 +224,11 @@ impl<S: LogStore> Member<S> {
     pub fn with_scrub(mut self, bytes_per_second: u64) -> Self {
         self.start_scrub(bytes_per_second);
         self
+    }
+
+    /// Notes a repair, and returns whether it is the first of a range with the same outcome.
+    fn begins_repairs(&mut self, color: Color, number: SeqNum, is_written: bool) -> bool {
+        self.next_repair.replace((color, number.above(), is_written)) != Some((color, number, is_written))
     }
 
     /// Whether appends need this member: it has not failed, and is not outside the view.
@@ -300,13 +313,14 @@ impl<S: LogStore> Engine<S> {
         match result {
             ReadResult::Records(purpose, late) => self.on_records_read(index, purpose, late),
             ReadResult::Summary(input) => self.queue.push_back(Message::Member(index, *input)),
+            ReadResult::Scrub(found) => self.files_scrubbed(index, found),
             ReadResult::Chunk(read) => self.on_chunk_read(index, read),
         }
     }
 
     fn on_records_read(&mut self, index: usize, purpose: Purpose, late: Late) {
         match purpose {
-            Purpose::Scrub(color) => self.scrub_read(index, color, late),
+            Purpose::Scrub => self.scrub_read(index, late),
             Purpose::Fetch(mut fetch)
                 if late.error.is_none() && late.records.is_empty() && late.covered < fetch.query.upto =>
             {
@@ -446,8 +460,8 @@ impl<S: LogStore> Engine<S> {
             Persist::Fence(incarnation) => member.store.seal(*incarnation),
             Persist::Copy { color, first, records } => member.store.copy(*color, *first, records),
             Persist::Repair { color, number, record } => member.store.repair(*color, *number, record).map(|written| {
-                if written {
-                    member.repaired += 1;
+                member.repaired += u64::from(written);
+                if written && member.begins_repairs(*color, *number, true) {
                     tracing::warn!(store = member.path, %color, %number, "a damaged record was written again");
                 }
             }),
@@ -482,9 +496,12 @@ impl<S: LogStore> Engine<S> {
                 self.queue.push_back(Message::Member(index, Input::CopyRefused));
             }
             (Err(error @ StoreError::Full { .. }), Persist::Repair { color, number, .. }) => {
-                tracing::warn!(
-                    store = member.path, %color, %number, %error, "no space to repair a damaged record; trim colors or add space"
-                );
+                if member.begins_repairs(*color, *number, false) {
+                    tracing::warn!(
+                        store = member.path, %color, %number, %error,
+                        "no space to repair a damaged record; trim colors or add space"
+                    );
+                }
             }
             // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {

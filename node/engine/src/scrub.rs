@@ -1,11 +1,14 @@
 //! Scrubbing: reads all records in this process's stores to find damage before a reader meets it.
 //!
-//! A store is read color by color, in bounded chunks and at a limited rate, by the same paths as a client's read: the
-//! area on the engine's thread, SSD files on the threads for slow reads. Damage is reported to the member, which
-//! repairs it from another member. After a full pass the scrub pauses.
+//! A store is read in bounded chunks and at a limited rate. Its files come first, in the store's own order and on the
+//! threads for slow reads. Then the area is read color by color, on the engine's thread. The numbers of a damaged block
+//! are read as a client would, which finds repaired copies. The remaining damage is reported to the member, which repairs
+//! it from another member. After a full pass the scrub pauses.
 
-use flexlog_protocol::media::{Late, LogStore, Query, ReadError, Reading};
-use flexlog_protocol::{Color, Record, SeqNum, Time};
+use std::ops::Range;
+
+use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, Reading};
+use flexlog_protocol::{Color, SeqNum, Time};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{Damage, FetchId};
 
@@ -22,25 +25,53 @@ const READ_COST: u64 = 4096;
 /// Minimum interval between the starts of two passes, in microseconds: 10 min.
 const PASS_MICROS: u64 = 600_000_000;
 
+/// What a pass reads next, after its current ranges.
+#[derive(Debug, Default)]
+enum Stage {
+    /// No pass is running.
+    #[default]
+    Paused,
+    Files,
+    /// The colors that are left.
+    Area(Vec<Color>),
+}
+
 /// Progress of one store's scrub.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     /// Bytes per second; 0 turns scrubbing off.
     rate: u64,
-    /// Colors not yet read in this pass, and the cursor in the current color.
-    remaining: Vec<Color>,
-    cursor: Option<(Color, SeqNum)>,
+    stage: Stage,
+    /// The numbers to read, last first: those of a damaged block, or the rest of a color in the area.
+    ranges: Vec<(Color, Range<SeqNum>)>,
     /// A slow read is in flight.
     reading: bool,
     /// The member's newest fetch when the last read began.
     since: FetchId,
-    /// Start of the current pass, if one is running.
-    began: Option<Time>,
+    /// Start of the latest pass.
+    began: Time,
     due: Time,
     /// Payload bytes read, passes completed, and the end of the last pass.
     pub(crate) bytes: u64,
     pub(crate) passes: u64,
     pub(crate) ended: Option<Time>,
+}
+
+impl Scrub {
+    /// Delays the next read by the time that `bytes` take at the rate.
+    fn charge(&mut self, now: Time, bytes: u64) {
+        let micros = bytes.max(READ_COST).saturating_mul(1_000_000) / self.rate.max(1);
+        self.due = self.due.max(now).after(micros);
+    }
+}
+
+/// The current end of a color in the area. A pass that followed the appends might never end.
+fn end_in_area(store: &impl LogStore, color: Color) -> SeqNum {
+    let mut last = Vec::new();
+    match store.prev(color, None, SeqNum::MAX, &mut last) {
+        Ok(_) => last.pop().map_or(SeqNum::MAX, |(number, _)| number.above()),
+        Err(error) => Damage::from(error).number.above(),
+    }
 }
 
 impl<S: LogStore> Member<S> {
@@ -57,32 +88,8 @@ impl<S: LogStore> Member<S> {
         (is_idle && self.replica.is_led() && !self.replica.has_much_to_repair()).then_some(self.scrub.due)
     }
 
-    /// The color and number to read next, if the current pass has any left.
-    fn next_scrub(&mut self, now: Time) -> Option<(Color, SeqNum)> {
-        let scrub = &mut self.scrub;
-        let Some(began) = scrub.began else {
-            scrub.began = Some(now);
-            scrub.remaining = self.replica.colors().collect();
-            return None;
-        };
-        scrub.cursor = scrub.cursor.or_else(|| scrub.remaining.pop().map(|color| (color, SeqNum::MIN)));
-        if scrub.cursor.is_none() {
-            scrub.began = None;
-            scrub.passes += 1;
-            scrub.ended = Some(now);
-            scrub.due = began.after(PASS_MICROS).max(now);
-        }
-        scrub.cursor
-    }
-
-    /// Accounts for a chunk that was read. `next` is where the color continues, or `None` at its end.
-    fn advance_scrub(&mut self, now: Time, records: &[(SeqNum, Record)], color: Color, next: Option<SeqNum>) {
-        let bytes: u64 = records.iter().map(|(_, record)| record.read_len() as u64).sum();
-        let scrub = &mut self.scrub;
-        scrub.bytes += bytes;
-        scrub.cursor = next.map(|next| (color, next));
-        let micros = bytes.max(READ_COST).saturating_mul(1_000_000) / scrub.rate.max(1);
-        scrub.due = scrub.due.max(now).after(micros);
+    fn begin_area_scrub(&mut self) {
+        self.scrub.stage = Stage::Area(self.replica.colors().collect());
     }
 }
 
@@ -95,59 +102,83 @@ impl<S: LogStore> Engine<S> {
                 && self.members[index].scrub_deadline().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64)
             {
                 let member = &mut self.members[index];
-                let Some((color, from)) = member.next_scrub(now) else {
-                    if member.scrub.began.is_none() {
-                        break;
-                    }
+                let scrub = &mut member.scrub;
+                if let Some((color, numbers)) = scrub.ranges.last().cloned() {
+                    let before = scrub.bytes;
+                    self.scrub_chunk(index, Query::new(color, numbers).limit(CHUNK_RECORDS, budget as usize));
+                    budget = budget.saturating_sub(READ_COST.max(self.members[index].scrub.bytes - before));
                     continue;
-                };
-                let before = member.scrub.bytes;
-                let mut records = Vec::new();
-                member.scrub.since = member.replica.newest_fetch();
-                let query = Query::new(color, from..SeqNum::MAX).limit(CHUNK_RECORDS, budget as usize);
-                match member.store.scrub(query, &mut records) {
-                    Ok(Reading::Later(read)) => {
-                        member.scrub.reading = true;
-                        self.reads.push(SlowRead::of_records(index, Purpose::Scrub(color), read));
-                        break;
-                    }
-                    Ok(Reading::Done { .. }) => {
-                        let next = records.last().filter(|(last, _)| *last < SeqNum::MAX).map(|(last, _)| last.above());
-                        member.advance_scrub(now, &records, color, next);
-                    }
-                    Err(error) => self.report_scrub_damage(now, index, color, &records, error),
                 }
-                let read = self.members[index].scrub.bytes - before;
-                budget = budget.saturating_sub(read.max(READ_COST));
+                match &mut scrub.stage {
+                    Stage::Paused => {
+                        scrub.began = now;
+                        scrub.stage = Stage::Files;
+                    }
+                    Stage::Files => match member.store.scrub_files(CHUNK_BYTES as u64) {
+                        Some(check) => {
+                            scrub.reading = true;
+                            self.reads.push(SlowRead::of_scrub(index, check));
+                        }
+                        None => member.begin_area_scrub(),
+                    },
+                    Stage::Area(colors) => {
+                        let Some(color) = colors.pop() else {
+                            scrub.stage = Stage::Paused;
+                            scrub.passes += 1;
+                            scrub.ended = Some(now);
+                            scrub.due = scrub.began.after(PASS_MICROS).max(now);
+                            break;
+                        };
+                        scrub.ranges.push((color, SeqNum::MIN..end_in_area(&member.store, color)));
+                    }
+                }
             }
         }
     }
 
-    /// Takes the result of a scrub's slow read.
-    pub(crate) fn scrub_read(&mut self, index: usize, color: Color, late: Late) {
-        let now = self.now;
-        self.members[index].scrub.reading = false;
-        match late.error {
-            Some(error) => self.report_scrub_damage(now, index, color, &late.records, error),
-            None => {
-                let next = Some(late.covered).filter(|covered| *covered < SeqNum::MAX);
-                self.members[index].advance_scrub(now, &late.records, color, next);
-            }
+    /// Reads the start of the current range.
+    fn scrub_chunk(&mut self, index: usize, query: Query<'_>) {
+        let member = &mut self.members[index];
+        member.scrub.since = member.replica.newest_fetch();
+        let mut records = Vec::new();
+        let result = match member.scrub.stage {
+            Stage::Area(_) => member.store.scrub_area(query, &mut records),
+            Stage::Files | Stage::Paused => member.store.scrub(query, &mut records),
+        };
+        if let Ok(Reading::Later(read)) = result {
+            member.scrub.reading = true;
+            return self.reads.push(SlowRead::of_records(index, Purpose::Scrub, read));
+        }
+        let covered = records.last().map_or(query.upto, |(last, _)| last.above());
+        self.scrub_read(index, Late { records, covered, error: result.err() });
+    }
+
+    /// Takes the result of a read of the current range.
+    pub(crate) fn scrub_read(&mut self, index: usize, late: Late) {
+        let scrub = &mut self.members[index].scrub;
+        let bytes = late.records.iter().map(|(_, record)| record.read_len() as u64).sum();
+        scrub.reading = false;
+        scrub.bytes += bytes;
+        scrub.charge(self.now, bytes);
+        let mut next = late.covered;
+        if let Some(damage) = late.error.map(Damage::from) {
+            next = damage.number.above().max(damage.end);
+            self.queue.push_back(Message::Member(index, Input::Damaged { damage, since: scrub.since }));
+        }
+        if let Some((color, numbers)) = scrub.ranges.pop().filter(|(_, numbers)| next < numbers.end) {
+            scrub.ranges.push((color, next..numbers.end));
         }
     }
 
-    fn report_scrub_damage(
-        &mut self,
-        now: Time,
-        index: usize,
-        color: Color,
-        records: &[(SeqNum, Record)],
-        error: ReadError,
-    ) {
-        let damage = Damage::from(error);
-        let next = Some(damage.number.above().max(damage.end)).filter(|next| *next < SeqNum::MAX);
-        self.members[index].advance_scrub(now, records, color, next);
-        let since = self.members[index].scrub.since;
-        self.queue.push_back(Message::Member(index, Input::Damaged { damage, since }));
+    /// Takes the result of a check of files.
+    pub(crate) fn files_scrubbed(&mut self, index: usize, found: FileScrub) {
+        let member = &mut self.members[index];
+        member.scrub.reading = false;
+        member.scrub.bytes += found.payload;
+        member.scrub.charge(self.now, found.bytes);
+        member.scrub.ranges.extend(found.suspects.into_iter().rev());
+        if found.is_done {
+            member.begin_area_scrub();
+        }
     }
 }

@@ -3,16 +3,20 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use flexlog_protocol::Color;
+use flexlog_storage_pm::ssd::{BlockPlace, DirFolder, locate};
 use flexlog_testkit::{Lost, On, Server, binary, damage_log, folder, lose_end, numbers, run, text, turn};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Records of 32 KiB: three segments and more.
 const RECORDS: usize = 900;
+/// The id of `red`, the first color.
+const RED: Color = Color(1);
 
 fn payload(i: usize) -> String {
     let words = (0..).map(|word| format!("{i:05}x{word:05}."));
@@ -59,8 +63,14 @@ fn wait_for(server: &Server, what: &str, mut holds: impl FnMut(&[Value]) -> bool
 
 /// A cluster with records in its areas and in SSD files, and the number of each.
 fn filled(folder: &Path) -> (Server, Vec<String>) {
+    filled_after(folder, "")
+}
+
+/// The same, with other lines before those records.
+fn filled_after(folder: &Path, first_lines: &str) -> (Server, Vec<String>) {
     let server = start(folder, "0");
-    let lines: String = (0..RECORDS).map(|i| payload(i) + "\n").collect();
+    let mut lines = first_lines.to_owned();
+    lines.extend((0..RECORDS).map(|i| payload(i) + "\n"));
     let output = text(&server.run_with(&["append", "red"], lines.as_bytes()).stdout);
     let numbers = numbers(&output).into_iter().map(|(epoch, counter)| format!("{epoch}.{counter}")).collect();
     // What stands behind them tells that they were durable.
@@ -69,27 +79,33 @@ fn filled(folder: &Path) -> (Server, Vec<String>) {
     (server, numbers)
 }
 
-fn files(folder: &Path, replica: u32) -> (PathBuf, Vec<PathBuf>) {
-    let folder = folder.join(format!("replica-{replica}"));
-    let ssd = fs::read_dir(folder.join("ssd")).unwrap().map(|entry| entry.unwrap().path());
-    (folder.join("area"), ssd.filter(|path| path.extension().is_some_and(|ext| ext == "ssd")).collect())
+fn flip(path: &Path, at: usize) {
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at as u64).unwrap();
+    file.write_all_at(&[!byte[0]], at as u64).unwrap();
 }
 
-/// Changes a byte of a record in this file, if it is there.
-fn rot(path: &Path, i: usize) -> bool {
-    let bytes = fs::read(path).unwrap();
+/// Changes a byte of a record in a replica's area, if it is there.
+fn rot_area(folder: &Path, replica: u32, i: usize) -> bool {
+    let area = folder.join(format!("replica-{replica}/area"));
     let payload = payload(i);
-    let Some(at) = bytes.windows(24).position(|window| window == &payload.as_bytes()[..24]) else { return false };
-    let file = File::options().write(true).open(path).unwrap();
-    file.write_all_at(b"!", at as u64 + 100).unwrap();
-    true
+    let at = fs::read(&area).unwrap().windows(24).position(|window| window == &payload.as_bytes()[..24]);
+    at.inspect(|at| flip(&area, at + 100)).is_some()
+}
+
+/// Changes a byte in a record's block, if an SSD file of the replica has it. A record of 32 KiB has its own block.
+fn rot_block(folder: &Path, replica: u32, number: &str) -> Option<BlockPlace> {
+    let ssd = folder.join(format!("replica-{replica}/ssd"));
+    let block = locate(&DirFolder::new(&ssd), RED, number.parse().unwrap()).pop()?;
+    flip(&ssd.join(&block.file), block.body.start + 100);
+    Some(block)
 }
 
 /// The same wherever a replica has it.
-fn rot_all(folder: &Path, replica: u32, i: usize) {
-    let (area, ssd) = files(folder, replica);
-    let hit = [rot(&area, i)].into_iter().chain(ssd.iter().map(|path| rot(path, i))).filter(|hit| *hit).count();
-    assert!(hit > 0, "record {i} is not found in the folder of replica {replica}");
+fn rot_all(folder: &Path, replica: u32, numbers: &[String], i: usize) {
+    let is_hit = rot_area(folder, replica, i) | rot_block(folder, replica, &numbers[i]).is_some();
+    assert!(is_hit, "record {i} is not found in the folder of replica {replica}");
 }
 
 /// Every connection reads from another replica, in turn.
@@ -112,9 +128,8 @@ fn a_reader_gets_the_right_bytes_and_the_damage_is_mended() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let (server, numbers) = filled(folder.path());
     // The oldest are in SSD files, the newest in the area, which the process has mapped.
-    let (area, ssd) = files(folder.path(), 1);
-    assert!(ssd.iter().any(|path| rot(path, 3)), "record 3 is in no SSD file");
-    assert!(rot(&area, RECORDS - 2));
+    assert!(rot_block(folder.path(), 1, &numbers[3]).is_some(), "record 3 is in no SSD file");
+    assert!(rot_area(folder.path(), 1, RECORDS - 2));
     for i in [3, RECORDS - 2, RECORDS - 1] {
         reads_well(&server, &numbers[i], i);
     }
@@ -176,9 +191,9 @@ fn damage_that_nobody_reads_is_found_and_what_is_damaged_everywhere_is_named() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let (server, numbers) = filled(folder.path());
     assert!(server.terminate().0.success());
-    rot_all(folder.path(), 1, 5);
-    rot_all(folder.path(), 2, RECORDS - 50);
-    (1..=3).for_each(|replica| rot_all(folder.path(), replica, 7));
+    rot_all(folder.path(), 1, &numbers, 5);
+    rot_all(folder.path(), 2, &numbers, RECORDS - 50);
+    (1..=3).for_each(|replica| rot_all(folder.path(), replica, &numbers, 7));
     let (code, said) = verify(folder.path());
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains(&format!("/{} is damaged", numbers[5])), "{said}");
@@ -202,6 +217,33 @@ fn damage_that_nobody_reads_is_found_and_what_is_damaged_everywhere_is_named() {
     reads_well(&server, &numbers[8], 8);
 }
 
+#[test]
+fn a_compressed_block_is_repaired_whole_and_reported_once() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let lines: String = (0..3000).map(|i| format!("line {i}\n")).collect();
+    let (server, numbers) = filled_after(folder.path(), &lines);
+    assert!(server.terminate().0.success());
+    let block = rot_block(folder.path(), 1, &numbers[1500]).unwrap();
+    assert_eq!((block.is_compressed, block.records.len()), (true, 1024));
+
+    // The second pass meets the same block, but finds the repaired copies.
+    for (records, warnings) in [(1024, 1), (0, 0)] {
+        let server = start(folder.path(), "4000");
+        wait_for(&server, "the end of a pass", |all| all.iter().all(|it| it["scrub_passes"].as_u64() > Some(0)));
+        wait_for(&server, "the repair", |_| sum(&server, "repaired") == records);
+        for _ in 0..3 {
+            assert_eq!(server.run(&["read", "red", &numbers[2047]]).trim_end(), "line 2047");
+        }
+        assert_eq!((sum(&server, "damaged"), sum(&server, "lost")), (records, 0));
+        let errors = server.terminate().1;
+        let counts = ["found a damaged record", "was written again"].map(|line| errors.matches(line).count());
+        assert_eq!(counts, [warnings; 2], "{errors}");
+    }
+    let (code, said) = verify(folder.path());
+    assert_eq!(code, Some(0), "{said}");
+}
+
 /// Damage that is there before the replica knows what is settled.
 #[test]
 fn what_is_damaged_at_the_start_is_mended_at_once() {
@@ -211,7 +253,7 @@ fn what_is_damaged_at_the_start_is_mended_at_once() {
     assert!(server.terminate().0.success());
     // In more than one replica, at different places.
     for (replica, i) in [(1, RECORDS - 3), (2, RECORDS - 2), (2, RECORDS - 9), (3, RECORDS - 5)] {
-        assert!(rot(&files(folder.path(), replica).0, i));
+        assert!(rot_area(folder.path(), replica, i));
     }
     // Without a scrub: the opening has found it.
     let server = start(folder.path(), "0");

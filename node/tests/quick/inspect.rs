@@ -117,7 +117,7 @@ fn a_folder_is_looked_into_while_it_is_used_and_verified_when_it_is_not() {
     let at = live["offset"].as_u64().unwrap() + live["used"].as_u64().unwrap() / 2;
     let file = own(Path::new(replica["ssd"]["files"][0]["path"].as_str().unwrap()));
     flip(&own(&area), at);
-    flip(&file, 5000);
+    flip(&file, 100);
     unchanged(&copy, || {
         let output = look(&["verify"], &copy);
         let said = text(&output.stdout);

@@ -54,5 +54,5 @@ pub use sim::SimFolder;
 #[expect(deprecated, reason = "kept for programs that name it")]
 pub use tier::PlantedBug;
 pub use tier::{Archiver, Archiving, Moved, Reclaimed, SPARE, Tier, TierUsage};
-pub(crate) use tier::{Changes, NextStep};
+pub(crate) use tier::{Changes, NextStep, Scrubber};
 pub use writer::Writer;

@@ -125,6 +125,13 @@ impl Postings {
         self.read(start..self.unread)
     }
 
+    /// Checks the next pages after the first `offset` bytes. Returns their bytes, which are 0 at the end.
+    pub(crate) fn check(&self, offset: u64) -> io::Result<u64> {
+        let start = self.pages.min(offset / PAGE as u64);
+        let end = self.pages.min(start + CHUNK_PAGES);
+        self.read(start..end).map(|_| (end - start) * PAGE as u64)
+    }
+
     /// A page's postings. Empty only beyond the end.
     fn page(&mut self, ordinal: u64) -> io::Result<&[Posting]> {
         if ordinal >= self.pages {

@@ -23,8 +23,8 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(file: Arc<SsdFile>) -> Result<Self, SsdError> {
-        Ok(Self { runs: file.runs()?, file, index: BlockIndex::direct(), unread: 0, ahead: VecDeque::new() })
+    pub(super) fn new(runs: Vec<Row>, file: Arc<SsdFile>) -> Self {
+        Self { runs, file, index: BlockIndex::direct(), unread: 0, ahead: VecDeque::new() }
     }
 
     /// The next block with its stored bytes, which are not checked yet.

@@ -15,6 +15,7 @@ mod plan;
 mod reclaim;
 mod refill;
 mod rewrite;
+mod scrub;
 mod tag_files;
 
 use std::borrow::Cow;
@@ -46,6 +47,7 @@ pub(crate) use maintenance::{Changes, NextStep};
 use output::Output;
 use plan::{Settings, Sizes};
 use refill::ChunkWriter;
+pub(crate) use scrub::Scrubber;
 use tag_files::tag_file_id;
 pub(super) use tag_files::{TagFile, TagLookup};
 
@@ -445,8 +447,7 @@ impl Tier {
         let mut colors: BTreeMap<Color, Vec<Run>> = BTreeMap::new();
         let mut is_unsampled = false;
         for file in removed.iter().filter_map(|id| self.file(*id)) {
-            let own = file.runs().map(|runs| runs.iter().map(|run| run.first.0).collect());
-            colors.extend(own.unwrap_or_else(|_| self.catalog().colors()).into_iter().map(|color| (color, Vec::new())));
+            colors.extend(self.runs_of(&file).iter().map(|run| (run.first.0, Vec::new())));
             is_unsampled |= state.unsampled.remove(&file.meta().id);
         }
         for (entry, runs) in added {

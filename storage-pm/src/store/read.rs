@@ -23,13 +23,15 @@ pub(super) enum Purpose {
     Reader,
     /// Bypasses the cache and the archive.
     Scrub,
+    /// Skips the SSD files.
+    ScrubArea,
 }
 
 impl<D: Device> ReplicaStore<D> {
     fn read_files(&self, offload: &Offload, query: Query<'_>, purpose: Purpose) -> LaterRead {
         match purpose {
             Purpose::Reader => offload.read(query, self.cache.clone().filter(|_| query.tag.is_none())),
-            Purpose::Scrub => offload.scrub(query),
+            Purpose::Scrub | Purpose::ScrubArea => offload.scrub(query),
         }
     }
 
@@ -77,7 +79,7 @@ impl<D: Device> ReplicaStore<D> {
         let mut count = 0;
         let cache = self.cache.as_ref().filter(|_| purpose == Purpose::Reader);
         // Look up the files only if the area lacks a number, because that takes a lock.
-        let files = LazyCell::new(|| self.files_of(color));
+        let files = LazyCell::new(|| if purpose == Purpose::ScrubArea { None } else { self.files_of(color) });
         while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
             let in_area = color_index.and_then(|color_index| color_index.first(next, upto));
             let first = in_area.map(|(number, _)| number);

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::internal::RefillStore;
-use flexlog_protocol::media::{Background, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage};
+use flexlog_protocol::media::{
+    Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Room, StoreError, Usage,
+};
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use flexlog_storage_pm::device::SimDevice;
@@ -235,6 +237,16 @@ impl LogStore for Observed {
     fn scrub(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {
         self.scrubbed.set(true);
         self.store.scrub(query, into)
+    }
+
+    fn scrub_area(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {
+        self.scrubbed.set(true);
+        self.store.scrub_area(query, into)
+    }
+
+    fn scrub_files(&self, bytes: u64) -> Option<LaterScrub> {
+        // Files are small here, and a pass should still overlap with rewrites and restarts.
+        self.store.scrub_files(bytes / 8)
     }
 
     fn prev(&self, color: Color, tag: Option<&Tag>, upto: SeqNum, into: &mut Records) -> Result<Reading, ReadError> {

@@ -71,7 +71,8 @@ async fn records_in_ssd_files_count_and_are_read_once() {
     for replica in 1..=3 {
         let file = folder.path().join(format!("replica-{replica}/ssd/0000000001.ssd"));
         let file = std::fs::File::options().write(true).open(file).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&file, &vec![0; 1 << 20], 4 << 20).unwrap();
+        let len = file.metadata().unwrap().len();
+        std::os::unix::fs::FileExt::write_all_at(&file, &vec![0; len as usize / 8], len / 3).unwrap();
     }
     log.append("more").await.unwrap();
     let after = log.stats().await.unwrap();

@@ -8,7 +8,8 @@ use flexlog_protocol::{Color, SeqNum};
 use super::{BAD_TAGS, SsdFile, Trims, is_trimmed};
 use crate::layout::{is_zero, u32_at};
 use crate::ssd::block::MAX_RECORDS;
-use crate::ssd::format::{Format, HEADER, header};
+use crate::ssd::error::Refusal;
+use crate::ssd::format::{FOOTER, Footer, Format, HEADER, header};
 use crate::ssd::postings::{Posting, tag_hash};
 use crate::ssd::rows::{Key, Row, Sums, runs_in};
 use crate::ssd::tags::TagEntries;
@@ -90,6 +91,24 @@ impl SsdFile {
             faults.push(Fault::new(0, "its header is not good"));
         }
         faults
+    }
+
+    /// Checks the bytes outside the blocks and their index, and adds their number to `bytes`.
+    pub(crate) fn check_tables(&self, bytes: &mut u64) -> Result<(), Refusal> {
+        let Footer { format, store, id, colors, lookup, tags, sources, .. } = self.footer;
+        let filter = (format == Format::Plain).then_some(lookup);
+        for region in [tags, sources, colors].into_iter().chain(filter) {
+            *bytes += region.len;
+            self.region(region, "the checksum of a table does not match")?;
+        }
+        let ends = [(0, &header(format, store, id)[..]), (self.meta.bytes - FOOTER as u64, &self.footer.encode()[..])];
+        for (offset, expected) in ends {
+            *bytes += expected.len() as u64;
+            if self.load(offset, expected.len() as u64)? != expected {
+                return Err(self.damaged(offset, "its header or footer has changed"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the tag index against `tags`. `is_complete` says that they cover all records of the file.

@@ -180,7 +180,7 @@ impl Archiver {
             let Some(plan) = self.tier.plan(is_readable).filter(|_| !self.is_stopped()) else { break };
             let object = plan.inputs[0].file.blocks_location().to_owned();
             let failed = |error| format!("trimmed records stay in {object}: {error}");
-            let mut next = Rewrite::begin(&self.tier, plan).map_err(failed)?;
+            let mut next = Rewrite::begin(&self.tier, plan);
             while let Some(rewrite) = next {
                 next = rewrite.step(&self.tier, STEP_BYTES, &|| self.is_stopped()).map_err(failed)?;
                 // Moves keep filling the disk. The round's last step reports uploads that fail.

@@ -91,7 +91,7 @@ impl Tier {
         }
         let space = self.room().map_or(0, |(available, _)| available / 4 * 3);
         let Some(plan) = plan_for_full_disk(self.catalog().files.values(), space) else { return false };
-        let Ok(Some(mut rewrite)) = Rewrite::begin(self, plan) else { return false };
+        let Some(mut rewrite) = Rewrite::begin(self, plan) else { return false };
         rewrite.may_use_reserve = true;
         // The move reports a lack of space, and meets a final failure when it tries again.
         !matches!(rewrite.step(self, u64::MAX, &|| false), Err(SsdError::Full { .. }))
@@ -117,7 +117,7 @@ impl Maintenance {
         let plan = if self.rewrite.is_none() || is_behind { tier.plan(|meta| !meta.archived) } else { None };
         let is_overdue = plan.as_ref().is_some_and(|plan| plan.is_overdue);
         if let Some(plan) = plan.filter(|_| self.rewrite.is_none()) {
-            self.rewrite = Rewrite::begin(tier, plan)?;
+            self.rewrite = Rewrite::begin(tier, plan);
             next = NextStep::Soon;
         }
         if let Some(rewrite) = self.rewrite.take() {

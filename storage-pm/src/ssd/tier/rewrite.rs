@@ -5,7 +5,7 @@
 //! lists either. It gives way whenever the disk could not hold the rest of it beside a reserve for appends.
 
 use flexlog_planted::planted_bug;
-use flexlog_protocol::Color;
+use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashSet;
 use tracing::warn;
 
@@ -15,9 +15,10 @@ use super::plan::{Plan, Sizes, plan};
 use super::{Tier, WriterState};
 use crate::ssd::catalog::{Condition, Entry};
 use crate::ssd::error::{Refusal, SsdError, is_temporary};
+use crate::ssd::file::SsdFile;
 use crate::ssd::format::Format;
 use crate::ssd::manifest::FileMeta;
-use crate::ssd::rows::Row;
+use crate::ssd::rows::{Row, Sums};
 use crate::ssd::scan::Scan;
 
 /// Bytes that are read before they are written.
@@ -59,6 +60,22 @@ impl Tier {
         plan(self.catalog().files.values().filter(|entry| is_eligible(entry.file.meta())).collect(), &settings, space)
     }
 
+    /// A listed file's runs. If its table is unreadable, the catalog has their bounds, and so a rewrite can replace it.
+    pub(super) fn runs_of(&self, file: &SsdFile) -> Vec<Row> {
+        file.runs().unwrap_or_else(|_| {
+            let colors = self.catalog().colors();
+            let mut rows = Vec::new();
+            for color in colors {
+                let catalog = self.catalog();
+                let runs =
+                    catalog.overlapping(color, SeqNum::MIN..SeqNum::MAX).filter(|run| run.file == file.meta().id);
+                rows.extend(runs.map(|run| Row::new((color, run.first), (color, run.last), Sums::default())));
+            }
+            rows.sort_unstable_by_key(|row| row.first);
+            rows
+        })
+    }
+
     /// Excludes a file from rewrites, unless the error is temporary.
     fn on_input_error(&self, InputError { file, error }: InputError) -> Result<(), SsdError> {
         if matches!(&error, SsdError::Refused(Refusal::Io { source, .. }) if is_temporary(source)) {
@@ -85,22 +102,15 @@ impl Tier {
 }
 
 impl Rewrite {
-    /// Returns `None` if the plan is useless or impossible. The next plan is then another.
-    pub(super) fn begin(tier: &Tier, plan: Plan) -> Result<Option<Self>, SsdError> {
+    /// Returns `None` if the plan is useless. The next plan is then another.
+    pub(super) fn begin(tier: &Tier, plan: Plan) -> Option<Self> {
         let settings = tier.0.settings.lock().clone();
         let sizes = settings.sizes.in_format(settings.format);
         let metas = || plan.inputs.iter().map(|entry| entry.file.meta());
         let mut inputs: Vec<u64> = metas().map(|meta| meta.id).collect();
         inputs.sort_unstable();
-        let mut scans = Vec::new();
-        for entry in &plan.inputs {
-            match Scan::new(entry.file.clone()) {
-                Ok(scan) => scans.push(scan),
-                Err(error) => {
-                    return tier.on_input_error(InputError { file: entry.file.meta().id, error }).map(|()| None);
-                }
-            }
-        }
+        let scan = |entry: &Entry| Scan::new(tier.runs_of(&entry.file), entry.file.clone());
+        let scans: Vec<Scan> = plan.inputs.iter().map(scan).collect();
 
         // Colors that each appear in few files would have as many runs afterwards.
         let mut runs: Vec<&Row> = scans.iter().flat_map(|scan| &scan.runs).collect();
@@ -111,7 +121,7 @@ impl Rewrite {
             for id in inputs {
                 tier.set_condition(id, Condition::Settled);
             }
-            return Ok(None);
+            return None;
         }
         let mut large = FxHashSet::default();
         for runs in runs.chunk_by(|a, b| a.first.0 == b.first.0) {
@@ -129,7 +139,7 @@ impl Rewrite {
         let mut options = tier.write_options(true);
         // A tier that was not told to compress must not inflate files beyond the estimate.
         options.format = plan.inputs.iter().map(|entry| entry.file.format()).fold(options.format, Format::max);
-        Ok(Some(Self {
+        Some(Self {
             merge: Merge::new(scans, sourced.is_none(), sizes.block as u64 / 2),
             outputs: [(); 2].map(|()| Output::new(options, upto, sources.clone(), inputs.clone())),
             inputs,
@@ -137,7 +147,7 @@ impl Rewrite {
             may_use_reserve: false,
             sizes,
             bytes: plan.inputs.iter().map(Entry::live_bytes).sum(),
-        }))
+        })
     }
 
     /// Does about `bytes` of work, and returns the rewrite unless it has ended. Once `is_stopped`, it leaves the folder

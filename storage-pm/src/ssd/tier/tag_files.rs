@@ -48,7 +48,7 @@ pub(super) fn tag_file_id(found: &str) -> Option<u64> {
 
 #[derive(Debug)]
 pub(in crate::ssd) struct TagFile {
-    id: u64,
+    pub(super) id: u64,
     handle: Arc<Handle>,
     seed: u32,
     pub(super) bytes: u64,
@@ -58,11 +58,11 @@ pub(in crate::ssd) struct TagFile {
 }
 
 impl TagFile {
-    fn postings(&self) -> Postings {
+    pub(super) fn postings(&self) -> Postings {
         Postings::new(self.handle.clone(), self.seed, HEADER as u64..self.bytes)
     }
 
-    fn on_error(&self, error: &io::Error) {
+    pub(super) fn on_error(&self, error: &io::Error) {
         if !is_temporary(error) && !self.is_damaged.swap(true, Ordering::Relaxed) {
             warn!(file = name(self.id), %error, "a tag file is unreadable, and will be built again");
         }

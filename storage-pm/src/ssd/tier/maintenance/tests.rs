@@ -2,6 +2,7 @@
 
 mod growth;
 mod rewrites;
+mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
