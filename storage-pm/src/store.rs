@@ -20,7 +20,6 @@ mod summary;
 
 use std::cmp;
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -56,9 +55,10 @@ use staged::StagedMap;
 const PART_BYTES: usize = 1 << 20;
 /// Segments that staging leaves for entries and checkpoints.
 const RESERVE: usize = 2;
-/// Bounds on the number of segments between checkpoints: few enough for recovery to keep in memory, but more if
-/// checkpoints would otherwise be a large share of all writes.
-const CHECKPOINT_INTERVAL_SEGMENTS: RangeInclusive<u64> = 3..=16;
+/// The number of segments between small checkpoints: few enough for recovery to keep in memory.
+const CHECKPOINT_INTERVAL_SEGMENTS: u64 = 3;
+/// While there is space, a checkpoint waits for this many times its size in other writes.
+const WRITES_PER_CHECKPOINT: u64 = 8;
 /// The number of log entries after which the store checks again whether a checkpoint would free space.
 const RECHECK_ENTRIES: u64 = 256;
 
@@ -99,6 +99,9 @@ pub struct ReplicaStore<D> {
     is_checkpoint_need_current: bool,
     /// Size of the last checkpoint, as an estimate for the next.
     checkpoint_bytes: usize,
+    /// Segments of the reserve that staging need not allocate yet. After a large checkpoint the reserve is restored by
+    /// a segment for each fence, since allocating all at once would stall the engine.
+    deferred_reserve: usize,
     /// The highest lsn known to be both committed and durable.
     committed: Lsn,
     /// A reported commit lsn that is not yet durable, with the end of the log at that time.
@@ -153,6 +156,7 @@ impl<D: Device> ReplicaStore<D> {
             is_checkpoint_need_current: false,
             checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
+            deferred_reserve: 0,
             committing: None,
             knows_commits: false,
             refill: Refill::default(),
@@ -291,19 +295,28 @@ impl<D: Device> ReplicaStore<D> {
         self.log.segment_of(staged.entry).staged_bytes += staged.bytes;
     }
 
+    /// The number of segments to fill before a checkpoint is a small share of the writes; 0 for a small checkpoint.
+    fn checkpoint_spacing(&self) -> u64 {
+        WRITES_PER_CHECKPOINT * self.checkpoint_bytes as u64 / self.log.segment_bytes()
+    }
+
     /// Recomputes whether a checkpoint is wanted.
     fn update_checkpoint_need(&mut self) {
         let max = self.log.max_segments();
         let segment = self.log.segment_bytes();
-        let interval = (8 * self.checkpoint_bytes as u64 / segment)
-            .clamp(*CHECKPOINT_INTERVAL_SEGMENTS.start(), *CHECKPOINT_INTERVAL_SEGMENTS.end());
+        let interval = self.checkpoint_spacing().max(CHECKPOINT_INTERVAL_SEGMENTS);
         // The last free segment is only for a checkpoint that frees others.
         let has_space = self.log.available() >= RESERVE || !self.knows_commits;
         if has_space && self.since.segments >= interval.min(max as u64 / 4 + 1) {
             self.wants_checkpoint = true;
             return;
         }
-        let low = self.log.available() < (max / 2).max(self.reserve() + 2) || self.is_above_high_mark();
+        let is_below = |segments: usize| self.log.available() < segments.max(self.reserve() + 2);
+        let low = if self.since.segments < self.checkpoint_spacing() {
+            is_below(max / 4) || self.is_short_of_space()
+        } else {
+            is_below(max / 2) || self.is_above_high_mark()
+        };
         // Reuse segments before growing the area, unless the checkpoint itself would take much of a segment.
         let grows = self.log.segments.free() <= self.reserve() && 4 * (self.checkpoint_bytes as u64) < segment;
         let changed = self.since.trims > 0 || self.since.lsns >= RECHECK_ENTRIES || self.is_short_of_space();
@@ -346,7 +359,9 @@ impl<D: Device> ReplicaStore<D> {
             self.log.require_version(WITH_ATTRIBUTES)?;
         }
         let len = ENTRY_HEADER + codec::staged_len(append);
-        if let Err(error) = self.log.ensure_space(len, reserve) {
+        let may_defer = self.deferred_reserve > 0 && self.log.available() > reserve;
+        let allocated = if may_defer { reserve.saturating_sub(self.deferred_reserve) } else { reserve };
+        if let Err(error) = self.log.ensure_space(len, allocated) {
             self.overflow.has_refused = true;
             self.update_checkpoint_need();
             return Err(error);
@@ -410,12 +425,14 @@ impl<D: Device> ReplicaStore<D> {
         let mut truncations = self.truncations.clone();
         truncations.retain(|truncation| self.log.segments.any_truncated(truncation.address, &pending_free));
         let truncates = truncations.clone();
-        let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists + state.len());
-        // The replica's state may be large, so append it directly instead of copying it into the struct.
+        let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists);
+        // The replica's state follows. It may be large, so copy only what completes a part.
         Checkpoint { upto, fence: self.fence, live, staged, trims, truncates, state: Bytes::new() }.put(&mut bytes);
-        bytes.extend_from_slice(state);
-        let parts = bytes.len().div_ceil(piece);
-        for (part, piece) in bytes.chunks(piece).enumerate() {
+        let total = bytes.len() + state.len();
+        let (start, rest) = state.split_at(bytes.len().next_multiple_of(piece).min(total) - bytes.len());
+        bytes.extend_from_slice(start);
+        let parts = total.div_ceil(piece);
+        for (part, piece) in bytes.chunks(piece).chain(rest.chunks(piece)).enumerate() {
             let meta = PartMeta { name, part: part as u32, parts: parts as u32 };
             self.put_entry(Kind::Part, PART_META + piece.len(), |body| {
                 meta.put(body);
@@ -426,7 +443,9 @@ impl<D: Device> ReplicaStore<D> {
         self.log.segments.schedule_free(&pending_free, self.log.next());
         self.truncations = truncations;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
-        self.checkpoint_bytes = bytes.len();
+        self.checkpoint_bytes = total;
+        let missing = self.reserve().saturating_sub(self.log.segments.free());
+        self.deferred_reserve = missing.min(2 * total / self.log.segment_bytes() as usize);
         self.committing.get_or_insert((upto, self.log.next()));
         self.since = SinceCheckpoint::default();
         self.wants_checkpoint = false;
@@ -554,6 +573,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     #[inline]
     fn fence(&mut self) -> Result<FenceId, StoreError> {
+        self.deferred_reserve = self.deferred_reserve.saturating_sub(1);
         self.log.fence()
     }
 

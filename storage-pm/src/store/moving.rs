@@ -48,7 +48,16 @@ impl<D: Device> ReplicaStore<D> {
 
     /// Whether the area's usage is above the high mark, so that records should move to SSD files.
     pub(super) fn is_above_high_mark(&self) -> bool {
-        self.offload.is_some() && self.log.segments.used() > self.high_segments()
+        self.offload.is_some() && self.uses_more_than(self.high_segments())
+    }
+
+    /// Whether more than `count` segments are in use. Emptied ones that wait for a large checkpoint do not count, or
+    /// each new segment would move at once, into a file of its own.
+    fn uses_more_than(&self, count: usize) -> bool {
+        let segments = &self.log.segments;
+        let emptied = || segments.closed(self.log.head()).filter(|it| it.stored.is_empty() && !it.moving).count();
+        segments.used() > count
+            && (self.checkpoint_spacing() == 0 || segments.used() > count + segments.pending_free() + emptied())
     }
 
     /// The high mark in segments.
@@ -60,7 +69,7 @@ impl<D: Device> ReplicaStore<D> {
 
     /// Whether appends outrun the moves, which should then hurry.
     fn is_behind(&self) -> bool {
-        self.is_short_of_space() || self.log.segments.used() > self.high_segments() + 4 * MAX_SEGMENTS_PER_MOVE
+        self.is_short_of_space() || self.uses_more_than(self.high_segments() + 4 * MAX_SEGMENTS_PER_MOVE)
     }
 
     /// Starts the next background job. A due move waits for at most one step of maintenance, and that for one move.

@@ -23,13 +23,14 @@ struct Member<D> {
     lsn: u64,
     appends: u32,
     state: Vec<u8>,
+    checkpoints: u64,
     /// There were writes since the last fence.
     written: bool,
 }
 
 impl<D: Device> Member<D> {
     fn new(store: ReplicaStore<D>) -> Self {
-        Self { store, now: Time(0), lsn: 0, appends: 0, state: b"state".to_vec(), written: true }
+        Self { store, now: Time(0), lsn: 0, appends: 0, state: b"state".to_vec(), checkpoints: 0, written: true }
     }
 
     /// Runs fences, background work and checkpoints until the store is idle.
@@ -43,6 +44,7 @@ impl<D: Device> Member<D> {
                 work();
             } else if self.store.checkpoint_wanted() {
                 self.store.checkpoint(Lsn(self.lsn), &self.state).unwrap();
+                self.checkpoints += 1;
                 self.written = true;
             } else {
                 return;
@@ -443,4 +445,28 @@ fn a_full_store_takes_half_a_segment_of_numbered_appends_and_can_still_be_trimme
     assert!((1..=SEGMENT / 2 / 1000).contains(&taken), "{taken}");
     member.trim_all();
     assert_eq!(member.store.room(), Room::Enough);
+}
+
+#[test]
+fn large_checkpoints_are_a_small_share_of_the_writes_and_grow_the_area_in_steps() {
+    for state_bytes in [SEGMENT / 2, 5 * SEGMENT] {
+        let (media, folder) = (SimMedia::new(8 << 20), SimFolder::new());
+        let options = options(SEGMENT, 256);
+        let mut member = Member::new(open_tiered(&media, &folder, options).unwrap().0);
+        member.store.move_above(16 * SEGMENT);
+        member.state = (0..state_bytes).map(|at| (at % 251) as u8).collect();
+        for appended in 0..1000 {
+            let before = member.store.usage();
+            member.append(3900).unwrap();
+            assert!(member.store.usage().area_bytes <= before.area_bytes + 3 * SEGMENT, "append {appended}");
+            assert!(before.used_bytes <= 20 * SEGMENT + 10 * state_bytes, "{before:?}");
+            assert!(before.records >= appended.min(32), "recent records stay in the area: {before:?}");
+            member.run_until_idle();
+        }
+        assert!(6 * member.checkpoints * state_bytes <= 1000 * 3900, "{} checkpoints", member.checkpoints);
+        drop(member.store);
+        let (store, recovered) = open_tiered(&media, &folder, options).unwrap();
+        assert_eq!(recovered.checkpoint.unwrap().1, member.state);
+        assert_eq!(read_all(&store, 1).len(), 1000);
+    }
 }
