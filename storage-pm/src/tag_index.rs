@@ -166,11 +166,9 @@ impl TagIndex {
 
     /// Approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let many = |numbers: &Numbers| match numbers {
-            Numbers::One(_) => 0,
-            Numbers::Many(numbers) => size_of::<VecDeque<SeqNum>>() + numbers.capacity() * size_of::<SeqNum>(),
-        };
-        let many: usize = self.tags.iter().map(|(_, numbers)| many(numbers)).sum();
+        // An estimate for the lists, since adding them up would visit every tag.
+        let repeated = self.postings.len() - self.tags.len();
+        let many = repeated.min(self.tags.len()) * size_of::<VecDeque<SeqNum>>() + repeated * size_of::<SeqNum>() * 3 / 2;
         many + self.tags.memory() + self.postings.len() * POSTING_BYTES
     }
 }
