@@ -187,8 +187,11 @@ pub enum ReadError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The archive is temporarily unavailable. The record is not damaged, and needs no repair.
-    #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
+    /// The archive is temporarily unavailable, or no file descriptor is free. The record needs no repair.
+    #[error(
+        "the record {color}/{number} {}cannot be read now: {source}",
+        if source.raw_os_error().is_some() { "" } else { "is archived, and " }
+    )]
     Unavailable {
         /// The color.
         color: Color,

@@ -1,4 +1,4 @@
-//! The limit on open files. Every connection and every SSD file uses one descriptor.
+//! The limit on open files. Every connection uses one descriptor.
 
 use std::error::Error;
 use std::io;

@@ -334,7 +334,7 @@ impl Offload {
                 )
             };
             let added = match add() {
-                Err(SsdError::Full { .. }) if tier.abandon_rewrites() => add(),
+                Err(SsdError::Full { .. }) if tier.free_space_for_move() => add(),
                 added => added,
             };
             let mut spare = SPARE_BUFFERS.lock();

@@ -168,7 +168,8 @@ impl TagIndex {
     pub(crate) fn bytes(&self) -> usize {
         // An estimate for the lists, since adding them up would visit every tag.
         let repeated = self.postings.len() - self.tags.len();
-        let many = repeated.min(self.tags.len()) * size_of::<VecDeque<SeqNum>>() + repeated * size_of::<SeqNum>() * 3 / 2;
+        let many =
+            repeated.min(self.tags.len()) * size_of::<VecDeque<SeqNum>>() + repeated * size_of::<SeqNum>() * 3 / 2;
         many + self.tags.memory() + self.postings.len() * POSTING_BYTES
     }
 }

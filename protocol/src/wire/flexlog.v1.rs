@@ -18,7 +18,7 @@ pub struct Hello {
     /// from the dialer: NAME of the address HOST:PORT/NAME, or empty
     #[prost(string, optional, tag = "6")]
     pub server: ::core::option::Option<::prost::alloc::string::String>,
-    /// A sum of flags: 1 offers and notices between nodes, 2 failure codes. The dialer names its own, and the node
+    /// A sum of the flags in docs/internals/compatibility.md. The dialer names its own, and the node
     /// answers with those that both have. Unknown bits are ignored.
     #[prost(uint64, tag = "7")]
     pub capabilities: u64,

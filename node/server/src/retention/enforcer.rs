@@ -195,7 +195,7 @@ impl Enforcer {
         let now = self.now();
         for color in self.schedule.round(now, MAX_CHECKS) {
             let Some(bytes) = engine.growth().bytes(color) else {
-                self.schedule.sleep(color, None);
+                self.schedule.park(color, None);
                 continue;
             };
             let last = self.check(engine, color);
@@ -203,7 +203,7 @@ impl Enforcer {
                 || self.in_flight.len() >= MAX_IN_FLIGHT
                 || self.planner.due(now, color).is_some();
             if !self.schedule.has_changed(color, (bytes, engine.stable(color))) && !is_waiting {
-                self.schedule.sleep(color, self.planner.deadline(color, last));
+                self.schedule.park(color, self.planner.deadline(color, last));
                 // The next append reaches this threshold.
                 engine.growth_mut().mark(color, bytes);
             }

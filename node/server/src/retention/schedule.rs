@@ -48,7 +48,7 @@ impl Schedule {
     }
 
     /// Leaves an active color out of the rounds, until the deadline if it has one.
-    pub(super) fn sleep(&mut self, color: Color, deadline: Option<u64>) {
+    pub(super) fn park(&mut self, color: Color, deadline: Option<u64>) {
         self.active.remove(&color);
         if let Some(at) = deadline {
             self.deadlines.insert((at, color));
@@ -71,7 +71,7 @@ mod tests {
                 for &color in &colors {
                     let bytes = if color == Color(0) { now } else { 0 };
                     if !schedule.has_changed(color, (bytes, SeqNum::MIN)) {
-                        schedule.sleep(color, Some(50 + color.0));
+                        schedule.park(color, Some(50 + color.0));
                     }
                 }
                 colors.len()

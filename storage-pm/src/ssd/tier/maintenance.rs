@@ -83,7 +83,7 @@ impl Tier {
 
     /// Frees space for a move that found the disk full, and returns whether it should try again. It gives up unfinished
     /// rewrites, or else rewrites one file with many dead records in the space that the move could not use.
-    pub(crate) fn abandon_rewrites(&self) -> bool {
+    pub(crate) fn free_space_for_move(&self) -> bool {
         let mut work = self.0.maintenance.lock();
         if work.rewrite.is_some() || work.tags.is_some() {
             work.abandon(self);

@@ -173,7 +173,7 @@ fn a_disk_too_full_for_a_move_is_freed_of_colors_that_share_their_blocks() {
     }
     log.step();
     assert_eq!(log.tier.usage().bytes, before);
-    assert_eq!((0..20).take_while(|_| log.tier.abandon_rewrites()).count(), 10);
+    assert_eq!((0..20).take_while(|_| log.tier.free_space_for_move()).count(), 10);
     assert!(log.tier.usage().bytes < before / 3);
     log.check(&[]).unwrap();
 }
