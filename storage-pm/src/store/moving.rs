@@ -151,7 +151,8 @@ impl<D: Device> ReplicaStore<D> {
             }
             return Ok(None);
         }
-        records.sort_unstable_by_key(|moved: &MovingRecord| (moved.color, moved.number));
+        // Each segment yields its colors in ascending runs, which a stable sort only merges.
+        records.sort_by_key(|moved: &MovingRecord| (moved.color, moved.number));
         let batch = Batch { records: Arc::new(records), source_spans };
         let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
         let segment_bytes = self.log.segment_bytes();

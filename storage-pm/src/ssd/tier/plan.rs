@@ -4,6 +4,7 @@
 //! Small files, and files with short runs, are merged with neighbors of a similar size, so each merge of a record
 //! multiplies the size of its file.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::limits;
 
 use super::output::MAX_TAG_ENTRIES;
@@ -65,7 +66,7 @@ impl Settings {
     /// a file is not merged, since a manifest entry has only one `upto`.
     pub(super) fn has_live_source(&self, meta: &FileMeta) -> bool {
         let live = &self.live_segments;
-        flexlog_planted::planted_bug!(MergeForgetsSources => return false);
+        planted_bug!(MergeForgetsSources => return false);
         meta.sources.iter().any(|source| live.last() < Some(source) || live.binary_search(source).is_ok())
     }
 }
