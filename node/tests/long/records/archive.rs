@@ -107,11 +107,13 @@ async fn old_records_live_in_a_bucket() {
     // A new replica copies from the others' archives, and has one of its own.
     std::fs::remove_dir_all(data.join("replica-3")).unwrap();
     let (_server, client, log) = start(&s3, data).await;
-    let is_calm = |status: &Status| replicas(status).count() == 3 && are_archived(status, 2) && !warns(status);
+    // A refill joins the files of both fills.
+    let has_both = |status: &Status| replicas(status).filter(|replica| replica.ssd_records > 30).count() == 3;
+    let is_calm = |status: &Status| has_both(status) && are_archived(status, 1) && !warns(status);
     wait_for(&client, "all files to be archived", is_calm).await;
     assert_whole(&log, &numbers).await;
     let count = |replica| objects.list("").unwrap().iter().filter(|it| it.name.contains(replica)).count();
-    assert!(count("/replica-4/") >= 2);
+    assert!(count("/replica-4/") > 0);
 
     log.trim(numbers[numbers.len() - 1]).await.unwrap();
     let are_deleted = |_: &Status| count("/replica-1/") + count("/replica-2/") + count("/replica-4/") == 0;
