@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::internal::RefillStore;
+use flexlog_protocol::internal::{Chunks, CopyRange, RefillStore};
 use flexlog_protocol::media::{
     Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Room, StoreError, Usage,
 };
@@ -131,7 +131,8 @@ impl LogStore for Observed {
     }
 
     fn refill(&mut self) -> Option<&mut dyn RefillStore> {
-        self.store.refill()
+        self.store.refill()?;
+        Some(self)
     }
 
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
@@ -263,6 +264,34 @@ impl LogStore for Observed {
 
     fn usage(&self) -> Usage {
         self.store.usage()
+    }
+}
+
+impl RefillStore for Observed {
+    fn chunks(&self, ranges: &[CopyRange]) -> Chunks {
+        self.store.chunks(ranges)
+    }
+
+    fn missing(&self, ranges: &[CopyRange]) -> Vec<CopyRange> {
+        self.store.missing(ranges)
+    }
+
+    fn begin_pass(&mut self, upto: Lsn, missing: &[CopyRange]) -> Vec<CopyRange> {
+        self.store.begin_pass(upto, missing)
+    }
+
+    fn add_chunk(&mut self, chunk: Bytes) -> Result<bool, StoreError> {
+        // A chunk may raise the store's version, which writes to the medium.
+        let result = self.store.add_chunk(chunk);
+        self.noted(result)
+    }
+
+    fn end_pass(&mut self) {
+        self.store.end_pass();
+    }
+
+    fn backlog(&self) -> usize {
+        self.store.backlog()
     }
 }
 
