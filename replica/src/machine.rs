@@ -99,6 +99,13 @@ impl Replica {
         Ok((replica, out))
     }
 
+    /// Counts a recovered staged append against the limit on staged bytes. Without this, each restart would admit as
+    /// many again, until no member had space for those of the others.
+    #[doc(hidden)]
+    pub fn count_recovered(&mut self, append: &flexlog_protocol::Append) {
+        self.state.sessions.set_staged_bytes(append.token(), append.encoded_len() as u32);
+    }
+
     /// Limits the bytes of staged client appends to `bytes`, or to [`limits::MAX_STAGED_BYTES`] if that is less.
     ///
     /// Members may hold different appends when their stores are full, and each still needs space for those of all

@@ -184,8 +184,18 @@ impl SessionTable {
         let state = if io.writes.contains(Write::Stage(token)) { SlotState::Staging } else { SlotState::Staged };
         session.put(token.seq, Slot { state, records, ..slot });
         session.set_outcome(token.seq, None);
-        self.usage.tokens += 1;
+        self.usage.add(slot);
         true
+    }
+
+    /// Sets the size of an append, if it is staged.
+    pub(crate) fn set_staged_bytes(&mut self, token: Token, bytes: u32) {
+        let Some(session) = self.open.get_mut(&token.session) else { return };
+        let Some(old) = session.get(token.seq).filter(|slot| !slot.is_numbered()) else { return };
+        let new = Slot { bytes, ..old };
+        session.put(token.seq, new);
+        self.usage.remove(old);
+        self.usage.add(new);
     }
 
     /// Moves the staged appends of `old` into this table, which comes from a snapshot, if they can still be numbered.

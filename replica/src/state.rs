@@ -158,8 +158,8 @@ impl State {
                 let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
                 self.tags.number(lsn, color, first, &it.marks, guard_check)
             });
-            let (digest, merged) = staged.map_or((0, 0), |slot| (slot.digest, slot.merged));
-            session.put(seq, Slot { color, records, digest, bytes: 0, merged, state: SlotState::Assigned(first, lsn) });
+            let (digest, bytes, merged) = staged.map_or((0, 0, 0), |slot| (slot.digest, slot.bytes, slot.merged));
+            session.put(seq, Slot { color, records, digest, bytes, merged, state: SlotState::Assigned(first, lsn) });
             if outcome.is_some() {
                 session.set_outcome(seq, outcome);
             }
@@ -179,7 +179,7 @@ impl State {
         let Staged { token, color, records, digest } = staged;
         let session = self.sessions.open.get_mut(&token.session);
         let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
-        // Its size is unknown without reading it, but it must count as a token.
+        // Its size is unknown until `Replica::count_recovered` is called.
         let slot = Slot { color, records, digest, bytes: 0, merged: 0, state: SlotState::Staged };
         session.stage(token.seq, slot, take_marks(marks, token));
         self.sessions.usage.add(slot);

@@ -346,7 +346,10 @@ impl Harness {
             staged,
             marks,
         };
-        let next = Self::from_recovered(recovered);
+        let mut next = Self::from_recovered(recovered);
+        for append in self.staged.values() {
+            next.replica.count_recovered(append);
+        }
         let staged = self.staged;
         let appends = self.appends;
         Self {
@@ -541,6 +544,19 @@ fn staged_bytes_stay_below_the_share_of_a_small_store() {
     harness.replica = harness.replica.with_staged_limit(10);
     assert_eq!(harness.append(session, 1, "12345"), []);
     assert_eq!(harness.append(session, 2, "12345"), [refused(session, 2, AppendRefusal::Busy)]);
+}
+
+#[test]
+fn staged_bytes_still_count_after_a_restart() {
+    let (mut harness, session) = Harness::serving();
+    harness.append(session, 1, "12345");
+    harness.sync();
+    let is_full = |limit| {
+        harness = std::mem::replace(&mut harness, Harness::fresh()).restart();
+        let replica = std::mem::replace(&mut harness.replica, Harness::fresh().replica);
+        replica.with_staged_limit(flexlog_protocol::limits::MAX_RECORD_BYTES as u64 + limit).is_at_staged_limit()
+    };
+    assert_eq!([5, 6].map(is_full), [true, false]);
 }
 
 #[test]

@@ -83,8 +83,13 @@ pub fn restore(
     store: &mut impl LogStore,
     recovered: Recovered,
 ) -> Result<Replica, RestoreError> {
-    let (replica, outputs) = Replica::restore_internal(id, shard, recovered)?;
+    let staged: Vec<_> = recovered.staged.iter().map(|staged| staged.token).collect();
+    let (mut replica, outputs) = Replica::restore_internal(id, shard, recovered)?;
     outputs.into_iter().for_each(|output| discard(store, output));
+    // An unreadable one is reported when its records are needed.
+    for append in staged.into_iter().filter_map(|token| store.read_staged(token).ok()?) {
+        replica.count_recovered(&append);
+    }
     Ok(replica)
 }
 
