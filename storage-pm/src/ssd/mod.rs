@@ -16,6 +16,7 @@
 
 mod archive;
 mod block;
+mod block_tags;
 mod caches;
 mod catalog;
 mod dead;

@@ -122,20 +122,24 @@ impl Writer {
             self.end_block()?;
         }
         self.extend_run(key, key, &sums);
-        self.add_tags(key, tags);
+        if sums.tagged > 0 {
+            self.add_tags(key, tags);
+        }
         self.block.push(header, encoded);
         self.block_sums.add(&sums);
         self.block_len += len;
         Ok(())
     }
 
-    /// Adds an intact block of one color as it is stored. Both files must have format 2.
-    pub(super) fn add_block(&mut self, row: &Row, stored: &Bytes) -> io::Result<()> {
+    /// Adds an intact block of one color as it is stored. Both files must have format 2. Without the hashes of its
+    /// `tags`, it is decompressed to find them.
+    pub(super) fn add_block(&mut self, row: &Row, stored: &Bytes, tags: &[u64]) -> io::Result<()> {
         debug_assert!(self.format == Format::Compressed && row.has_one_color());
         self.check_order(row.first)?;
         self.end_block()?;
         self.extend_run(row.first, row.last, &row.sums).len += row.len;
-        if row.sums.tagged > 0 {
+        self.postings.extend(tags.iter().map(|hash| (*hash, self.blocks.len() as u64)));
+        if row.sums.tagged > 0 && tags.is_empty() {
             let block = Block::parse_compressed(row, stored);
             for slot in &block.slots {
                 let parsed = block.intact(slot).and_then(|(_, encoded)| Sums::of(encoded));
@@ -161,6 +165,7 @@ impl Writer {
         Ok(())
     }
 
+    #[inline]
     fn extend_run(&mut self, first: Key, last: Key, sums: &Sums) -> &mut Row {
         if self.next_run.is_some() || self.runs.last().is_none_or(|run| run.last.0 != first.0) {
             self.end_run();

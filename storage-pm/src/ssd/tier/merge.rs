@@ -24,8 +24,8 @@ const RECORD_COST: u64 = 32;
 pub(super) enum Piece {
     /// A record's key, checksum and encoded form.
     Record(Key, u32, Bytes),
-    /// An intact block of format 2, as it is stored.
-    Block(Row, Bytes),
+    /// An intact block of format 2, as it is stored, and the hashes of its tags if they are known.
+    Block(Row, Bytes, Vec<u64>),
 }
 
 /// A file that could not be read.
@@ -107,9 +107,10 @@ impl Merge {
                 next.map_or(Head::End, |(row, stored)| Head::Stored(row, stored))
             }
             Head::Stored(row, stored) if row.last < limit && self.may_copy(tier, nth, &row, &stored) => {
-                self.work += if row.sums.tagged > 0 { row.sums.encoded } else { row.len };
+                let tags = self.scans[nth].tags(&row);
+                self.work += if row.sums.tagged > 0 && tags.is_empty() { row.sums.encoded } else { row.len };
                 self.last = Some(row.last);
-                pieces.push(Piece::Block(row, stored));
+                pieces.push(Piece::Block(row, stored, tags));
                 Head::Unread
             }
             Head::Stored(row, stored) => {

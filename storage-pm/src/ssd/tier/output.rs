@@ -88,6 +88,14 @@ struct OpenRun {
     has_duplicates: bool,
 }
 
+impl OpenRun {
+    /// Whether `key` continues it, outside the runs of all other files.
+    fn is_alone_at(&self, (color, number): Key) -> bool {
+        let Surroundings { covered_end, next_first, next_last } = self.others;
+        self.color == color && !self.has_duplicates && (covered_end..next_first.min(next_last)).contains(&number)
+    }
+}
+
 /// Writes ascending records to one file after another. It must end with [`Tier::publish`] or [`Output::abandon`]:
 /// dropping it leaves its files, since another tier may own the folder by then.
 #[derive(Debug)]
@@ -168,8 +176,10 @@ impl Output {
         crc: u32,
         encoded: &[u8],
     ) -> Result<(), SsdError> {
-        self.begin(tier, state)?;
-        self.enter(tier, key);
+        if !self.run.as_ref().is_some_and(|run| run.is_alone_at(key)) {
+            self.begin(tier, state)?;
+            self.enter(tier, key);
+        }
         let added = self.writer.iter_mut().try_for_each(|writer| writer.add(key.0, key.1, crc, encoded));
         added.map_err(|error| self.add_error(tier, key, error))
     }
@@ -181,12 +191,13 @@ impl Output {
         state: &mut WriterState,
         row: &Row,
         stored: &Bytes,
+        tags: &[u64],
     ) -> Result<(), SsdError> {
         self.begin(tier, state)?;
         let others = self.enter(tier, row.first).others;
         let is_alone = row.has_one_color() && others.covered_end <= row.first.1 && row.last.1 < others.next_first;
         if is_alone && self.options.format == Format::Compressed {
-            let added = self.writer.iter_mut().try_for_each(|writer| writer.add_block(row, stored));
+            let added = self.writer.iter_mut().try_for_each(|writer| writer.add_block(row, stored, tags));
             return added.map_err(|error| self.add_error(tier, row.first, error));
         }
         let block = Block::parse_compressed(row, stored);

@@ -209,11 +209,11 @@ impl Rewrite {
             tier.require_space(self.bytes.saturating_sub(self.merge.read))?;
         }
         for piece in pieces {
-            let (Piece::Record((color, _), ..) | Piece::Block(Row { first: (color, _), .. }, _)) = &piece;
+            let (Piece::Record((color, _), ..) | Piece::Block(Row { first: (color, _), .. }, ..)) = &piece;
             let output = &mut self.outputs[usize::from(self.large.contains(color))];
             match &piece {
                 Piece::Record(key, crc, encoded) => output.add(tier, state, *key, *crc, encoded)?,
-                Piece::Block(row, stored) => output.add_block(tier, state, row, stored)?,
+                Piece::Block(row, stored, tags) => output.add_block(tier, state, row, stored, tags)?,
             }
             if output.is_full(self.sizes.max_file) {
                 output.cut(tier)?;

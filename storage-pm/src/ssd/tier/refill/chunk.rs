@@ -6,6 +6,7 @@
 //! pieces, in ascending order
 //!   0, key, crc 4, len, bytes       a record. The key is a difference from the previous record's
 //!   1, len, row, bytes              a block of format 2. The row has its length
+//!   2, count, hashes                of all tags in the block before it. Optional
 //! crc        4        CRC32C of all before it
 //! ```
 
@@ -15,6 +16,7 @@ use flexlog_protocol::checksum::crc32c_append;
 use super::Ranges;
 use crate::ssd::block::is_intact;
 use crate::ssd::format::MAX_BLOCK;
+use crate::ssd::postings::MAX_HASH;
 use crate::ssd::rows::{
     ALL_KEYS, Row, decode_table, encode_table, is_table, put_key, put_varint, take_key, take_varint,
 };
@@ -22,6 +24,7 @@ use crate::ssd::tier::merge::Piece;
 
 const RECORD: u8 = 0;
 const BLOCK: u8 = 1;
+const TAGS: u8 = 2;
 
 /// All records that the donor has in `ranges`.
 #[derive(Debug, Default)]
@@ -46,11 +49,17 @@ fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off(..len as usize)
 }
 
+fn take_tags(rest: &mut &[u8]) -> Option<Vec<u64>> {
+    let Some(after) = rest.strip_prefix(&[TAGS]) else { return Some(Vec::new()) };
+    *rest = after;
+    (0..take_varint(rest)?).map(|_| take_varint(rest).filter(|hash| (1..=MAX_HASH).contains(hash))).collect()
+}
+
 impl Chunk {
     pub(super) fn encode(&self, store_version: u32) -> Bytes {
         let mut bytes = store_version.to_le_bytes().to_vec();
         self.ranges.put(&mut bytes);
-        bytes.reserve(self.pieces.iter().map(|(Piece::Record(.., it) | Piece::Block(_, it))| it.len() + 64).sum());
+        bytes.reserve(self.pieces.iter().map(|(Piece::Record(.., it) | Piece::Block(_, it, _))| it.len() + 128).sum());
         let mut previous = ALL_KEYS.start;
         for piece in &self.pieces {
             match piece {
@@ -62,12 +71,19 @@ impl Chunk {
                     bytes.extend_from_slice(encoded);
                     previous = *key;
                 }
-                Piece::Block(row, stored) => {
+                Piece::Block(row, stored, tags) => {
                     let row = encode_table(&[Row { offset: 0, ..*row }]);
                     bytes.push(BLOCK);
                     put_varint(&mut bytes, row.len() as u64);
                     bytes.extend_from_slice(&row);
                     bytes.extend_from_slice(stored);
+                    if !tags.is_empty() {
+                        bytes.push(TAGS);
+                        put_varint(&mut bytes, tags.len() as u64);
+                        for hash in tags {
+                            put_varint(&mut bytes, *hash);
+                        }
+                    }
                 }
             }
         }
@@ -90,7 +106,8 @@ impl Chunk {
                 BLOCK => {
                     let row = decode_table(take_bytes(&mut rest)?).filter(|rows| is_table(rows))?.pop()?;
                     let is_valid = |stored: &&[u8]| stored.len() <= MAX_BLOCK && is_intact(&row, stored);
-                    Piece::Block(row, bytes.slice_ref(rest.split_off(..row.len as usize).filter(is_valid)?))
+                    let stored = bytes.slice_ref(rest.split_off(..row.len as usize).filter(is_valid)?);
+                    Piece::Block(row, stored, take_tags(&mut rest)?)
                 }
                 _ => return None,
             });

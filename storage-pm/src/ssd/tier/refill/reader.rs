@@ -15,6 +15,7 @@ use tracing::warn;
 use super::Ranges;
 use super::chunk::Chunk;
 use crate::ssd::block::Block;
+use crate::ssd::block_tags::BlockTags;
 use crate::ssd::error::{Refusal, SsdError, is_temporary};
 use crate::ssd::file::{BlockIndex, SsdFile};
 use crate::ssd::format::Format;
@@ -37,6 +38,7 @@ struct Source {
     /// Adjacent blocks, and the offset of the first.
     stored: (u64, Bytes),
     parsed: Option<(Row, Block)>,
+    tags: BlockTags,
 }
 
 impl Source {
@@ -122,8 +124,13 @@ impl ChunkReader {
     /// Puts a file's source first.
     fn select(&mut self, file: &Arc<SsdFile>) {
         let known = self.sources.iter().position(|source| Arc::ptr_eq(&source.file, file));
-        let new =
-            || Source { file: file.clone(), index: BlockIndex::direct(), stored: (0, Bytes::new()), parsed: None };
+        let new = || Source {
+            file: file.clone(),
+            index: BlockIndex::direct(),
+            stored: (0, Bytes::new()),
+            parsed: None,
+            tags: BlockTags::default(),
+        };
         let source = known.and_then(|at| self.sources.remove(at)).unwrap_or_else(new);
         self.sources.push_front(source);
         self.sources.truncate(MAX_SOURCES);
@@ -158,9 +165,10 @@ impl ChunkReader {
             let stored = source.stored((ordinal, row), ahead)?;
             let is_whole = blocks.len() == 1 && keys.start <= row.first && row.last < keys.end;
             if is_whole && file.format() == Format::Compressed && file.is_intact(&row, &stored) {
+                let tags = source.tags.of(file, ordinal, &row);
                 // The learner may have to decompress it.
-                self.work += row.len.max(row.sums.encoded / 16);
-                return Ok((keys.end.1, Some(vec![Piece::Block(row, stored)])));
+                self.work += (row.len + size_of_val(&tags[..]) as u64).max(row.sums.encoded / 16);
+                return Ok((keys.end.1, Some(vec![Piece::Block(row, stored, tags)])));
             }
             if source.parsed.as_ref().is_none_or(|(parsed, _)| *parsed != row) {
                 self.work += row.len.max(row.sums.encoded) + ITEM_COST * row.sums.records;

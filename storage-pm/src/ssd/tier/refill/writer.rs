@@ -165,9 +165,9 @@ impl OpenFile {
             match piece {
                 Piece::Record(key, ..) if is_stored(output, *key) => {}
                 Piece::Record(key, crc, encoded) => output.add(tier, state, *key, *crc, encoded)?,
-                Piece::Block(row, stored)
+                Piece::Block(row, stored, _)
                     if may_repeat && is_block_stored(output, Block::parse_compressed(row, stored)) => {}
-                Piece::Block(row, stored) => output.add_block(tier, state, row, stored)?,
+                Piece::Block(row, stored, tags) => output.add_block(tier, state, row, stored, tags)?,
             }
         }
         self.ranges.extend(chunk.ranges.iter());
