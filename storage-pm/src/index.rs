@@ -362,8 +362,10 @@ impl ColorIndex {
     /// The index of a record's run, and its index within that run.
     #[inline]
     fn locate(&self, number: SeqNum) -> Option<(usize, usize)> {
-        let nth = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
-        let run = &self.runs[nth];
+        // A move asks for each number of the first run.
+        let is_later = self.runs.get(1).is_some_and(|run| run.first <= number);
+        let nth = if is_later { self.runs.partition_point(|run| run.first <= number) - 1 } else { 0 };
+        let run = self.runs.get(nth)?;
         let offset = run.offset(number).filter(|offset| *offset >= run.skipped)?;
         (*run.locs.get(offset)? != NONE).then_some((nth, offset))
     }

@@ -7,41 +7,35 @@
 //! crash in between leaves the records in both tiers; recovery detects that by the segment generations that the
 //! manifest lists with the file.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+mod sources;
+
+use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
-use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
-use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::codec::StagedMeta;
+use self::sources::SourceSegments;
 use crate::index::Loc;
-use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, LogAddress};
+use crate::layout::LogAddress;
 use crate::segments::Spans;
-use crate::ssd::{self, Changes, NextStep, Removal, Scrubber, SsdError, Tier};
+use crate::ssd::{Changes, NextStep, Removal, Scrubber, SsdError, Tier};
 
 /// The delay before trimmed space is reclaimed, and before an abandoned move is retried: 1 s, in microseconds.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
 /// The number of removals that are passed to the tier even if no file has their colors.
 const REMOVALS_PER_STEP: usize = 1024;
-/// Operators' log filters name this target.
-const LOG_TARGET: &str = "flexlog_storage_pm::tiers";
 /// The memory overhead of a cached record, in bytes.
 const CACHED_OVERHEAD: u64 = 96;
 
 /// The maximum number of segments that move into one SSD file.
 pub(crate) const MAX_SEGMENTS_PER_MOVE: usize = 4;
-
-/// The segment buffers of the process's last move. New ones would cost a page fault for every 4 KiB that moves.
-static SPARE_BUFFERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// Records that were read from SSD files, by color and number; bounded in bytes.
 pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, ByteWeighter>);
@@ -92,9 +86,6 @@ pub(crate) struct MovingRecord {
 }
 
 type TierRead = fn(&Tier, Query<'_>, &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError>;
-
-/// The generation and contents of segments, by slot.
-type SegmentContents = BTreeMap<usize, (u32, Vec<u8>)>;
 
 /// A source segment of a move.
 #[derive(Clone, Copy, Debug)]
@@ -313,34 +304,22 @@ impl Offload {
         let tier = self.tier.clone();
         let records = Arc::clone(&batch.records);
         self.start(batch, move || {
-            let (segments, skipped_slots) = read_segments(&*area, segment_bytes, &sources, &records);
-            let is_kept = |moved: &&MovingRecord| !is_omitted(&segments, segment_bytes, moved);
-            let found = |moved: &MovingRecord| {
-                let (crc, encoded) = encoded_record(&segments, segment_bytes, moved)?;
-                let MovingRecord { color, number, .. } = *moved;
-                Some(Ok(ssd::Moved { color, number, crc, encoded: Cow::Borrowed(encoded) }))
-            };
-            let generations = sources.iter().filter(|source| segments.contains_key(&source.slot));
-            let generations: Vec<u32> = generations.map(|source| source.generation).collect();
-            if generations.is_empty() {
-                return Outcome::Moved { skipped_slots };
+            let mut segments = SourceSegments::read(&*area, segment_bytes, &sources);
+            let mut may_free_space = true;
+            while !segments.generations().is_empty() {
+                let added =
+                    tier.add_with(&mut segments.encoded(&records).map(Ok), upto, segments.generations(), is_paced);
+                match added {
+                    Ok(_) => break,
+                    Err(SsdError::Full { .. }) if may_free_space && tier.free_space_for_move() => {
+                        may_free_space = false
+                    }
+                    // The file's writer checks each record, so the segments are searched only after it found damage.
+                    Err(SsdError::Source { .. }) if segments.skip_damaged(&records) => {}
+                    Err(error) => return outcome_of(error),
+                }
             }
-            let add = || {
-                tier.add_with(
-                    &mut records.iter().filter(is_kept).filter_map(found),
-                    upto,
-                    generations.clone(),
-                    is_paced,
-                )
-            };
-            let added = match add() {
-                Err(SsdError::Full { .. }) if tier.free_space_for_move() => add(),
-                added => added,
-            };
-            let mut spare = SPARE_BUFFERS.lock();
-            spare.extend(segments.into_values().map(|(_, bytes)| bytes));
-            spare.truncate(MAX_SEGMENTS_PER_MOVE);
-            added.map_or_else(outcome_of, |_| Outcome::Moved { skipped_slots })
+            Outcome::Moved { skipped_slots: std::mem::take(&mut segments.skipped_slots) }
         })
     }
 
@@ -437,89 +416,6 @@ fn outcome_of(error: SsdError) -> Outcome {
         | SsdError::Refused(_)
         | SsdError::Source { .. } => Outcome::Abandoned(why),
     }
-}
-
-/// Reads the source segments. Also returns the slots of those with an unreadable record. These stay as a whole, because
-/// recovery tracks moves by segment, not by record.
-fn read_segments(
-    area: &dyn AreaReader,
-    segment_bytes: u64,
-    sources: &[Source],
-    records: &[MovingRecord],
-) -> (SegmentContents, Vec<usize>) {
-    let mut segments = BTreeMap::new();
-    let mut skipped_slots = Vec::new();
-    for source in sources {
-        let mut bytes = SPARE_BUFFERS.lock().pop().unwrap_or_default();
-        bytes.reserve_exact((segment_bytes as usize).saturating_sub(bytes.len()));
-        bytes.resize(source.end as usize, 0);
-        match area.read(layout::start_of(source.slot, segment_bytes), &mut bytes) {
-            Ok(()) => {
-                segments.insert(source.slot, (source.generation, bytes));
-            }
-            Err(error) => {
-                tracing::error!(
-                    target: LOG_TARGET,
-                    %error,
-                    slot = source.slot,
-                    "a segment cannot be read to move its records: they stay"
-                );
-                skipped_slots.push(source.slot);
-            }
-        }
-    }
-    for moved in records {
-        let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
-        let is_needed = segments.contains_key(&slot) && !is_omitted(&segments, segment_bytes, moved);
-        if is_needed
-            && encoded_record(&segments, segment_bytes, moved)
-                .is_none_or(|(crc, encoded)| stored_checksum(encoded) != crc)
-        {
-            let MovingRecord { color, number, .. } = moved;
-            tracing::error!(
-                target: LOG_TARGET,
-                slot,
-                "the record {color}/{number} is damaged: the records of its segment stay in the area"
-            );
-            segments.remove(&slot);
-            skipped_slots.push(slot);
-        }
-    }
-    (segments, skipped_slots)
-}
-
-/// Whether a record is removed and can be omitted from the file. One that was copied without a tag is kept even if it
-/// is void, because only its entry could tell `verify` that it may be missing.
-fn is_omitted(segments: &SegmentContents, segment_bytes: u64, moved: &MovingRecord) -> bool {
-    moved.loc.is_removed() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
-}
-
-/// A record's checksum and encoded bytes.
-fn encoded_record<'a>(
-    segments: &'a SegmentContents,
-    segment_bytes: u64,
-    moved: &MovingRecord,
-) -> Option<(u32, &'a [u8])> {
-    let (meta, body) = meta_of(segments, segment_bytes, moved)?;
-    let (range, crc) = meta.record(body, moved.loc.index()).filter(|_| meta.staged.color == moved.color)?;
-    Some((crc, &body[range]))
-}
-
-/// The metadata and body of the entry that holds a record.
-fn meta_of<'a>(
-    segments: &'a SegmentContents,
-    segment_bytes: u64,
-    moved: &MovingRecord,
-) -> Option<(StagedMeta, &'a [u8])> {
-    let at = moved.loc.entry() - HEAD_BYTES;
-    let (generation, bytes) = segments.get(&((at / segment_bytes) as usize))?;
-    let entry = bytes.get((at % segment_bytes) as usize..)?;
-    let header = Header::peek(entry)?;
-    if !header.kind.has_records() || header.generation != *generation {
-        return None;
-    }
-    let body = entry.get(ENTRY_HEADER..ENTRY_HEADER + header.body_len as usize)?;
-    Some((StagedMeta::decode(body)?, body))
 }
 
 impl SsdError {

@@ -120,6 +120,10 @@ impl TagIndex {
 
     /// Forgets a number.
     pub(crate) fn forget(&mut self, number: SeqNum) {
+        // A move forgets the oldest numbers in order, and most have no tag.
+        if self.postings.first().is_none_or(|(first, _)| number < *first) {
+            return;
+        }
         let ids: Vec<TagId> = self.ids_of(number).collect();
         for id in ids {
             self.postings.remove(&(number, id));
