@@ -382,6 +382,14 @@ impl ColorIndex {
         })
     }
 
+    /// The number of consecutive records in `from..upto` that follow `loc` in its entry, up to `most`.
+    pub(crate) fn count_following(&self, loc: Loc, from: SeqNum, upto: SeqNum, most: usize) -> usize {
+        let Some((nth, offset)) = self.locate(from) else { return 0 };
+        let run = &self.runs[nth];
+        let locs = run.locs[..run.below(upto)].iter().skip(offset).take(most).zip(loc.index() + 1..);
+        locs.take_while(|(next, index)| next.is_same_record(Loc::new(loc.entry(), *index))).count()
+    }
+
     /// The records with `tag` from `from` up to but not including `upto`, in order.
     pub(crate) fn range_tagged(&self, tag: &Tag, from: SeqNum, upto: SeqNum) -> impl Iterator<Item = (SeqNum, Loc)> {
         let numbers = self.tagged.iter().flat_map(move |tagged| tagged.range(tag, from, upto));

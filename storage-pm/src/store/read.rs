@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::io;
 
+use bytes::Bytes;
 use flexlog_protocol::media::{Device, LaterRead, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
 
@@ -16,6 +17,10 @@ use crate::offload::Offload;
 
 /// Bytes of an entry that are fetched before its header is parsed: enough for the head and a small record.
 const READ_BYTES: usize = 1024;
+
+/// The most records of an append, and of their bytes, that are read at once. They share one allocation.
+const BATCH_RECORDS: usize = 256;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// The purpose of a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,6 +112,23 @@ impl<D: Device> ReplicaStore<D> {
             next = number.above();
             if number.plus(1).is_none() {
                 break;
+            }
+            // Most appends have one record, so only the second one starts a search for more.
+            let Some((_, loc)) = in_area.filter(|(first, loc)| *first == number && loc.index() > 0) else { continue };
+            let most = BATCH_RECORDS.min(max_records - count);
+            let following = color_index.map_or(0, |index| index.count_following(loc, next, upto, most));
+            if following > 0 && bytes < max_bytes {
+                let limit = (following, BATCH_BYTES.min(max_bytes - bytes));
+                // The next round reports the first record that is unreadable.
+                let _ = self.load_each(color, Loc::new(loc.entry(), loc.index() + 1), limit, |record| {
+                    let fits = bytes < max_bytes && bytes + record.read_len() <= max_bytes;
+                    bytes += record.read_len();
+                    if fits {
+                        into.push((next, record));
+                        count += 1;
+                        next = next.above();
+                    }
+                });
             }
         }
         Ok(Reading::Done { covered: next })
@@ -210,6 +232,20 @@ impl<D: Device> ReplicaStore<D> {
 
     /// Reads one record. Returns `Ok(None)` if it is damaged.
     pub(super) fn load(&self, color: Color, loc: Loc) -> io::Result<Option<Record>> {
+        let mut found = None;
+        self.load_each(color, loc, (1, usize::MAX), |record| found = Some(record))?;
+        Ok(found)
+    }
+
+    /// Reads up to `count` records of an entry from `loc` on, while they are intact and within `max_bytes`.
+    #[inline]
+    fn load_each(
+        &self,
+        color: Color,
+        loc: Loc,
+        (count, max_bytes): (usize, usize),
+        mut emit: impl FnMut(Record),
+    ) -> io::Result<()> {
         let at = loc.entry();
         let slot = self.log.slot_of(at);
         let end = layout::start_of(slot + 1, self.log.segment_bytes());
@@ -224,13 +260,13 @@ impl<D: Device> ReplicaStore<D> {
         let valid_meta = Header::peek(&bytes)
             .filter(|header| header.kind.has_records() && header.generation == self.log.segments.get(slot).generation)
             .and_then(|_| StagedMeta::decode(bytes.get(ENTRY_HEADER..)?))
-            .filter(|meta| meta.staged.color == color && loc.index() < meta.staged.records);
-        let Some(meta) = valid_meta else { return Ok(None) };
+            .filter(|meta| meta.staged.color == color && loc.index() + count as u32 <= meta.staged.records);
+        let Some(meta) = valid_meta else { return Ok(()) };
         let index = loc.index() as usize;
         let table = ENTRY_HEADER + meta.table_at();
         let records = ENTRY_HEADER + meta.records_at();
         if records > available {
-            return Ok(None);
+            return Ok(());
         }
         let fetch = |from: usize, len: usize| -> io::Result<Cow<'_, [u8]>> {
             match bytes.get(from..from + len) {
@@ -239,14 +275,20 @@ impl<D: Device> ReplicaStore<D> {
             }
         };
         let first_row = index.saturating_sub(1);
-        let rows = fetch(table + codec::ROW * first_row, codec::ROW * (index + 1 - first_row))?;
-        let from = if index == 0 { Some(0) } else { codec::row(&rows, 0).map(|(end, _)| end as usize) };
-        let (Some(from), Some((to, crc))) = (from, codec::row(&rows, index - first_row)) else { return Ok(None) };
-        let to = to as usize;
-        if from > to || to > available - records {
-            return Ok(None);
+        let rows = fetch(table + codec::ROW * first_row, codec::ROW * (index + count - first_row))?;
+        let row = |index: usize| codec::row(&rows, index - first_row).map(|(end, crc)| (end as usize, crc));
+        let Some((mut from, _)) = (if index == 0 { Some((0, 0)) } else { row(first_row) }) else { return Ok(()) };
+        let within = from..=from.saturating_add(max_bytes).min(available - records);
+        let rows = (index..index + count).map_while(row).take_while(|(end, _)| within.contains(end));
+        let Some((to, _)) = rows.clone().last() else { return Ok(()) };
+        let mut encoded = Bytes::from(fetch(records + from, to - from)?.into_owned());
+        for (end, crc) in rows {
+            let record = (from..=to).contains(&end).then(|| decode_record(encoded.split_to(end - from), crc));
+            let Some(record) = record.flatten() else { break };
+            emit(record);
+            from = end;
         }
-        Ok(decode_record(fetch(records + from, to - from)?.into_owned().into(), crc))
+        Ok(())
     }
 
     pub(super) fn load_staged(&self, token: Token, at: u64) -> io::Result<Option<Append>> {
