@@ -71,10 +71,17 @@ pub(super) fn put_field_varint(out: &mut BytesMut, field: u8, value: u64) {
 /// Begins a length-delimited field; its `len` bytes are to follow.
 #[inline]
 pub(super) fn put_field_head(out: &mut BytesMut, field: u8, len: usize) {
-    out.put_u8(key_len(field));
-    put_varint(out, len as u64);
+    match len {
+        ..0x80 => out.extend_from_slice(&[key_len(field), len as u8]),
+        0x80..0x4000 => out.extend_from_slice(&[key_len(field), len as u8 | 0x80, (len >> 7) as u8]),
+        _ => {
+            out.put_u8(key_len(field));
+            put_long_varint(out, len as u64);
+        }
+    }
 }
 
+#[inline]
 pub(super) fn put_field_bytes(out: &mut BytesMut, field: u8, bytes: &[u8]) {
     put_field_head(out, field, bytes.len());
     out.put_slice(bytes);
@@ -147,6 +154,10 @@ impl<'a> Fields<'a> {
                 self.rest = rest;
                 Ok(u64::from(*byte))
             }
+            [low, high @ 0..=0x7f, rest @ ..] => {
+                self.rest = rest;
+                Ok(u64::from(low & 0x7f) | u64::from(*high) << 7)
+            }
             _ => self.long_varint(),
         }
     }
@@ -174,7 +185,8 @@ impl<'a> Fields<'a> {
     }
 
     /// The next field's number and value; `None` at the end.
-    #[inline]
+    // A call returns its large result through memory, which costs more than the parsing.
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Result<Option<(u32, Value<'a>)>, WireError> {
         if self.rest.is_empty() {
             return Ok(None);
