@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, Reading};
+use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, SeqNum, Time};
 use flexlog_replica::internal::Input;
 use flexlog_replica::{Damage, FetchId};
@@ -24,6 +24,8 @@ const CHUNK_RECORDS: usize = 1024;
 const READ_COST: u64 = 4096;
 /// Minimum interval between the starts of two passes, in microseconds: 10 min.
 const PASS_MICROS: u64 = 600_000_000;
+/// The wait before a read is repeated that found no free file descriptor, in microseconds.
+const RETRY_MICROS: u64 = 1_000_000;
 
 /// What a pass reads next, after its current ranges.
 #[derive(Debug, Default)]
@@ -62,6 +64,25 @@ impl Scrub {
     fn charge(&mut self, now: Time, bytes: u64) {
         let micros = bytes.max(READ_COST).saturating_mul(1_000_000) / self.rate.max(1);
         self.due = self.due.max(now).after(micros);
+    }
+
+    /// Moves past what a read of the current range has covered, and returns the damage that it found.
+    fn advance(&mut self, now: Time, late: Late) -> Option<Damage> {
+        let bytes: u64 = late.records.iter().map(|(_, record)| record.read_len() as u64).sum();
+        self.reading = false;
+        self.bytes += bytes;
+        self.charge(now, bytes);
+        if matches!(late.error, Some(ReadError::Unavailable { .. })) {
+            // This says nothing about the stored bytes.
+            self.due = self.due.after(RETRY_MICROS);
+            return None;
+        }
+        let damage = late.error.map(Damage::from);
+        let next = damage.as_ref().map_or(late.covered, |damage| damage.number.above().max(damage.end));
+        if let Some((color, numbers)) = self.ranges.pop().filter(|(_, numbers)| next < numbers.end) {
+            self.ranges.push((color, next..numbers.end));
+        }
+        damage
     }
 }
 
@@ -156,17 +177,8 @@ impl<S: LogStore> Engine<S> {
     /// Takes the result of a read of the current range.
     pub(crate) fn scrub_read(&mut self, index: usize, late: Late) {
         let scrub = &mut self.members[index].scrub;
-        let bytes = late.records.iter().map(|(_, record)| record.read_len() as u64).sum();
-        scrub.reading = false;
-        scrub.bytes += bytes;
-        scrub.charge(self.now, bytes);
-        let mut next = late.covered;
-        if let Some(damage) = late.error.map(Damage::from) {
-            next = damage.number.above().max(damage.end);
+        if let Some(damage) = scrub.advance(self.now, late) {
             self.queue.push_back(Message::Member(index, Input::Damaged { damage, since: scrub.since }));
-        }
-        if let Some((color, numbers)) = scrub.ranges.pop().filter(|(_, numbers)| next < numbers.end) {
-            scrub.ranges.push((color, next..numbers.end));
         }
     }
 
@@ -180,5 +192,27 @@ impl<S: LogStore> Engine<S> {
         if found.is_done {
             member.begin_area_scrub();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unavailable_range_is_read_again_and_is_not_damage() {
+        let (color, number, end) = (Color(1), SeqNum::MIN, SeqNum::MAX);
+        let now = Time::default();
+        let failed = |error| Late { records: Vec::new(), covered: number, error: Some(error) };
+        let mut scrub = Scrub { rate: 1 << 20, ranges: vec![(color, number..end)], ..Scrub::default() };
+
+        let source = std::io::Error::other("too many open files");
+        assert!(scrub.advance(now, failed(ReadError::Unavailable { color, number, end, source })).is_none());
+        assert_eq!(scrub.ranges, [(color, number..end)]);
+        assert!(scrub.due >= now.after(RETRY_MICROS));
+
+        let damaged = ReadError::Damaged { what: "file".into(), color, number, end, at: 0 };
+        assert!(scrub.advance(now, failed(damaged)).is_some());
+        assert!(scrub.ranges.is_empty());
     }
 }
