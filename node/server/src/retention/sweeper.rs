@@ -11,7 +11,7 @@ use flexlog_protocol::api::RequestId;
 use flexlog_protocol::internal::{Answer, Request};
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Note, SeqNum};
+use flexlog_protocol::{Color, Lsn, Note, SeqNum};
 use flexlog_replica::Replica;
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -29,6 +29,8 @@ const MAX_SLOTS: usize = 32_768;
 pub(crate) struct Sweeper {
     /// Each color's trim point when its last scan was planned.
     planned: FxHashMap<Color, SeqNum>,
+    /// The commit index of the last plan, unless that may have left a color out.
+    planned_at: Option<Lsn>,
     /// Unfinished scans, each with its next slot.
     scans: VecDeque<(Color, TagId)>,
     unanswered: usize,
@@ -41,13 +43,26 @@ impl Sweeper {
 
     /// Plans a scan of each color that was trimmed since its last one. `member` is `None` if another server sweeps.
     pub(crate) fn plan(&mut self, member: Option<&Replica>) {
+        let Some(member) = member else {
+            *self = Self { unanswered: self.unanswered, ..Self::default() };
+            return;
+        };
+        let open = member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open);
+        self.plan_at(member.commit(), open.map(|color| (color, member.trim_point(color))));
+    }
+
+    fn plan_at(&mut self, commit: Lsn, trim_points: impl Iterator<Item = (Color, Option<SeqNum>)>) {
+        // Trim points and phases change only when an entry commits.
+        if self.planned_at == Some(commit) {
+            return;
+        }
+        self.planned_at = self.is_idle().then_some(commit);
         let before = mem::take(&mut self.planned);
-        let Some(member) = member else { return self.scans.clear() };
         let scanning: FxHashSet<Color> = self.scans.iter().map(|(color, _)| *color).collect();
-        for color in member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open) {
+        for (color, trim_point) in trim_points {
             let mut planned = before.get(&color).copied();
-            if planned != member.trim_point(color) && !scanning.contains(&color) {
-                planned = member.trim_point(color);
+            if planned != trim_point && !scanning.contains(&color) {
+                planned = trim_point;
                 self.scans.push_back((color, 0));
             }
             self.planned.extend(planned.map(|point| (color, point)));
@@ -82,10 +97,37 @@ impl Sweeper {
             Answer::Failed { id: ID, why, .. } => {
                 logging::debug!(%why, "cannot free an idempotency key now; will retry");
                 self.planned.clear();
+                self.planned_at = None;
             }
             other => return Some(other),
         }
         self.unanswered = self.unanswered.saturating_sub(1);
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plans for `count` colors that are trimmed up to the commit index, and returns how many were visited.
+    fn plan(sweeper: &mut Sweeper, commit: u64, count: usize) -> usize {
+        let mut points = (0..count).map(|color| (Color(color as u64), Some(SeqNum::from_raw(commit))));
+        sweeper.plan_at(Lsn(commit), &mut points);
+        count - points.len()
+    }
+
+    #[test]
+    fn an_idle_shard_visits_no_color_and_misses_no_trim() {
+        for count in [100, 1000] {
+            let mut sweeper = Sweeper::default();
+            assert_eq!([1, 1, 2].map(|commit| plan(&mut sweeper, commit, count)), [count, 0, count]);
+            // The second trim came during the scans, so they are repeated when they have ended.
+            for expected in [count, 0] {
+                sweeper.scans.clear();
+                assert_eq!(plan(&mut sweeper, 2, count), expected);
+                assert_eq!(sweeper.scans.len(), expected);
+            }
+        }
     }
 }
