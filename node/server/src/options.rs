@@ -57,8 +57,8 @@ pub struct Options {
     pub archive: Option<String>,
     /// Bytes of SSD files per replica above which the oldest move to the archive, if there is one.
     pub ssd_limit: u64,
-    /// Percent of an area, 1 to 99, above which its oldest records move to SSD files. With 0, the default, they move
-    /// above half of the area, and on a disk also above 256 MiB.
+    /// Percent of an area, 1 to 99, above which its oldest records move to SSD files; 50 by default. With 0 they move
+    /// above half of the area, and on a disk also above 256 MiB, which shortens a start. The commands default to that.
     pub high_mark: u8,
     /// The size of each replica's read cache, in bytes.
     pub cache_bytes: u64,
@@ -76,6 +76,10 @@ pub struct Options {
 }
 
 impl Options {
+    /// The `high_mark` that suits the device.
+    #[doc(hidden)]
+    pub const AUTO_HIGH_MARK: u8 = 0;
+
     /// The default settings for a cluster in `directory`.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Self {
@@ -90,7 +94,7 @@ impl Options {
             ssd: SsdPlace::default(),
             archive: None,
             ssd_limit: SSD_LIMIT_BYTES,
-            high_mark: 0,
+            high_mark: flexlog_storage_pm::Options::default().high_mark,
             cache_bytes: limits::CACHE_BYTES,
             aux_bytes: limits::AUX_CACHE_BYTES,
             scrub_mib_s: limits::SCRUB_MIB_S,
@@ -102,7 +106,7 @@ impl Options {
 
     /// The high mark, if one was chosen.
     pub(crate) fn chosen_high_mark(&self) -> Option<u8> {
-        (self.high_mark > 0).then_some(self.high_mark)
+        (self.high_mark != Self::AUTO_HIGH_MARK).then_some(self.high_mark)
     }
 
     /// The path of a shard's retention file. A process of a multi-process cluster uses that of the first shard.

@@ -314,7 +314,7 @@ impl<'a> Process<'a> {
             ssd: if storage.ssd.unwrap_or(true) { SsdPlace::Beside } else { SsdPlace::Nowhere },
             archive: storage.archive.clone(),
             ssd_limit: storage.ssd_limit.unwrap_or(defaults.ssd_limit),
-            high_mark: storage.high_mark.unwrap_or(defaults.high_mark),
+            high_mark: storage.high_mark.unwrap_or(Settings::AUTO_HIGH_MARK),
             cache_bytes: storage.cache.unwrap_or(defaults.cache_bytes),
             aux_bytes: storage.aux.unwrap_or(defaults.aux_bytes),
             scrub_mib_s: storage.scrub_mib_s.unwrap_or(defaults.scrub_mib_s),

@@ -63,7 +63,7 @@ impl StorageArgs {
             ssd: self.ssd.clone(),
             archive: self.archive.clone(),
             ssd_limit: self.ssd_limit,
-            high_mark: self.high_mark.unwrap_or(defaults.high_mark),
+            high_mark: self.high_mark.unwrap_or(Options::AUTO_HIGH_MARK),
             cache_bytes: self.cache,
             aux_bytes: self.aux,
             scrub_mib_s: self.scrub_mib_s,
