@@ -9,6 +9,7 @@
 //! record is trimmed late, by a little more than a 64th of the limit, and never early:
 //! - losing a sample, or merging it into a later one, only keeps records longer;
 //! - bytes count from when they are staged, so a sample includes at least all records below its number;
+//! - a downtime that the clock adds late ages only the samples from before it;
 //! - time never goes back here: it is the highest seen. [`clock`] defines which time that is.
 //!
 //! Every member of a shard samples, and merges the others' samples into its own. Only the first one trims.
@@ -30,6 +31,8 @@ use std::collections::{BTreeMap, VecDeque};
 use flexlog_protocol::api::Retention;
 use flexlog_protocol::{Color, SeqNum};
 use serde::{Deserialize, Serialize};
+
+use self::clock::{Clock, Reading};
 
 /// The most samples per color.
 pub(crate) const MAX_SAMPLES: usize = 128;
@@ -88,6 +91,8 @@ struct Track {
 pub(crate) struct Planner {
     /// The highest time seen so far.
     now: u64,
+    /// While the clock is held after a reboot: the time at which the downtime is missing.
+    held_since: Option<u64>,
     colors: BTreeMap<Color, Track>,
 }
 
@@ -126,6 +131,30 @@ impl Planner {
         }
     }
 
+    /// Continues after a start. `saved` is the time of the restored samples, and `held_since` was saved with them.
+    fn resume(&mut self, clock: &Clock, saved: u64, held_since: Option<u64>) {
+        self.held_since = held_since.or(clock.is_held().then_some(saved));
+        if let Some(since) = self.held_since {
+            // No new sample may share its second with one from before the reboot.
+            self.now = self.now.max(since.saturating_add(1));
+        }
+    }
+
+    /// Returns the current time. When the clock's hold ends, the samples taken during it jump with the clock.
+    fn advance(&mut self, clock: &mut Clock, reading: &Reading) -> u64 {
+        let now = self.now.max(clock.time(reading));
+        if !clock.is_held()
+            && let Some(since) = self.held_since.take()
+        {
+            let samples = self.colors.values_mut().flat_map(|track| &mut track.samples);
+            for sample in samples.filter(|sample| sample.at > since) {
+                sample.at += now - self.now;
+            }
+        }
+        self.now = now;
+        now
+    }
+
     /// The colors that have a limit, starting above `after`.
     pub(crate) fn colors(&self, after: Option<Color>) -> impl Iterator<Item = Color> + '_ {
         let above = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
@@ -154,7 +183,12 @@ impl Planner {
 
     /// Merges another member's samples, which arrived at time `received`. `bytes` is the color's byte count, which
     /// continues from [`Planner::bytes`] afterwards.
+    ///
+    /// Does nothing while the clock is held: the ages include the downtime, which its jump would add again.
     pub(crate) fn adopt(&mut self, received: u64, color: Color, bytes: u64, ages: &[Age]) {
+        if self.held_since.is_some() {
+            return;
+        }
         self.now = self.now.max(received);
         let Some(track) = self.colors.get_mut(&color) else { return };
         // Move the origin of the byte count below the oldest sample.

@@ -136,6 +136,11 @@ impl Clock {
         time
     }
 
+    /// Whether the time lacks a downtime, by which it will jump when the wall clock is consulted.
+    pub(crate) fn is_held(&self) -> bool {
+        self.0.asks_wall.is_some()
+    }
+
     /// The anchor to save for the next start.
     pub(crate) fn note(&mut self, now: Reading) -> Anchor {
         Anchor { time: self.time(&now), reading: now, asks_wall: self.0.asks_wall }
@@ -174,14 +179,14 @@ fn format_time(seconds: u64) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    const DAY: u64 = 86_400;
+    pub(crate) const DAY: u64 = 86_400;
     const YEAR: u64 = 365 * DAY;
-    const NOW: u64 = EARLIEST + YEAR;
+    pub(crate) const NOW: u64 = EARLIEST + YEAR;
 
-    fn reading(boot: &str, up: u64, wall: u64) -> Reading {
+    pub(crate) fn reading(boot: &str, up: u64, wall: u64) -> Reading {
         Reading { boot: boot.to_owned(), up, wall }
     }
 

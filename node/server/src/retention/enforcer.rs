@@ -91,6 +91,7 @@ impl Enforcer {
             let samples = samples.into_iter().map(|sample| Sample { at: sample.at + shift, ..sample });
             planner.restore(snapshot.time + shift, color, samples);
         }
+        planner.resume(&clock, snapshot.time + shift, snapshot.held_since);
         let times = Times::restore(snapshot.points, last_reading.wall);
         let mut enforcer = Self {
             planner,
@@ -117,7 +118,19 @@ impl Enforcer {
 
     /// The time by which records age.
     pub(crate) fn now(&mut self) -> u64 {
-        self.clock.time(&Reading::of_clocks())
+        let was_held = self.is_held();
+        let now = self.planner.advance(&mut self.clock, &Reading::of_clocks());
+        if was_held && !self.is_held() {
+            // Any color's samples may have moved, so the whole state is written next.
+            self.journal = Journal::default();
+            self.unwritten = Some(0);
+        }
+        now
+    }
+
+    /// Whether the downtime of a reboot is yet to be counted. Until then, no samples can be adopted.
+    pub(crate) fn is_held(&self) -> bool {
+        self.planner.held_since.is_some()
     }
 
     fn count(&mut self, engine: &mut Engine, color: Color) {
@@ -372,11 +385,12 @@ impl Enforcer {
         self.unwritten = None;
         let changed = mem::take(&mut self.changed).into_iter();
         let colors = changed.map(|color| (color, self.planner.samples_of(color).collect())).collect();
-        let mut snapshot = Snapshot { time, colors, points: mem::take(&mut self.new_points) };
+        let held_since = self.planner.held_since;
+        let mut snapshot = Snapshot { time, held_since, colors, points: mem::take(&mut self.new_points) };
         let base = self.journal.reserve(&snapshot);
         if base.is_none() {
-            snapshot =
-                Snapshot { time, colors: self.planner.samples().collect(), points: self.times.points().to_vec() };
+            snapshot.colors = self.planner.samples().collect();
+            snapshot.points = self.times.points().to_vec();
             self.journal = Journal::after(&snapshot);
         }
         let anchor = self.clock.note(Reading::now());

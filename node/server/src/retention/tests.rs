@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use flexlog_protocol::Epoch;
 use proptest::prelude::*;
 
+use super::clock::tests::{DAY, NOW, reading};
 use super::*;
 
 const RED: Color = Color(1);
@@ -25,6 +26,42 @@ fn planner(age: u64, bytes: u64) -> Planner {
 
 fn all_samples(planner: &Planner) -> Vec<Sample> {
     planner.samples().flat_map(|(_, samples)| samples).collect()
+}
+
+#[test]
+fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
+    // During the hold: no restart, one of the process, and another reboot.
+    for second_boot in [None, Some("b"), Some("c")] {
+        let after = |boot, secs| reading(boot, secs, NOW + DAY + secs);
+        let start = |saved: &Planner, anchor, now| {
+            let clock = Clock::start(saved.now, anchor, now).clock;
+            let mut restored = planner(2 * DAY, 0);
+            restored.restore(saved.now, RED, all_samples(saved));
+            restored.resume(&clock, saved.now, saved.held_since);
+            (restored, clock)
+        };
+        let mut peer = planner(2 * DAY, 0);
+        assert!(peer.observe(NOW - 3600, RED, n(1), 0));
+        assert_eq!(peer.due(NOW, RED), None);
+
+        let (mut own, mut clock) = start(&peer, None, after("b", 0));
+        let now = own.advance(&mut clock, &after("b", 0));
+        assert!(own.observe(now, RED, n(2), 0));
+        own.adopt(now, RED, 0, &peer.ages(NOW + DAY, RED));
+        own.advance(&mut clock, &after("b", 100));
+        if let Some(boot) = second_boot {
+            (own, clock) = start(&own, Some(clock.note(after("b", 100))), after(boot, 110));
+        }
+        for secs in 110..800 {
+            let now = own.advance(&mut clock, &after(second_boot.unwrap_or("b"), secs));
+            assert_eq!(own.due(now, RED), None);
+        }
+        assert_eq!((own.now, own.held_since), (NOW + DAY + 799, None));
+
+        own.adopt(own.now, RED, 0, &peer.ages(NOW + DAY + 799, RED));
+        let due = [2 * DAY - 3600, 2 * DAY - 3599, 3 * DAY, 3 * DAY + 20].map(|secs| own.due(NOW + secs, RED));
+        assert_eq!(due, [None, Some(n(1)), Some(n(1)), Some(n(2))], "{second_boot:?}");
+    }
 }
 
 #[test]

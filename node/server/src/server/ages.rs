@@ -90,6 +90,9 @@ impl Collector {
             if self.driver.engine().current_member().is_none() || self.retention.enforcer().is_idle() {
                 continue;
             }
+            if self.retention.enforcer().is_held() {
+                continue;
+            }
             let Some(info) = self.catalog.shard_info(shard) else { continue };
             asked.retain(|member, retry| {
                 info.view.members.contains(member) && retry.is_none_or(|at| Instant::now() < at)
