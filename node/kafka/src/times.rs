@@ -96,7 +96,9 @@ async fn seek(log: &Log, wanted: Wanted) -> Result<Sought, ReadError> {
             millis
         }
     };
-    let time = UnixNanos::from_raw((least as u64).saturating_mul(NANOS_PER_MILLI).max(1));
+    // An earlier release gave a record with so high a timestamp the time of its append.
+    let Some(nanos) = (least as u64).checked_mul(NANOS_PER_MILLI) else { return Ok(Sought::Unknown) };
+    let time = UnixNanos::from_raw(nanos.max(1));
     let Some((number, record)) = log.seek_time(time).await? else { return Ok(Sought::NoMatch) };
     let timestamp = KafkaRecord::of(&record).timestamp;
     Ok(if timestamp >= least { Sought::Found { number, timestamp } } else { Sought::Unknown })

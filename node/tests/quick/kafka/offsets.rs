@@ -69,6 +69,17 @@ fn timestamps_that_no_time_represents_are_found() {
 }
 
 #[test]
+fn huge_timestamps_are_found_as_an_earlier_release_stored_them() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    let (huge, largest) = (1_i64 << 50, -3);
+    for timestamp in [huge, huge + 2, huge + 1] {
+        up.server.run_with(&["append", "t", "--header", &format!("kafka.timestamp={timestamp}")], b"x\n");
+    }
+    assert_eq!([huge, huge + 1, huge + 3, largest].map(|time| kafka.offset("t", time)), [0, 1, -1, 1]);
+}
+
+#[test]
 fn statistics_and_searches_by_time_read_little_after_a_restart() {
     let mut up = Up::start();
     let mut kafka = up.with_topic();
