@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use flexlog_protocol::api::{Failure, PayloadFilter, RequestId, delivered_cost};
 use flexlog_protocol::internal::{Answer, AuxRequest, Request};
+use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
 
 use super::anchors::Anchors;
@@ -234,6 +235,8 @@ impl Streams {
         in_doubt: &mut Option<InDoubt>,
     ) -> Option<Delivery> {
         let id = stream_of(request);
+        // A move must not exceed the anchor's limit, which would end the stream.
+        let may_move = self.open.len() <= MAX_SUBSCRIPTIONS_PER_CONNECTION;
         // A stream that has moved ignores its old node.
         let stream = self.open.get_mut(&id).filter(|stream| stream.node == from && stream.request_id(id) == request)?;
         stream.heard = now;
@@ -250,7 +253,8 @@ impl Streams {
                 stream.held += bytes;
                 (stream.wanted.from, stream.blocked_by) = (next.max(upto), None);
                 self.backoff.reset();
-                if (1..LIVE_BYTES).contains(&bytes)
+                if may_move
+                    && (1..LIVE_BYTES).contains(&bytes)
                     && stream.held < stream.window / 2
                     && let Some(anchor) = self.anchors.on_live_delivery(now, stream.shard, from, routing)
                 {
@@ -304,12 +308,12 @@ impl Streams {
         idle
     }
 
-    /// A member of this shard has answered a probe: idle streams at other members move there.
+    /// A member of this shard has answered a probe: idle streams at other members move there, as many as it accepts.
     pub(super) fn move_idle(&mut self, now: Time, shard: ShardId, routing: &mut Routing) {
         let node = routing.pick(To::Shard(shard));
-        for (id, stream) in
-            self.open.iter_mut().filter(|(_, it)| it.shard == shard && it.is_idle(now) && it.node != node)
-        {
+        let present = self.open.values().filter(|it| it.shard == shard && it.node == node).count();
+        let idle = self.open.iter_mut().filter(|(_, it)| it.shard == shard && it.is_idle(now) && it.node != node);
+        for (id, stream) in idle.take(MAX_SUBSCRIPTIONS_PER_CONNECTION.saturating_sub(present)) {
             stream.leave(*id, &mut self.ended, routing);
             stream.node = node;
             self.dirty.push(*id);

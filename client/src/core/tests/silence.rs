@@ -1,5 +1,7 @@
 //! Nodes that are silent while a request waits for them.
 
+use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
+
 use super::spread::spread;
 use super::*;
 
@@ -140,8 +142,15 @@ fn bytes_in_flight_extend_the_timeout() {
     assert_eq!(listen(&mut bench, HOME, 14), (vec![2], vec![14]));
 }
 
-#[test]
-fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() {
+/// Delivers a record, and returns the number of deliveries that reach the subscriber.
+fn deliver(bench: &mut Bench, node: NodeId, id: RequestId, counter: u32) -> usize {
+    let records = vec![(number(counter), record("r"))];
+    bench.core.answer(bench.now, node, Answer::Delivered { id, records, upto: number(counter + 1) });
+    std::mem::take(&mut bench.core.outcomes.deliveries).len()
+}
+
+/// A live subscription whose client has just found the anchor. Returns its node, the anchor, and its request id.
+fn with_anchor() -> (Bench, NodeId, NodeId, RequestId) {
     let mut bench = Bench::new();
     bench.core.learn(HOME, &color_info(&["a/r1", "b/r2", "c/r3"]));
     let nodes = [1, 2, 3].map(NodeId);
@@ -150,11 +159,6 @@ fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() 
     }
     subscribe(&mut bench);
     let (first, old_id, _) = subscribed(&mut bench, nodes).unwrap();
-    let deliver = |bench: &mut Bench, node, id, counter| {
-        let records = vec![(number(counter), record("r"))];
-        bench.core.answer(bench.now, node, Answer::Delivered { id, records, upto: number(counter + 1) });
-        std::mem::take(&mut bench.core.outcomes.deliveries).len()
-    };
     for counter in 0..8 {
         assert!(nodes.iter().all(|node| bench.sent_to(*node).is_empty()));
         deliver(&mut bench, first, old_id, counter);
@@ -165,6 +169,13 @@ fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() 
         assert_eq!(bench.sent_to(node), [Request::Ping { id: PING }]);
         bench.core.answer(bench.now, node, Answer::Pong { id: PING, holder: node == anchor });
     }
+    (bench, first, anchor, old_id)
+}
+
+#[test]
+fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() {
+    let (mut bench, first, anchor, old_id) = with_anchor();
+    let nodes = [1, 2, 3].map(NodeId);
     assert_eq!(deliver(&mut bench, first, old_id, 8), 1);
     assert_eq!(bench.sent_to(first), [Request::Unsubscribe { id: old_id }]);
     let (node, id, from) = subscribed(&mut bench, nodes).unwrap();
@@ -176,4 +187,33 @@ fn a_live_subscription_moves_to_the_anchor_and_misses_nothing_when_it_returns() 
     assert_eq!(deliver(&mut bench, first, old_id, 10), 0, "it would skip a record");
     assert_eq!(deliver(&mut bench, first, id, 9), 1);
     assert_eq!(subscribed(&mut bench, nodes), None, "it stays while the anchor is unreachable");
+}
+
+#[test]
+fn no_subscription_moves_to_a_member_that_is_at_its_limit() {
+    let (mut bench, first, anchor, id) = with_anchor();
+    for _ in 0..MAX_SUBSCRIPTIONS_PER_CONNECTION {
+        subscribe(&mut bench);
+    }
+    assert_eq!(deliver(&mut bench, first, id, 8), 1);
+    // It is live at first, and then idle.
+    let (mut subscriptions, mut probes) = (0, 0);
+    for _ in 0..15 {
+        for node in [first, anchor] {
+            for request in bench.sent_to(node) {
+                match request {
+                    Request::Subscribe { .. } if node == anchor => subscriptions += 1,
+                    Request::Ping { id } => bench.core.answer(bench.now, node, Answer::Pong { id, holder: false }),
+                    Request::Tail { id, .. } => {
+                        probes += 1;
+                        bench.core.answer(bench.now, node, Answer::Tail { id, tail: number(9) });
+                    }
+                    _ => {}
+                }
+            }
+        }
+        bench.pass(SECOND);
+    }
+    assert!(probes > 0);
+    assert_eq!(subscriptions, MAX_SUBSCRIPTIONS_PER_CONNECTION);
 }
