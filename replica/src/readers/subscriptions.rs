@@ -90,6 +90,8 @@ pub(crate) struct Subscriptions {
     /// Those that each commit of their color feeds. All others are in `sleepers`.
     pub(super) awake: ByColor<Caller>,
     sleepers: Sleepers,
+    /// The overdue number for which each color's sleepers were last woken.
+    overdue: BTreeMap<Color, SeqNum>,
     by_tag: BTreeSet<(TagKey, Caller)>,
     last_serial: u64,
 }
@@ -120,6 +122,7 @@ impl Subscriptions {
         }
         if !self.by_color.has(color) {
             self.sleepers.forget(color);
+            self.overdue.remove(&color);
         }
         Some(subscription)
     }
@@ -215,10 +218,14 @@ impl ReadHandler<'_> {
 
     /// Feeds the subscriptions of a color that are awake, and the sleepers that have something to report.
     pub(crate) fn feed_color(&mut self, color: Color) {
-        let Subscriptions { awake, sleepers, .. } = &mut self.readers.subscriptions;
+        let Subscriptions { by_color, awake, sleepers, overdue, .. } = &mut self.readers.subscriptions;
         let mut behind = self.state.colors.trim_point(color);
-        if let Some((_, _, true)) = self.state.undecided.first(color) {
-            // Any subscriber may resolve an overdue decision.
+        if let Some((number, _, true)) = self.state.undecided.first(color)
+            && number < self.state.colors.stable(color)
+            && by_color.has(color)
+            && overdue.insert(color, number) != Some(number)
+        {
+            // Any subscriber may resolve an overdue decision. Later sleepers are told before they fall asleep.
             behind = Some(SeqNum::MAX);
         } else if let Some(far) = self.state.readable_end(color).to_raw().checked_sub(progress_interval(color))
             && sleepers.start_report(self.io.now, color, SeqNum::from_raw(far))

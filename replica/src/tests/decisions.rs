@@ -4,6 +4,7 @@ use flexlog_protocol::Note;
 
 use super::conditions::{crash_and_recover, numbers, run, send, tagged, token};
 use super::learning::{OTHER, copy};
+use super::subscriptions::number_tagged;
 use super::*;
 
 /// A decision that this shard records.
@@ -112,6 +113,24 @@ fn readers_get_the_decision_token_after_a_second() {
     let mut outputs = note(&mut harness, &resolve(session, true));
     outputs.extend(harness.fetch());
     assert_eq!(numbers(&outputs), [n(1, 1), n(1, 2)]);
+}
+
+#[test]
+fn an_overdue_decision_wakes_an_idle_subscriber_once() {
+    let (mut harness, session) = with_pending_record();
+    let conn = ConnId(100);
+    let request =
+        Request::Subscribe { id: 8, color: COLOR, tag: Tag::new("idle").ok(), from: n(1, 0), credit: 1 << 20 };
+    assert_eq!(harness.step(Input::Request { from: conn, request }), []);
+    let pending = Answer::Pending { id: 8, number: n(1, 1), decision: remote_decision(session) };
+    assert_eq!(advance_time(&mut harness, SECOND), [Output::Answer { to: conn, answer: pending }]);
+
+    // With a full send queue, a subscriber that is woken stays awake, and waits for the next commit.
+    harness.step(Input::Full(conn));
+    number_tagged(&mut harness, session, 3, "other");
+    harness.commit_all();
+    number_tagged(&mut harness, session, 4, "other");
+    assert_eq!(harness.step(Input::CommitsDelayed), []);
 }
 
 #[test]
