@@ -152,9 +152,9 @@ fn is_registered(record: &ReplicaRecord, found: &Superblock) -> bool {
 }
 
 /// The files in which a server keeps the ages of a shard's records.
-fn retention_files(storage: &Storage, shard: ShardId) -> [PathBuf; 2] {
+fn retention_files(storage: &Storage, shard: ShardId) -> [PathBuf; 3] {
     let file = storage.retention_file(shard);
-    [anchor_file(&file), file]
+    [anchor_file(&file), retention_file::journal_file(&file), file]
 }
 
 /// Gives a replica its own copy of its shard's retention files, so that its records keep their ages.
@@ -170,4 +170,34 @@ fn copy_retention_files(storage: &Storage, record: &ReplicaRecord) -> Result<(),
         }
     }
     disk::sync_folder(&folder).map_err(|error| unwritable(&folder, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::ReplicaId;
+    use flexlog_tree_config::record::More;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_gets_all_retention_files_of_its_shard() {
+        let folder = tempfile::tempdir().unwrap();
+        let record = ReplicaRecord {
+            replica: ReplicaId(4),
+            shard: ShardId(2),
+            addresses: Vec::new(),
+            store: StoreState::Fresh,
+            more: More::new(),
+        };
+        let target = replica_folder(folder.path(), record.replica);
+        fs::create_dir(&target).unwrap();
+        let extensions = ["json", "journal", "clock"];
+        for extension in extensions {
+            fs::write(folder.path().join(format!("retention-2.{extension}")), extension).unwrap();
+        }
+        copy_retention_files(&Storage::new(folder.path()), &record).unwrap();
+        for extension in extensions {
+            assert_eq!(fs::read_to_string(target.join(format!("retention.{extension}"))).unwrap(), extension);
+        }
+    }
 }
