@@ -46,6 +46,10 @@ impl World {
             (Stream::ToMetadata { at, .. }, Packet::FromStandby(uuid, asked)) => self.standby_asks(at, uuid, asked),
             (Stream::FromMetadata { at, .. }, Packet::ToStandby(answer)) => self.drive_standby(at, answer),
             (Stream::Request { conn, member }, Packet::Request(request)) => self.deliver_request(conn, member, request),
+            (Stream::Request { conn, member }, Packet::InternalRequest(request)) => {
+                self.record(|| format!("         {request:?}"));
+                self.at_member(member, |engine| engine.decoded_request(conn, request))
+            }
             (Stream::Request { conn, member }, Packet::Taken) => {
                 self.at_member(member, |engine| engine.set_full(conn, false))
             }

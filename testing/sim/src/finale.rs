@@ -66,7 +66,26 @@ impl World {
         i17::skips_nothing(&self.history, &self.transfers.recreated)?;
         self.transfers.forgotten.iter().try_for_each(|color| i21::nothing_remains(&self.machines, *color))?;
         self.judge_applications()?;
-        self.history.judge()
+        self.history.judge()?;
+        self.audit_times()
+    }
+
+    /// Searches by time at every member. It comes last, so that its draws change nothing else in a seed's run.
+    fn audit_times(&mut self) -> Checked {
+        let at = self.auditor();
+        self.readers[at].strict = true;
+        let members: Vec<usize> = self.shape.shards.iter().flat_map(|shard| shard.replicas.clone()).collect();
+        for member in members {
+            self.reader(at, |reader, outside| reader.seek_times(member, outside));
+        }
+        self.rest()?;
+        for _ in 0..=MEND_ROUNDS {
+            if self.readers[at].open() == 0 {
+                return Ok(());
+            }
+            self.wait(JOIN_MICROS)?;
+        }
+        Err(liveness::stuck(format!("a search by time has no answer: {}", self.readers[at].state())))
     }
 
     /// Ends all partitions, pauses and outages.

@@ -67,6 +67,8 @@ pub(crate) enum Packet {
     ToSequencer(ToParent),
     FromSequencer(FromParent),
     Request(Request),
+    /// A request that the released API cannot express. It is not subject to access control.
+    InternalRequest(flexlog_protocol::internal::Request),
     Disconnected,
     /// The client has consumed its answers.
     Taken,

@@ -1,12 +1,12 @@
 //! Model readers: they ask about numbers, tails and neighbours, subscribe and trim, each time at a member of chance,
 //! and hold every answer against what was acknowledged, read and committed before.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use flexlog_history::Operation;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId, StatsQuery, StatsReport, delivered_cost};
-use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token};
+use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token, UnixNanos, internal};
 use flexlog_replica::ConnId;
 
 use crate::client::{Outside, Wish, draw_tag, nth_tag};
@@ -15,6 +15,7 @@ use crate::invariants::{
     Checked, i03_settled_before_shown as i03, i05_stays_readable as i05, i06_alike_below_stable as i06,
     i07_conditions_alike as i07, i08_all_or_none as i08, i12_bounds, liveness,
 };
+use crate::net::{Packet, Stream};
 use crate::noting::{Notes, trim_of_tag};
 use crate::shape::Shape;
 
@@ -30,6 +31,8 @@ pub(crate) enum Question {
     Prev(SeqNum),
     Tail,
     Stats,
+    /// Asked only at rest.
+    Seek(Option<UnixNanos>),
     Trim(SeqNum),
 }
 
@@ -187,6 +190,23 @@ impl Reader {
         }
     }
 
+    /// Searches every color at one member by time: for the highest, and at and just after some records' times.
+    pub(crate) fn seek_times(&mut self, member: usize, world: &mut Outside<'_>) {
+        let Some(conn) = self.conn else { return };
+        let shard = world.history.home(member);
+        for color in world.shape.shards[shard].colors.clone() {
+            let records = i05::visible(world.history, shard, color);
+            let mut times: Vec<u64> = records.iter().map(|(_, it)| UnixNanos::to_raw(it.attributes().time)).collect();
+            times.sort_unstable();
+            let high = times.get(times.len() * 3 / 4).copied().unwrap_or_default();
+            let highest = times.last().copied().unwrap_or_default();
+            for raw in BTreeSet::from([0, 1, high, high.saturating_add(1), highest.saturating_add(1)]) {
+                let question = Question::Seek(UnixNanos::from_raw(raw));
+                self.ask(conn, member, Scope { shard, color, tag: None }, question, world);
+            }
+        }
+    }
+
     /// Asks for a tail, or a trim up to the last record.
     pub(crate) fn ask_of(&mut self, member: usize, color: Color, trim: bool, world: &mut Outside<'_>) {
         let Some(conn) = self.conn else { return };
@@ -199,16 +219,20 @@ impl Reader {
         self.next_id += 1;
         let (id, color, tag) = (self.next_id, scope.color, scope.tag.clone());
         let wait_micros = if self.auditor { FOR_EVER } else { world.chooser.pick(&[0, 500, 50_000, FOR_EVER]) };
+        let (floor, event) = (world.history.floor(color), world.history.event);
+        self.asked.insert(id, Asked { scope, question, floor, event, patient: wait_micros == FOR_EVER });
         let request = match question {
             Question::Read(number) => Request::Read { id, color, number, wait_micros },
             Question::Next(from) => Request::ReadNext { id, color, tag, from, wait_micros },
             Question::Prev(upto) => Request::ReadPrev { id, color, tag, upto, wait_micros },
             Question::Tail => Request::Tail { id, color },
             Question::Stats => StatsQuery { color, upto: SeqNum::MAX }.to_request(id),
+            Question::Seek(time) => {
+                let request = internal::Request::SeekTime { id, color, time, upto: SeqNum::MAX };
+                return world.net.push(Stream::Request { conn, member }, Packet::InternalRequest(request));
+            }
             Question::Trim(upto) => Request::Trim { id, color, upto },
         };
-        let (floor, event) = (world.history.floor(color), world.history.event);
-        self.asked.insert(id, Asked { scope, question, floor, event, patient: wait_micros == FOR_EVER });
         world.request(conn, member, request);
     }
 
@@ -398,6 +422,13 @@ impl Asked {
                 i06::told_trimmed(history, color, point)?;
                 self.none(SeqNum::MIN..upto.above(), history)
             }
+            (Question::Seek(time), Answer::Record { number, record, .. }) => {
+                i05::same_bytes(history, color, number, &record)?;
+                i05::sought(history, scope, time, Some(number))
+            }
+            (Question::Seek(time), Answer::NothingBefore { .. }) => i05::sought(history, scope, time, None),
+            // The member has reached its limit of reads for one request.
+            (Question::Seek(_), Answer::NotYet { .. }) => Ok(()),
             (Question::Tail, Answer::Tail { tail, .. }) => self.tail(tail, history),
             (Question::Trim(upto), Answer::TrimDone { point, .. }) if upto <= point => {
                 i06::told_trimmed(history, color, point)

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use flexlog_protocol::api::Tally;
-use flexlog_protocol::{Color, Record, SeqNum};
+use flexlog_protocol::{Color, Record, SeqNum, UnixNanos};
 
 use super::{Checked, Invariant, Violation, check};
 use crate::history::{History, Scope};
@@ -16,15 +16,26 @@ pub(crate) fn is_same(one: Option<&Record>, other: Option<&Record>) -> bool {
     one == other && one.map(Record::attributes) == other.map(Record::attributes)
 }
 
+/// The visible records of a color at a shard that is at rest, in order.
+pub(crate) fn visible(history: &History, shard: usize, color: Color) -> Vec<(SeqNum, &Record)> {
+    let Some(truth) = history.colors.get(&color) else { return Vec::new() };
+    let numbers = truth.records.keys().copied();
+    let here = numbers.filter(|number| truth.is_at(shard, *number) && !history.may_lack(shard, color, *number));
+    here.filter_map(|number| Some((number, history.record(color, number)?))).collect()
+}
+
+/// A member of a shard that is at rest finds the first record at or after `time`; for `None`, with the highest time.
+pub(crate) fn sought(history: &History, scope: &Scope, time: Option<UnixNanos>, told: Option<SeqNum>) -> Checked {
+    let records = visible(history, scope.shard, scope.color);
+    let least = time.or_else(|| records.iter().filter_map(|(_, record)| record.attributes().time).max());
+    let first = records.iter().find(|(_, record)| least.is_some() && record.attributes().time >= least);
+    let first = first.map(|(number, _)| *number);
+    check(told == first, I5, || format!("a search for {time:?} in {scope:?} finds {told:?} instead of {first:?}"))
+}
+
 /// A member of a shard that is at rest tells the sum over a color.
 pub(crate) fn sum(history: &History, &Scope { shard, color, .. }: &Scope, told: Tally) -> Checked {
-    let here = history.colors.get(&color).into_iter().flat_map(|truth| {
-        truth
-            .records
-            .keys()
-            .filter(move |number| truth.is_at(shard, **number) && !history.may_lack(shard, color, **number))
-    });
-    let tallies = here.filter_map(|number| Some(Tally::of(*number, history.record(color, *number)?)));
+    let tallies = visible(history, shard, color).into_iter().map(|(number, record)| Tally::of(number, record));
     let sum = tallies.fold(Tally::default(), Tally::plus);
     check(told == sum, I5, || format!("color {color} is told to hold {told:?} at shard {shard}, and holds {sum:?}"))
 }
