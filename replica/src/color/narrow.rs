@@ -2,6 +2,8 @@
 //!
 //! Only committed entries change it, in log order, so it is identical on all members (I6).
 
+use std::ops::Range;
+
 use flexlog_protocol::{Epoch, SeqNum};
 
 use super::{NumberStatus, OutOfOrder, Settled, insert_merged};
@@ -104,6 +106,18 @@ impl Narrow {
         let (first, count) = self.settled.holes.range(..=n).next_back()?;
         let end = first.plus(*count)?;
         (n < end).then_some((*first, end))
+    }
+
+    /// The number of records in `numbers`, which are settled and not trimmed.
+    pub(crate) fn count_records(&self, numbers: Range<SeqNum>) -> u64 {
+        let within = |first: SeqNum, count: u32| {
+            let end = first.to_raw().saturating_add(count.into()).min(numbers.end.to_raw());
+            end.saturating_sub(first.max(numbers.start).to_raw())
+        };
+        let assigned: u64 = self.spans.iter().map(|span| within(SeqNum::first_of(span.epoch), span.end)).sum();
+        let start = self.hole_at(numbers.start).map_or(numbers.start, |(first, _)| first);
+        let holes = self.settled.holes.range(start..).take_while(|(first, _)| **first < numbers.end);
+        assigned.saturating_sub(holes.map(|(first, count)| within(*first, *count)).sum())
     }
 
     /// The first record at or after `from` that is settled and not trimmed.

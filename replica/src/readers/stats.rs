@@ -5,6 +5,9 @@
 //! with its stored sums where it has them, and otherwise with the records. Each query reads a bounded amount, and its
 //! client repeats it to continue.
 //!
+//! A store must read a block to tell whether it has the void records of a hole, and it rarely has. So it is first asked
+//! without the holes, and the number of records in its answer shows whether any of them was void.
+//!
 //! A search by time looks into the first range whose highest time is high enough.
 
 use std::ops::Range;
@@ -17,6 +20,7 @@ use rustc_hash::FxHashMap;
 
 use super::query::{Query, QueryKind};
 use super::{ClientFetch, ReadHandler};
+use crate::color::{ColorState, Narrow};
 use crate::internal::Output;
 use crate::io::Limit;
 use crate::message::{Fetch, FetchId, Records};
@@ -31,7 +35,9 @@ const MAX_CHUNKS: usize = 256;
 const MAX_SEEK_READS: u32 = 64;
 /// The maximum number of holes, and of trimmed tags, in one question to the store.
 const MAX_HOLES: usize = 1024;
-const MAX_TAGS: usize = 64;
+const MAX_TAGS: usize = 1024;
+/// The maximum number of holes in the range of a question that does not list them.
+const MAX_UNLISTED_HOLES: usize = 64 << 10;
 /// Adjacent chunks are merged if rereading both costs at most this.
 const MERGE_COST: u64 = 1 << 20;
 
@@ -211,7 +217,9 @@ impl ReadHandler<'_> {
         }
         let Totals { tally, max_time, .. } = chunks.total();
         let answer = match (gap, goal, max_time) {
-            (Some(gap), ..) if query.skips < MAX_READS => return self.summarize(query, self.totals_query(color, gap)),
+            (Some(gap), ..) if query.skips < MAX_READS => {
+                return self.summarize(query, self.first_totals_query(color, gap));
+            }
             (Some(_), Goal::Tally, _) => Answer::Stats { id, report: StatsReport::Counting(upto) },
             (Some(_), ..) => Answer::NotYet { id, tail: upto },
             (None, Goal::Tally, _) => Answer::Stats { id, report: StatsReport::Counted(tally) },
@@ -222,6 +230,25 @@ impl ReadHandler<'_> {
             (None, ..) => Answer::NothingBefore { id },
         };
         self.io.answer(conn, answer);
+    }
+
+    /// The state of a color, if the store has a record for each of its numbers from `from` on that is no hole.
+    fn dense_color(&self, color: Color, from: SeqNum) -> Option<&Narrow> {
+        let ColorState::Narrow(state) = self.state.colors.get(color)? else { return None };
+        (self.state.tags.may_lack_upto(color) < Some(from)).then_some(state)
+    }
+
+    /// Like [`Self::totals_query`], but without the holes if [`Self::may_count_void`] can check the answer.
+    fn first_totals_query(&self, color: Color, numbers: Range<SeqNum>) -> SummaryQuery {
+        let Some(state) = self.dense_color(color, numbers.start) else { return self.totals_query(color, numbers) };
+        let end =
+            state.settled.holes.range(numbers.clone()).nth(MAX_UNLISTED_HOLES).map_or(numbers.end, |(first, _)| *first);
+        SummaryQuery { color, numbers: numbers.start..end, wanted: Wanted::Totals(Hidden::default()) }
+    }
+
+    /// Whether a store that has `records` in `numbers` may have void ones among them.
+    fn may_count_void(&self, color: Color, numbers: Range<SeqNum>, records: u64) -> bool {
+        self.dense_color(color, numbers.start).is_none_or(|state| state.count_records(numbers) != records)
     }
 
     /// The question for the totals of `numbers`, or of a prefix if they have many holes.
@@ -261,9 +288,17 @@ impl ReadHandler<'_> {
         let (conn, _) = query.caller;
         let untrimmed = self.first_untrimmed(color);
         let is_cut = totals.tally.first.is_some_and(|(first, _)| first < untrimmed);
+        let is_incomplete = || self.totals_query(color, start..end) != *asked;
+        let lists_nothing = asked.wanted == Wanted::Totals(Hidden::default());
         if self.is_dropped(color) || self.state.colors.get(color).is_none() {
             to_read = start..start;
-        } else if is_cut || totals.is_tagged && self.totals_query(color, start..end) != *asked {
+        } else if lists_nothing
+            && !is_cut
+            && self.may_count_void(color, start.max(untrimmed)..to_read.start, totals.tally.records)
+            && is_incomplete()
+        {
+            return self.summarize(query, self.totals_query(color, start..end));
+        } else if is_cut || !lists_nothing && totals.is_tagged && is_incomplete() {
             // A trim has outdated the totals. Records are filtered when they arrive, so reading some ensures progress.
             to_read = start..end;
         } else if let Wanted::Totals(_) = asked.wanted {

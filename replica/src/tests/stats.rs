@@ -39,8 +39,10 @@ fn summarize(harness: &Harness, SummaryQuery { numbers, wanted, .. }: &SummaryQu
         match wanted {
             Wanted::SkipBefore(time) if record.attributes().time < Some(*time) => {}
             Wanted::Totals(hidden) if nth < 3 => {
-                assert_eq!(hidden.holes.first(), Some(&(n(1, 8)..n(1, 10))));
-                if !hidden.tags.iter().any(|(tag, point)| record.has_tag(tag) && number <= *point) {
+                let has_void = harness.records.contains_key(&(COLOR, n(1, 8)));
+                assert!(hidden.holes.is_empty() || has_void || !hidden.tags.is_empty(), "each hole costs a block");
+                let is_void = hidden.holes.iter().any(|hole| hole.contains(&number));
+                if !is_void && !hidden.tags.iter().any(|(tag, point)| record.has_tag(tag) && number <= *point) {
                     totals.add(&Totals::of(number, record));
                 }
             }
@@ -121,4 +123,14 @@ fn a_summary_that_a_trim_has_overtaken_is_not_counted() {
         let request = AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR);
         assert_eq!(ask(&mut timed(), request, true, meanwhile), api::Answer::Stats { id: 9, report });
     }
+}
+
+#[test]
+fn a_void_record_that_the_store_has_kept_is_not_counted() {
+    let mut harness = timed();
+    harness.commit(Body::Trim { color: COLOR, upto: n(1, 5) });
+    harness.records.insert((COLOR, n(1, 8)), Record::new("void").unwrap());
+    let answer = ask(&mut harness, AuxRequest::Stats { upto: SeqNum::MAX }.about(9, COLOR), true, None);
+    let api::Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
+    assert_eq!((tally.records, tally.bytes), (2, 2));
 }

@@ -4,7 +4,7 @@
 //! hidden record, is read. Whatever has no sums or is unreadable is left to the caller, whose ordinary read merges
 //! duplicates and reports damage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use flexlog_protocol::api::Tally;
@@ -21,6 +21,8 @@ use crate::ssd::tier::{TagLookup, Tier};
 
 /// A summary ends as soon as it can after it has read blocks with this many bytes of records.
 const MAX_READ_BYTES: u64 = 1 << 20;
+/// It reads this much more for each trimmed tag, since the next summary must look up all of them again.
+const READ_BYTES_PER_TAG: u64 = 64 << 10;
 /// The number of ever shorter prefixes that are tried if something is unreadable.
 const ATTEMPTS: usize = 3;
 
@@ -35,7 +37,7 @@ impl Tier {
         let (runs, mut to_read) = self.summable_runs(query);
         match &query.wanted {
             Wanted::SkipBefore(time) => {
-                for (run, entry) in runs.iter().filter(|(run, _)| run.max_time >= Some(*time)) {
+                for (run, entry) in &runs {
                     let Some(numbers) = part_of(run, start..to_read.start) else { break };
                     to_read = skip_before(&entry.file, color, numbers, *time).err().unwrap_or(to_read);
                 }
@@ -73,7 +75,17 @@ impl Tier {
         // Short runs without sums are read together.
         let later = catalog.overlapping(color, to_read.end..end).filter(|run| unsummable_part(run).is_none());
         to_read.end = later.map(|run| run.first.max(to_read.end)).min().unwrap_or(end);
-        let runs = catalog.overlapping(color, start..to_read.start);
+        let mut needed = start..to_read.start;
+        let least = if let Wanted::SkipBefore(time) = query.wanted { Some(time) } else { None };
+        let may_match = |run: &&Run| run.max_time >= least;
+        // A search ends within any whole run that has a match.
+        if least.is_some()
+            && let Some(run) =
+                catalog.overlapping(color, needed.clone()).filter(may_match).find(|run| start <= run.first)
+        {
+            needed.end = needed.end.min(run.last.above());
+        }
+        let runs = catalog.overlapping(color, needed).filter(may_match);
         let mut runs: Vec<_> = runs.map(|run| (*run, catalog.files[&run.file].clone())).collect();
         drop(catalog);
         runs.sort_by_key(|(run, _)| run.first);
@@ -137,8 +149,9 @@ struct Adder<'a> {
     /// The exclusive end of all that was added.
     reached: SeqNum,
     hidden: &'a Hidden,
-    /// One for each hidden tag.
-    tag_files: Vec<TagLookup>,
+    trim_points: HashMap<&'a [u8], SeqNum>,
+    /// One for each hidden tag, with its hash.
+    tag_files: Vec<(u64, TagLookup)>,
     /// The blocks of the current file that have a trimmed tag, by ordinal, with the highest such trim point.
     trimmed_blocks: BTreeMap<usize, SeqNum>,
     totals: Totals,
@@ -146,9 +159,11 @@ struct Adder<'a> {
 
 impl<'a> Adder<'a> {
     fn new(color: Color, numbers: Numbers, hidden: &'a Hidden) -> Self {
-        let tag_files = hidden.tags.iter().map(|_| TagLookup::default()).collect();
+        let tag_files =
+            hidden.tags.iter().map(|(tag, _)| (tag_hash(color, tag.as_bytes()), TagLookup::default())).collect();
+        let trim_points = hidden.tags.iter().map(|(tag, point)| (&tag.as_bytes()[..], *point)).collect();
         let (trimmed_blocks, totals) = Default::default();
-        Self { color, reached: numbers.start, numbers, hidden, tag_files, trimmed_blocks, totals }
+        Self { color, reached: numbers.start, numbers, hidden, trim_points, tag_files, trimmed_blocks, totals }
     }
 
     fn add_run(&mut self, run: &Run, entry: &Entry) -> Step {
@@ -179,12 +194,11 @@ impl<'a> Adder<'a> {
 
     fn find_trimmed_blocks(&mut self, entry: &Entry, numbers: &Numbers) -> Step {
         let mut postings = entry.file.postings();
-        for ((tag, point), tag_files) in self.hidden.tags.iter().zip(&mut self.tag_files) {
-            let hash = tag_hash(self.color, tag.as_bytes());
-            if *point < numbers.start || tag_files.rules_out(entry, hash) {
+        for ((_, point), (hash, tag_files)) in self.hidden.tags.iter().zip(&mut self.tag_files) {
+            if *point < numbers.start || tag_files.rules_out(entry, *hash) {
                 continue;
             }
-            for ordinal in postings.places(hash).map_err(|_| numbers.clone())? {
+            for ordinal in postings.places(*hash).map_err(|_| numbers.clone())? {
                 let highest = self.trimmed_blocks.entry(ordinal as usize).or_default();
                 *highest = (*highest).max(*point);
             }
@@ -214,9 +228,7 @@ impl<'a> Adder<'a> {
             let parsed = block.intact(slot).and_then(|(_, encoded)| Sums::of(encoded));
             let (sums, mut tags) = parsed.ok_or_else(|| numbers.clone())?;
             let number = slot.keys.start.1;
-            let is_trimmed = |found: &[u8]| {
-                self.hidden.tags.iter().any(|(tag, point)| number <= *point && found == &tag.as_bytes()[..])
-            };
+            let is_trimmed = |tag: &[u8]| self.trim_points.get(tag).is_some_and(|point| number <= *point);
             let is_removed = sums.tagged > 0 && tags.all(is_trimmed);
             if !is_removed && self.first_hole_in(&(number..number.above())).is_none() {
                 self.add(number, number, &sums);
@@ -224,7 +236,7 @@ impl<'a> Adder<'a> {
         }
         self.reached = self.reached.max(numbers.end);
         self.totals.cost += row.sums.encoded;
-        if self.totals.cost >= MAX_READ_BYTES {
+        if self.totals.cost >= MAX_READ_BYTES + READ_BYTES_PER_TAG * self.hidden.tags.len() as u64 {
             self.numbers.end = self.reached;
         }
         Ok(())
