@@ -110,6 +110,9 @@ impl Clock {
     /// Starts the clock. `saved` is the time at which the samples were written, or 0 without any; `anchor` was written
     /// with them.
     pub(crate) fn start(saved: u64, anchor: Option<Anchor>, now: Reading) -> Start {
+        // A correction of the wall clock while the node ran is no downtime.
+        let trusted = anchor.as_ref().filter(|anchor| anchor.asks_wall.is_none() && anchor.reading.wall <= now.wall);
+        let lag = trusted.map_or(0, |anchor| anchor.reading.wall.saturating_sub(anchor.time.max(saved)));
         let passed = anchor.and_then(|anchor| Some((now.since(&anchor.reading)?, anchor)));
         let expected = passed.as_ref().map(|(passed, anchor)| anchor.reading.wall.saturating_add(*passed));
         let hold = Some(now.up + HOLD_SECS);
@@ -118,8 +121,8 @@ impl Clock {
             None if saved == 0 => (now.wall, None, 0),
             // The clock was not set when the samples were written, so the downtime is unknown.
             None if saved < EARLIEST => (saved.max(now.wall), None, now.wall.saturating_sub(saved)),
-            None if (saved..=saved + HOLD_SECS).contains(&now.wall) => (now.wall, None, 0),
-            None => (saved, hold, 0),
+            None if (saved + lag..=saved + lag + HOLD_SECS).contains(&now.wall) => (now.wall, None, lag),
+            None => (saved + lag, hold, lag),
         };
         let warning = warning(now.wall, time, expected, asks_wall == hold);
         Start { clock: Self(Anchor { time, reading: now, asks_wall }), shift, warning }
@@ -224,6 +227,16 @@ pub(super) mod tests {
         // After a short downtime the wall clock is trusted at once.
         let mut soon = start(NOW + 60);
         assert_eq!((soon.clock.time(&reading("b", 10, NOW + 60)), soon.warning), (NOW + 60, None));
+    }
+
+    #[test]
+    fn a_correction_before_a_reboot_is_not_downtime() {
+        let anchor = Clock::start(0, None, reading("a", 100, NOW)).clock.note(reading("a", 200, NOW + DAY + 100));
+        for down in [60, DAY] {
+            let after = |up| reading("b", up, NOW + DAY + 100 + down + up);
+            let mut start = Clock::start(NOW + 100, Some(anchor.clone()), after(0));
+            assert_eq!(start.clock.time(&after(1000)) - (NOW + start.shift), 100 + down + 1000);
+        }
     }
 
     #[test]
