@@ -30,6 +30,7 @@ use super::mmap::ReadMap;
 use super::space::{allocate, fill_holes, write_in_place, write_zeros};
 use super::spacing::Spacing;
 use super::{AreaFile, Failure};
+use crate::layout::is_zero;
 use crate::log::is_full;
 
 /// Queued writes in order. A run is one contiguous range, whose data is in `bytes`.
@@ -449,8 +450,14 @@ fn zero_ahead(area: &AreaFile, end: u64, zeroed: u64) -> u64 {
     }
     let from = if is_near { zeroed } else { end.next_multiple_of(4096) };
     let to = from + ZEROED_AHEAD;
-    // Only the `Writer` writes, so a hole stays one. If the zeros fail, the next sync or the log's own write reports it.
-    if to <= area.len && area.has_hole(from, ZEROED_AHEAD) && area.check_medium().is_ok() {
+    // Unwritten blocks are no hole once read-ahead has cached them.
+    let reads_zeros = |len: u64| {
+        let mut bytes = vec![0; len as usize];
+        area.file.read_exact_at(&mut bytes, from).is_ok() && is_zero(&bytes)
+    };
+    let is_blank = || area.has_hole(from, ZEROED_AHEAD) || reads_zeros(4096) && reads_zeros(ZEROED_AHEAD);
+    // Only the `Writer` writes, so it stays blank. If the zeros fail, the next sync or the log's own write reports it.
+    if to <= area.len && is_blank() && area.check_medium().is_ok() {
         let _ = write_zeros(&area.file, from, to);
     }
     to
