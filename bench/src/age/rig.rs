@@ -27,13 +27,13 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Background work has ended after this long without I/O. Some of it starts from a timer of one second.
 const QUIET_TIME: Duration = Duration::from_millis(1200);
-/// Heartbeats stay below this many bytes in a poll interval.
-const IDLE_BYTES: u64 = 32 << 10;
 
 pub(super) struct Rig {
     nodes: Nodes,
     /// Each node's Kafka port.
     pub(super) kafka: Vec<String>,
+    /// Kafka's heartbeats stay below this many bytes in a poll interval. Each trim of them reads a file's table of runs.
+    idle_bytes: u64,
 }
 
 /// Repeats `attempt` until it succeeds.
@@ -66,7 +66,7 @@ impl Rig {
             }
         })?;
         nodes.operator()?.retry(&["cluster", "init", "--shards", "1"], |_| true)?;
-        let rig = Self { nodes, kafka };
+        let rig = Self { nodes, kafka, idle_bytes: 320 * sizes.small_colors.max(100) as u64 };
         rig.connect().await?.color(LARGE).await?;
         rig.wait_until_whole().await?;
         // A store rounds its limit down to whole segments.
@@ -191,7 +191,7 @@ impl Rig {
         for () in during(TIMEOUT) {
             sleep(POLL_INTERVAL).await;
             let now = transferred()?;
-            if now - before > IDLE_BYTES {
+            if now - before > self.idle_bytes {
                 (last_io, quiet) = (Instant::now(), Duration::ZERO);
             } else if !self.waits_for_disk() {
                 quiet += POLL_INTERVAL;
