@@ -75,8 +75,7 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// Reads a file written by [`Anchor::write`]. It is useful only until a reboot, so an unreadable file counts as
-    /// absent.
+    /// Reads a file written by [`Anchor::write`]. An unreadable one counts as absent, as after a reboot.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
@@ -88,6 +87,7 @@ impl Anchor {
     pub(crate) fn write(&self, path: &Path) -> std::io::Result<()> {
         let next = path.with_extension("clock.new");
         fs::write(&next, serde_json::to_vec(self)?)?;
+        fs::File::open(&next)?.sync_all()?;
         fs::rename(next, path)
     }
 }
@@ -111,7 +111,7 @@ impl Clock {
     /// with them.
     pub(crate) fn start(saved: u64, anchor: Option<Anchor>, now: Reading) -> Start {
         // A correction of the wall clock while the node ran is no downtime.
-        let trusted = anchor.as_ref().filter(|anchor| anchor.asks_wall.is_none() && anchor.reading.wall <= now.wall);
+        let trusted = anchor.as_ref().filter(|anchor| anchor.asks_wall.is_none());
         let lag = trusted.map_or(0, |anchor| anchor.reading.wall.saturating_sub(anchor.time.max(saved)));
         let passed = anchor.and_then(|anchor| Some((now.since(&anchor.reading)?, anchor)));
         let expected = passed.as_ref().map(|(passed, anchor)| anchor.reading.wall.saturating_add(*passed));
@@ -232,9 +232,10 @@ pub(super) mod tests {
     #[test]
     fn a_correction_before_a_reboot_is_not_downtime() {
         let anchor = Clock::start(0, None, reading("a", 100, NOW)).clock.note(reading("a", 200, NOW + DAY + 100));
-        for down in [60, DAY] {
+        // The clock may be slow again at the start.
+        for (down, slow) in [(60, 0), (DAY, 0), (1200, DAY)] {
             let after = |up| reading("b", up, NOW + DAY + 100 + down + up);
-            let mut start = Clock::start(NOW + 100, Some(anchor.clone()), after(0));
+            let mut start = Clock::start(NOW + 100, Some(anchor.clone()), reading("b", 0, after(0).wall - slow));
             assert_eq!(start.clock.time(&after(1000)) - (NOW + start.shift), 100 + down + 1000);
         }
     }

@@ -268,6 +268,7 @@ impl Enforcer {
             logging::info!(seconds = set, "the clock was set");
             self.times.shift(set);
             self.journal = Journal::default();
+            self.unwritten = Some(0);
         }
         self.last_reading = now;
         if self.moved.len() == 0 {
