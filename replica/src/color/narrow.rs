@@ -300,6 +300,12 @@ mod tests {
                     let at = n(epoch, counter);
                     prop_assert_eq!(color.next_record(at), kept.iter().copied().find(|r| *r >= at));
                     prop_assert_eq!(color.prev_record(at), kept.iter().copied().rfind(|r| *r <= at));
+                    if color.settled.trim < Some(at) {
+                        for numbers in [at..n(epoch, counter + 3), at..n(epoch + 2, 2)] {
+                            let count = kept.iter().filter(|r| numbers.contains(r)).count();
+                            prop_assert_eq!(color.count_records(numbers), count as u64);
+                        }
+                    }
                     let expected = match color.settled.trim {
                         Some(trim) if at <= trim => NumberStatus::Trimmed(trim),
                         _ if at >= color.settled.stable => NumberStatus::Unsettled,

@@ -566,6 +566,19 @@ mod tests {
     }
 
     #[test]
+    fn data_after_a_page_of_zeros_is_not_zeroed() {
+        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let mut device = filled(folder.path());
+        device.grow(1 << 20).unwrap();
+        let last = (1 << 17) + ZEROED_AHEAD - 1;
+        device.area.file.write_all_at(&[9], last).unwrap();
+        zero_ahead(&device.area, 1 << 17, 0);
+        let mut read = [0];
+        device.read(last, &mut read).unwrap();
+        assert_eq!(read, [9]);
+    }
+
+    #[test]
     fn a_missing_page_is_an_error_until_it_is_restored() {
         let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
         let device = filled(folder.path());

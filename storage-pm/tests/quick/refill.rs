@@ -65,7 +65,11 @@ impl Node {
             for (color, counter) in [(0, 2 * (step ^ 7)), (1 + step % colors, step / colors)] {
                 let noise =
                     (1..40).map(|at: u32| ((step + 1).wrapping_mul(at * at).wrapping_mul(0x9e37_79b9) >> 24) as u8);
-                let tags = if step % 5 == 0 { vec![Tag::new("tag").unwrap()] } else { Vec::new() };
+                let tags = match step % 20 {
+                    0 | 5 | 10 | 15 => vec![Tag::new("tag").unwrap()],
+                    1 => vec![Tag::new(step.to_string()).unwrap()],
+                    _ => Vec::new(),
+                };
                 let record = Record::with_tags(noise.collect::<Vec<_>>().repeat(3), tags).unwrap();
                 self.store.copy(Color(color.into()), n(counter), std::slice::from_ref(&record)).unwrap();
                 records.insert((Color(color.into()), n(counter)), record);
@@ -152,8 +156,9 @@ fn the_donor_reads_its_files_about_once_at_any_size() {
         assert!(missing <= usage.records + 8, "{missing} are left, and the area has {}", usage.records);
         assert_eq!(learner.store.usage().ssd_records + missing, records.len() as u64);
         assert_eq!(learner.store.is_compressing(), to);
-        let tagged: Vec<_> = read_all(&learner.store, 0).into_iter().filter(|(_, it)| !it.tags().is_empty()).collect();
-        assert_eq!(read_all_tagged(&learner.store, 0, &Tag::new("tag").unwrap()).unwrap(), tagged);
+        let tag = Tag::new("tag").unwrap();
+        let tagged: Vec<_> = read_all(&learner.store, 0).into_iter().filter(|(_, it)| it.has_tag(&tag)).collect();
+        assert_eq!(read_all_tagged(&learner.store, 0, &tag).unwrap(), tagged);
         let report = verify_store(&learner.media, &learner.folder);
         assert!(report.is_sound(), "{report:?}");
 

@@ -400,6 +400,24 @@ fn damage_in_the_middle_is_reported_with_its_offset() {
 }
 
 #[test]
+fn a_read_within_one_append_ends_at_its_limits_and_at_damage() {
+    let media = SimMedia::new(1 << 20);
+    let (mut store, _) = open(&media, options(4096, 8)).unwrap();
+    let records: Vec<_> = (1..=20).map(|byte| Record::new(vec![byte; 30]).unwrap()).collect();
+    store.copy(Color(1), n(0), &records).unwrap();
+    fence(&mut store);
+    media.damage(media.bytes().windows(30).position(|window| window == [16; 30]).unwrap() as u64, &[99]);
+    for (upto, max_records, max_bytes, count) in
+        [(9, 99, 999, 9), (99, 7, 999, 7), (99, 99, 179, 5), (99, 99, 180, 6), (99, 99, 999, 15)]
+    {
+        let mut found = Vec::new();
+        let read = store.read(Query::new(Color(1), n(0)..n(upto)).limit(max_records, max_bytes), &mut found);
+        assert_eq!(matches!(read, Err(ReadError::Damaged { number, .. }) if number == n(15)), count == 15);
+        assert_eq!(found, (0..count).map(n).zip(records.clone()).collect::<Vec<_>>());
+    }
+}
+
+#[test]
 fn a_torn_tail_ends_the_log_and_later_entries_never_return() {
     let (media, mut store) = small_log();
     let expected = read_all(&store, 1);

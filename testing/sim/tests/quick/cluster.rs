@@ -98,6 +98,12 @@ fn the_smallest_areas_take_a_bulk_load() {
 }
 
 #[test]
+fn restarts_do_not_let_staged_appends_fill_the_areas() {
+    survives(7055, Config { many_files: true, ..Config::default() });
+    survives(3_817_757_118, Config::default());
+}
+
+#[test]
 fn files_are_merged_and_their_blocks_repaired() {
     let mut counts = Counts::default();
     for seed in seeds(1, 200) {
