@@ -131,7 +131,7 @@ impl Tags {
     /// The number of slots that `color` occupies.
     pub(crate) fn occupied_slots_of(&self, color: Color) -> usize {
         let lasts = self.lasts.get(&color).map_or(0, TagMap::len);
-        lasts.max(self.trims.get(&color).map_or(0, TrimPoints::len))
+        lasts.max(self.trimmed_count(color))
     }
 
     pub(crate) fn keyed_colors(&self) -> impl Iterator<Item = Color> {
@@ -340,6 +340,11 @@ impl Tags {
     /// The inclusive trim point of a tag.
     pub(crate) fn trim_point(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
         self.trims.get(&color)?.get(tag)
+    }
+
+    /// The number of a color's tags that have a trim point.
+    pub(crate) fn trimmed_count(&self, color: Color) -> usize {
+        self.trims.get(&color).map_or(0, TrimPoints::len)
     }
 
     /// The trim points of a color's tags, the highest first.

@@ -108,16 +108,17 @@ impl Narrow {
         (n < end).then_some((*first, end))
     }
 
-    /// The number of records in `numbers`, which are settled and not trimmed.
+    /// The number of records and holes in `numbers`, which are settled and not trimmed.
+    pub(crate) fn count_assigned(&self, numbers: &Range<SeqNum>) -> u64 {
+        self.spans.iter().map(|span| overlap(numbers, SeqNum::first_of(span.epoch), span.end)).sum()
+    }
+
+    /// Like [`Self::count_assigned`], without the holes.
     pub(crate) fn count_records(&self, numbers: Range<SeqNum>) -> u64 {
-        let within = |first: SeqNum, count: u32| {
-            let end = first.to_raw().saturating_add(count.into()).min(numbers.end.to_raw());
-            end.saturating_sub(first.max(numbers.start).to_raw())
-        };
-        let assigned: u64 = self.spans.iter().map(|span| within(SeqNum::first_of(span.epoch), span.end)).sum();
         let start = self.hole_at(numbers.start).map_or(numbers.start, |(first, _)| first);
         let holes = self.settled.holes.range(start..).take_while(|(first, _)| **first < numbers.end);
-        assigned.saturating_sub(holes.map(|(first, count)| within(*first, *count)).sum())
+        self.count_assigned(&numbers)
+            .saturating_sub(holes.map(|(first, count)| overlap(&numbers, *first, *count)).sum())
     }
 
     /// The first record at or after `from` that is settled and not trimmed.
@@ -163,6 +164,12 @@ impl Narrow {
     pub(crate) fn end(&self) -> Option<(SeqNum, bool)> {
         self.spans.last().map(|span| (SeqNum::new(span.epoch, span.end), span.closed))
     }
+}
+
+/// How many of the `count` numbers from `first` on are in `numbers`.
+fn overlap(numbers: &Range<SeqNum>, first: SeqNum, count: u32) -> u64 {
+    let end = first.to_raw().saturating_add(count.into()).min(numbers.end.to_raw());
+    end.saturating_sub(first.max(numbers.start).to_raw())
 }
 
 #[cfg(test)]

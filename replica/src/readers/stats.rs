@@ -35,7 +35,11 @@ const MAX_CHUNKS: usize = 256;
 const MAX_SEEK_READS: u32 = 64;
 /// The maximum number of holes, and of trimmed tags, in one question to the store.
 const MAX_HOLES: usize = 1024;
-const MAX_TAGS: usize = 1024;
+const MAX_TAGS: usize = 16 << 10;
+/// Looking up a tag costs about as much as reading this many records.
+const RECORDS_PER_LOOKUP: u64 = 1024;
+/// The number of trimmed tags that a question lists if not all of them.
+const FEW_TAGS: usize = 64;
 /// The maximum number of holes in the range of a question that does not list them.
 const MAX_UNLISTED_HOLES: usize = 64 << 10;
 /// Adjacent chunks are merged if rereading both costs at most this.
@@ -265,9 +269,16 @@ impl ReadHandler<'_> {
             }
         }
         let mut tags = self.state.tags.highest_trim_points(color).take_while(|(_, point)| *point >= numbers.start);
-        hidden.tags = tags.by_ref().take(MAX_TAGS).collect();
+        hidden.tags = tags.by_ref().take(self.tags_to_list(color, &numbers)).collect();
         hidden.unlisted_upto = tags.next().map(|(_, point)| point);
         SummaryQuery { color, numbers: numbers.clone(), wanted: Wanted::Totals(hidden) }
+    }
+
+    /// All trimmed tags are listed if looking them up costs less than reading `numbers`.
+    fn tags_to_list(&self, color: Color, numbers: &Range<SeqNum>) -> usize {
+        let Some(ColorState::Narrow(state)) = self.state.colors.get(color) else { return FEW_TAGS };
+        let most = (state.count_assigned(numbers) / RECORDS_PER_LOOKUP).min(MAX_TAGS as u64) as usize;
+        if self.state.tags.trimmed_count(color) <= most { most } else { FEW_TAGS }
     }
 
     fn summarize(&mut self, mut query: Query, asked: SummaryQuery) {

@@ -134,3 +134,37 @@ fn a_void_record_that_the_store_has_kept_is_not_counted() {
     let api::Answer::Stats { report: StatsReport::Counted(tally), .. } = answer else { panic!("{answer:?}") };
     assert_eq!((tally.records, tally.bytes), (2, 2));
 }
+
+#[test]
+fn many_trimmed_tags_are_looked_up_unless_reading_the_color_is_cheaper() {
+    for (size, listed) in [(20_000, 64), (200_000, 100)] {
+        let (mut harness, session) = Harness::serving();
+        for seq in 1..=100 {
+            send(&mut harness, &tagged(session, seq, None, &[seq.to_string().leak()]));
+        }
+        harness.sync();
+        harness.commit(Body::Assign(vec![run(session, 1, 100, n(1, 0))]));
+        harness.commit(Body::Hole { color: COLOR, first: n(1, 100), count: size });
+        for seq in 1..=100 {
+            let tag = Tag::new(seq.to_string()).unwrap();
+            harness.commit(Body::Note(Note::TrimTag { color: COLOR, tag, upto: n(1, 99), forget: false }));
+        }
+        let request = AuxRequest::Stats { upto: n(1, size) }.about(9, COLOR);
+        let mut outputs = Vec::new();
+        harness.replica.handle_internal(harness.now, internal::Input::Request { from: CLIENT, request }, &mut outputs);
+        let Some(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, .. } })) =
+            outputs.remove(0).into_released()
+        else {
+            panic!("no tail was asked for")
+        };
+        let message = ToMember::Tail { ask, tail: n(1, size), after: Lsn(0) };
+        harness.replica.handle_internal(
+            harness.now,
+            Input::Leader(LeaderEnvelope { leader, message }).into(),
+            &mut outputs,
+        );
+        let [internal::Output::Summarize { query, .. }] = &outputs[..] else { panic!("{outputs:?}") };
+        let Wanted::Totals(hidden) = &query.wanted else { panic!("{query:?}") };
+        assert_eq!((hidden.tags.len(), hidden.unlisted_upto.is_some()), (listed, listed < 100));
+    }
+}
