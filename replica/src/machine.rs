@@ -272,7 +272,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             }
             Request::SeekTime { id, color, time, upto } => {
                 let goal = time.map_or(Goal::Latest, Goal::FirstAt);
-                self.reads().query((from, id), color, QueryKind::Stats(Count { upto, goal }), None, 0);
+                self.reads().query((from, id), color, QueryKind::Stats(Count::new(upto, goal)), None, 0);
             }
             Request::Tail { id, color } => self.reads().query((from, id), color, QueryKind::Tail, None, 0),
             Request::Trim { id, color, upto } => self.reads().query((from, id), color, QueryKind::Trim(upto), None, 0),
@@ -303,7 +303,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
             }
             AuxRequest::StagedQuery(query) => self.on_staged_query(from, query),
             AuxRequest::Stats { upto } => {
-                self.reads().query(requester, color, QueryKind::Stats(Count { upto, goal: Goal::Tally }), None, 0)
+                self.reads().query(requester, color, QueryKind::Stats(Count::new(upto, Goal::Tally)), None, 0)
             }
             AuxRequest::Shard(request) if request.shard != self.io.shard => {
                 self.io.fail(requester, Failure::NoSuchShard(request.shard));

@@ -106,7 +106,7 @@ impl Readers {
     /// Forgets every request, and returns them in an order that does not depend on hashing.
     pub(crate) fn take_all(&mut self) -> Vec<Caller> {
         // The next state may be a donor's, with trims that were not seen here.
-        self.tallies = Tallies::default();
+        self.tallies.clear();
         let queries = self.queries.ids().into_iter().filter_map(|id| self.queries.remove(id));
         let mut callers: Vec<Caller> = queries.map(|query| query.caller).collect();
         let fetches = self.fetches.extract_if(|_, read| !matches!(read, ClientFetch::Subscription { .. }));

@@ -31,14 +31,15 @@ fn trim_tag() -> Body {
     Body::Note(Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto: n(1, 5), forget: false })
 }
 
-/// Sums up to three records, and leaves the next to be read.
+/// Sums up to three records, or one of a longer color, and leaves the next to be read.
 fn summarize(harness: &Harness, SummaryQuery { numbers, wanted, .. }: &SummaryQuery) -> Summary {
     let mut totals = Totals::default();
+    let most = if harness.records.len() > 10 { 1 } else { 3 };
     let records = harness.records.range((COLOR, numbers.start)..(COLOR, numbers.end));
     for (nth, (&(_, number), record)) in records.enumerate() {
         match wanted {
             Wanted::SkipBefore(time) if record.attributes().time < Some(*time) => {}
-            Wanted::Totals(hidden) if nth < 3 => {
+            Wanted::Totals(hidden) if nth < most => {
                 let has_void = harness.records.contains_key(&(COLOR, n(1, 8)));
                 assert!(hidden.holes.is_empty() || has_void || !hidden.tags.is_empty(), "each hole costs a block");
                 let is_void = hidden.holes.iter().any(|hole| hole.contains(&number));
@@ -167,4 +168,43 @@ fn many_trimmed_tags_are_looked_up_unless_reading_the_color_is_cheaper() {
         let Wanted::Totals(hidden) = &query.wanted else { panic!("{query:?}") };
         assert_eq!((hidden.tags.len(), hidden.unlisted_upto.is_some()), (listed, listed < 100));
     }
+}
+
+#[test]
+fn a_count_ends_although_a_tag_is_trimmed_between_any_two_requests() {
+    let (mut harness, session) = Harness::serving();
+    for seq in 1..=20 {
+        send(&mut harness, &tagged(session, seq, None, &[seq.to_string().leak()]));
+    }
+    harness.sync();
+    harness.commit(Body::Assign(vec![run(session, 1, 20, n(1, 0))]));
+    // The tail is 10, so the trims below remove nothing that is counted.
+    let mut upto = SeqNum::MAX;
+    let mut request = |harness: &mut Harness| match ask(harness, AuxRequest::Stats { upto }.about(9, COLOR), true, None)
+    {
+        api::Answer::Stats { report: StatsReport::Counting(next), .. } => {
+            upto = next;
+            None
+        }
+        api::Answer::Stats { report: StatsReport::Counted(tally), .. } => {
+            upto = SeqNum::MAX;
+            Some(tally.records)
+        }
+        other => panic!("{other:?}"),
+    };
+    let trim = |seq: u32| {
+        Body::Note(Note::TrimTag {
+            color: COLOR,
+            tag: Tag::new(seq.to_string()).unwrap(),
+            upto: n(1, 19),
+            forget: false,
+        })
+    };
+    let ended = (11..=20).find_map(|seq| {
+        harness.commit(trim(seq));
+        request(&mut harness).map(|records| (seq, records))
+    });
+    assert!(matches!(ended, Some((13.., 10))), "{ended:?}");
+    harness.commit(trim(1));
+    assert_eq!((0..9).find_map(|_| request(&mut harness)), Some(9));
 }

@@ -1,0 +1,262 @@
+//! The cache of sums by ranges of numbers, and what trims do to it.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use flexlog_protocol::summary::Totals;
+use flexlog_protocol::{Color, SeqNum, UnixNanos};
+use rustc_hash::FxHashMap;
+
+use super::{Count, Goal};
+use crate::ConnId;
+use crate::message::Records;
+
+/// The maximum number of chunks of a color.
+const MAX_CHUNKS: usize = 256;
+/// Adjacent chunks are merged if rereading both costs at most this.
+const MERGE_COST: u64 = 1 << 20;
+/// The number of times that trims of tags make a count start over.
+const MAX_RESTARTS: u8 = 3;
+/// The maximum number of counts that are remembered between their requests.
+const MAX_PAUSED: usize = 256;
+
+/// The sum over the visible records in a range of numbers.
+#[derive(Clone, Debug)]
+struct Chunk {
+    numbers: Range<SeqNum>,
+    totals: Totals,
+    /// The highest value of [`Tallies::tag_trims`] for which the totals hold.
+    valid_upto: u64,
+}
+
+/// The chunks of one color, ascending and disjoint.
+#[derive(Debug, Default)]
+pub(super) struct Chunks(Vec<Chunk>);
+
+impl Chunks {
+    pub(super) fn end(&self) -> SeqNum {
+        self.0.last().map_or(SeqNum::MIN, |last| last.numbers.end)
+    }
+
+    /// The first range in `within` that no chunk covers.
+    pub(super) fn gap(&self, within: Range<SeqNum>) -> Option<Range<SeqNum>> {
+        let Range { mut start, mut end } = within;
+        for chunk in &self.0 {
+            if chunk.numbers.start > start {
+                end = end.min(chunk.numbers.start);
+                break;
+            }
+            start = start.max(chunk.numbers.end);
+        }
+        (start < end).then_some(start..end)
+    }
+
+    /// Counts `records`, which are all records in `numbers`, except those that another query has counted.
+    pub(super) fn add(&mut self, numbers: Range<SeqNum>, records: &Records) {
+        let Some(numbers) = self.gap(numbers) else { return };
+        let mut totals = Totals::default();
+        for (number, record) in records.iter().filter(|(number, _)| numbers.contains(number)) {
+            totals.add(&Totals::of(*number, record));
+        }
+        self.insert(numbers, totals, u64::MAX);
+    }
+
+    /// Adds a chunk, unless it is empty or another query has counted a part of it.
+    pub(super) fn insert(&mut self, numbers: Range<SeqNum>, totals: Totals, valid_upto: u64) {
+        if self.gap(numbers.clone()).as_ref() != Some(&numbers) {
+            return;
+        }
+        let at = self.0.partition_point(|chunk| chunk.numbers.start < numbers.start);
+        self.0.insert(at, Chunk { numbers, totals, valid_upto });
+        for at in [at + 1, at] {
+            if self.joint_cost(at).is_some_and(|cost| cost <= MERGE_COST) {
+                self.join(at);
+            }
+        }
+        if self.0.len() > MAX_CHUNKS {
+            self.shrink();
+        }
+    }
+
+    /// The combined cost of the chunk at `at` and its predecessor, if they are adjacent.
+    fn joint_cost(&self, at: usize) -> Option<u64> {
+        let before = self.0.get(at.checked_sub(1)?)?;
+        let chunk = self.0.get(at)?;
+        (before.numbers.end == chunk.numbers.start).then(|| before.totals.cost + chunk.totals.cost)
+    }
+
+    fn join(&mut self, at: usize) {
+        let chunk = self.0.remove(at);
+        let before = &mut self.0[at - 1];
+        before.numbers.end = chunk.numbers.end;
+        before.totals.add(&chunk.totals);
+        before.valid_upto = before.valid_upto.min(chunk.valid_upto);
+    }
+
+    /// Merges the two adjacent chunks that are smallest relative to all before them, so that chunks stay small where
+    /// the next trim will cut.
+    fn shrink(&mut self) {
+        let mut before = MERGE_COST;
+        let mut shares = Vec::new();
+        for (at, chunk) in self.0.iter().enumerate() {
+            before += chunk.totals.cost;
+            shares.extend(self.joint_cost(at).map(|cost| ((u128::from(cost) << 32) / u128::from(before), at)));
+        }
+        match shares.into_iter().min() {
+            Some((_, at)) => self.join(at),
+            None => drop(self.0.pop()),
+        }
+    }
+
+    pub(super) fn total(&self) -> Totals {
+        let mut total = Totals::default();
+        for chunk in &self.0 {
+            total.add(&chunk.totals);
+        }
+        total
+    }
+
+    /// The part within `within` of the first chunk there that has a record at or after `time`.
+    pub(super) fn first_at(&self, time: UnixNanos, within: Range<SeqNum>) -> Option<Range<SeqNum>> {
+        self.0.iter().filter(|chunk| chunk.totals.max_time >= Some(time)).find_map(|chunk| {
+            let (first, _) = chunk.totals.tally.first?;
+            Some(first.max(within.start)..chunk.numbers.end.min(within.end)).filter(|part| !part.is_empty())
+        })
+    }
+}
+
+/// The cached sums of each color that has been queried.
+#[derive(Debug, Default)]
+pub(crate) struct Tallies {
+    pub(super) colors: FxHashMap<Color, Chunks>,
+    /// The number of trims of tags so far.
+    pub(super) tag_trims: u64,
+    /// Counts that have started over, until their clients continue them.
+    paused: VecDeque<(ConnId, Color, Count)>,
+}
+
+impl Tallies {
+    /// Forgets everything, since any tag may have been trimmed.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { tag_trims: self.tag_trims + 1, ..Self::default() };
+    }
+
+    /// Discards the sums affected by a trim up to and including `upto`.
+    pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
+        self.discard(color, |chunk| {
+            chunk.numbers.end <= upto.above() || chunk.totals.tally.first.is_some_and(|(first, _)| first <= upto)
+        });
+    }
+
+    /// Outdates the sums affected by moving a tag's inclusive trim point from `before` to `upto`.
+    pub(crate) fn trim_tag(&mut self, color: Color, before: Option<SeqNum>, upto: SeqNum) {
+        let trimmed = before.map_or(SeqNum::MIN, SeqNum::above)..upto.above();
+        for Chunk { numbers, totals, valid_upto } in self.colors.get_mut(&color).into_iter().flat_map(|it| &mut it.0) {
+            if totals.is_tagged && numbers.start.max(trimmed.start) < numbers.end.min(trimmed.end) {
+                *valid_upto = self.tag_trims.min(*valid_upto);
+            }
+        }
+        self.tag_trims += 1;
+    }
+
+    /// Discards the sums that are too old for a count.
+    pub(super) fn refresh(&mut self, color: Color, count: &mut Count) {
+        if count.restarts < MAX_RESTARTS || count.goal != Goal::Tally {
+            count.as_of = self.tag_trims;
+        }
+        if self.discard(color, |chunk| chunk.valid_upto < count.as_of) {
+            count.restarts = count.restarts.saturating_add(1);
+        }
+    }
+
+    pub(super) fn pause(&mut self, conn: ConnId, color: Color, count: Count) {
+        if count.restarts > 0 {
+            self.paused.push_front((conn, color, count));
+            self.paused.truncate(MAX_PAUSED);
+        }
+    }
+
+    /// The count that a request continues, if any.
+    pub(super) fn resume(&mut self, conn: ConnId, color: Color, request: &Count) -> Option<Count> {
+        let wanted = (conn, color, request.upto, request.goal);
+        let at =
+            self.paused.iter().position(|&(conn, color, count)| (conn, color, count.upto, count.goal) == wanted)?;
+        self.paused.remove(at).map(|(.., count)| count)
+    }
+
+    /// Returns whether any chunk was stale.
+    fn discard(&mut self, color: Color, is_stale: impl Fn(&Chunk) -> bool) -> bool {
+        let Some(Chunks(chunks)) = self.colors.get_mut(&color) else { return false };
+        let discarded = chunks.extract_if(.., |chunk| is_stale(chunk)).count();
+        if chunks.is_empty() {
+            self.colors.remove(&color);
+        }
+        discarded > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::{Record, Tag};
+
+    use super::*;
+
+    const COLOR: Color = Color(1);
+
+    fn n(raw: u64) -> SeqNum {
+        SeqNum::from_raw(raw)
+    }
+
+    /// Counts the uncovered numbers in `within`, one record at a time, and returns the number of reads.
+    fn count(tallies: &mut Tallies, within: Range<u64>, record: &Record) -> u64 {
+        tallies.refresh(COLOR, &mut Count::new(SeqNum::MAX, Goal::Tally));
+        let chunks = tallies.colors.entry(COLOR).or_default();
+        let mut reads = 0;
+        while let Some(Range { start, .. }) = chunks.gap(n(within.start)..n(within.end)) {
+            chunks.add(start..start.above(), &vec![(start, record.clone())]);
+            assert!(chunks.0.len() <= MAX_CHUNKS);
+            reads += 1;
+        }
+        let total = chunks.total().tally;
+        let records = within.end - within.start;
+        assert_eq!((total.records, total.bytes), (records, records * record.payload().len() as u64));
+        assert_eq!((total.first, total.last), (Some((n(within.start), None)), Some((n(within.end - 1), None))));
+        reads
+    }
+
+    #[test]
+    fn memory_is_bounded_and_a_trim_near_the_front_costs_little() {
+        let mut tallies = Tallies::default();
+        let record = Record::new(vec![0; 1 << 20]).unwrap();
+        assert_eq!(count(&mut tallies, 0..3000, &record), 3000);
+        assert_eq!(count(&mut tallies, 0..3002, &record), 2);
+        tallies.trim(COLOR, n(10));
+        assert_eq!(count(&mut tallies, 11..3002, &record), 0);
+        tallies.trim(COLOR, n(1500));
+        assert!(count(&mut tallies, 1501..3002, &record) < 100);
+        tallies.trim(COLOR, n(3001));
+        assert!(tallies.colors.is_empty());
+    }
+
+    #[test]
+    fn a_tag_trim_rereads_only_tagged_records_since_the_previous_trim() {
+        let payload = bytes::Bytes::from(vec![0; 1 << 20]);
+        for (tags, reads) in [(Vec::new(), 0), (vec![Tag::new("t").unwrap()], 3)] {
+            let mut tallies = Tallies::default();
+            let record = Record::with_tags(payload.clone(), tags).unwrap();
+            count(&mut tallies, 0..10, &record);
+            tallies.trim_tag(COLOR, Some(n(3)), n(6));
+            assert_eq!(count(&mut tallies, 0..10, &record), reads);
+        }
+    }
+
+    #[test]
+    fn records_read_by_two_queries_are_counted_once() {
+        let records: Records = (0..6).map(|raw| (n(raw), Record::new("x").unwrap())).collect();
+        let mut chunks = Chunks::default();
+        for numbers in [n(0)..n(3), n(0)..n(3), n(0)..n(5), n(1)..n(2)] {
+            chunks.add(numbers, &records);
+        }
+        assert_eq!((chunks.0.len(), chunks.total().tally.records, chunks.gap(n(0)..n(9))), (1, 5, Some(n(5)..n(9))));
+    }
+}
