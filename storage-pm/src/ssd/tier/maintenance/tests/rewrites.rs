@@ -97,8 +97,11 @@ fn rewrites_keep_exactly_the_live_records() {
 fn due_for_a_merge() -> Harness {
     let mut log = Harness::new(1, SEGMENT, true);
     for color in 1..=4 {
-        let record = |at: u32| Record::with_tags(vec![at as u8; 100], vec![tag(at % 2)]).unwrap();
-        log.add((0..60).map(|at| (key(color, at), record(at))).collect());
+        // They compress, but not so well that one step copies all.
+        let mut record =
+            |at: u32| Record::with_tags(log.noise(56, Vec::new()).payload().repeat(2), vec![tag(at % 2)]).unwrap();
+        let records = (0..60).map(|at| (key(color, at), record(at))).collect();
+        log.add(records);
     }
     log
 }
