@@ -131,9 +131,9 @@ impl Planner {
         }
     }
 
-    /// Continues after a start. `saved` is the time of the restored samples, and `held_since` was saved with them.
-    fn resume(&mut self, clock: &Clock, saved: u64, held_since: Option<u64>) {
-        self.held_since = held_since.or(clock.is_held().then_some(saved));
+    /// Continues after a start. `saved` is the time of the restored samples.
+    fn resume(&mut self, clock: &Clock, saved: u64) {
+        self.held_since = clock.is_held().then_some(saved);
         if let Some(since) = self.held_since {
             // No new sample may share its second with one from before the reboot.
             self.now = self.now.max(since.saturating_add(1));
@@ -163,8 +163,15 @@ impl Planner {
 
     /// Each color's samples, for persisting.
     pub(crate) fn samples(&self) -> impl Iterator<Item = (Color, Vec<Sample>)> + '_ {
-        let kept = self.colors.iter().filter(|(_, track)| !track.samples.is_empty());
-        kept.map(|(color, track)| (*color, track.samples.iter().copied().collect()))
+        self.colors
+            .keys()
+            .map(|color| (*color, self.lasting_samples(*color)))
+            .filter(|(_, samples)| !samples.is_empty())
+    }
+
+    /// One color's samples, for persisting. A restart could not tell those of a hold from those before the downtime.
+    pub(crate) fn lasting_samples(&self, color: Color) -> Vec<Sample> {
+        self.samples_of(color).filter(|sample| self.held_since.is_none_or(|since| sample.at <= since)).collect()
     }
 
     /// One color's samples.

@@ -91,7 +91,7 @@ impl Enforcer {
             let samples = samples.into_iter().map(|sample| Sample { at: sample.at + shift, ..sample });
             planner.restore(snapshot.time + shift, color, samples);
         }
-        planner.resume(&clock, snapshot.time + shift, snapshot.held_since);
+        planner.resume(&clock, snapshot.time + shift);
         let times = Times::restore(snapshot.points, last_reading.wall);
         let mut enforcer = Self {
             planner,
@@ -385,9 +385,8 @@ impl Enforcer {
         let time = self.now();
         self.unwritten = None;
         let changed = mem::take(&mut self.changed).into_iter();
-        let colors = changed.map(|color| (color, self.planner.samples_of(color).collect())).collect();
-        let held_since = self.planner.held_since;
-        let mut snapshot = Snapshot { time, held_since, colors, points: mem::take(&mut self.new_points) };
+        let colors = changed.map(|color| (color, self.planner.lasting_samples(color))).collect();
+        let mut snapshot = Snapshot { time, colors, points: mem::take(&mut self.new_points) };
         let base = self.journal.reserve(&snapshot);
         if base.is_none() {
             snapshot.colors = self.planner.samples().collect();

@@ -5,7 +5,6 @@
 //! | `version` | [`VERSIONS`] |
 //! | `cluster` | the cluster's id |
 //! | `time` | the highest time seen, in seconds since 1970 |
-//! | `held_since` | only while the clock is held after a reboot: the time at which the downtime is missing |
 //! | `colors` | `[color, [[at, last, bytes], …]]` for each color with samples, see [`super::Sample`] |
 //! | `points` | `[at, [[color, next], …]]` for each [`Point`]; not in version 1 |
 //!
@@ -41,8 +40,6 @@ const MAX_LINES: usize = 1024;
 pub(crate) struct Snapshot {
     /// The highest time seen.
     pub(crate) time: u64,
-    /// The time at which a downtime is yet to be counted. The journal does not change it.
-    pub(crate) held_since: Option<u64>,
     /// The samples of each color that has a limit.
     pub(crate) colors: Vec<(Color, Vec<Sample>)>,
     /// The points of the time index.
@@ -83,8 +80,7 @@ impl Journal {
     }
 }
 
-/// The path of the journal that belongs to the retention file at `path`.
-pub(crate) fn journal_file(path: &Path) -> PathBuf {
+fn journal_file(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
@@ -99,18 +95,15 @@ struct Content {
     version: u32,
     cluster: ClusterId,
     time: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    held_since: Option<u64>,
     colors: Vec<(Color, Vec<Sample>)>,
     #[serde(default)]
     points: Vec<(u64, Vec<(Color, u64)>)>,
 }
 
 impl Content {
-    fn new(cluster: ClusterId, Snapshot { time, held_since, colors, points }: Snapshot) -> Self {
+    fn new(cluster: ClusterId, Snapshot { time, colors, points }: Snapshot) -> Self {
         let raw = |Point { at, next }| (at, next.into_iter().map(|(color, next)| (color, next.to_raw())).collect());
-        let points = points.into_iter().map(raw).collect();
-        Self { version: VERSIONS.newest, cluster, time, held_since, colors, points }
+        Self { version: VERSIONS.newest, cluster, time, colors, points: points.into_iter().map(raw).collect() }
     }
 
     /// Applies the lines of a journal.
@@ -193,12 +186,7 @@ pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, 
         at,
         next: next.into_iter().map(|(color, next)| (color, SeqNum::from_raw(next))).collect(),
     });
-    Ok(Some(Snapshot {
-        time: content.time,
-        held_since: content.held_since,
-        colors: content.colors,
-        points: points.collect(),
-    }))
+    Ok(Some(Snapshot { time: content.time, colors: content.colors, points: points.collect() }))
 }
 
 /// Appends changes to the journal of the file whose time is `base`.
@@ -245,7 +233,7 @@ mod tests {
     fn snapshot() -> Snapshot {
         let samples = [(10, 3 << 32 | 4, 100), (11, 3 << 32 | 9, 150)].map(Sample::from);
         let points = vec![Point { at: 11, next: vec![(Color(2), SeqNum::from_raw(3 << 32 | 10))] }];
-        Snapshot { time: 12, held_since: None, colors: vec![(Color(2), samples.to_vec())], points }
+        Snapshot { time: 12, colors: vec![(Color(2), samples.to_vec())], points }
     }
 
     #[test]
@@ -264,9 +252,6 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
         fs::write(&path, format!(r#"{{"version":1,{rest}}}"#)).unwrap();
         assert_eq!(read(&path, OURS).unwrap(), Some(Snapshot { points: vec![], ..snapshot() }), "as it was before");
-        let held = Snapshot { held_since: Some(10), ..snapshot() };
-        write(&path, OURS, held.clone()).unwrap();
-        assert_eq!(read(&path, OURS).unwrap(), Some(held));
     }
 
     #[test]
@@ -275,7 +260,7 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("retention.json");
             let colors = (0..count).map(|color| (Color(color), vec![Sample::from((1, 1, 1))])).collect();
-            let mut whole = Snapshot { time: 5, held_since: None, colors, points: Vec::new() };
+            let mut whole = Snapshot { time: 5, colors, points: Vec::new() };
             write(&path, OURS, whole.clone()).unwrap();
             let mut journal = Journal::after(&whole);
             append(&path, OURS, journal.reserve(&snapshot()).unwrap(), snapshot()).unwrap();

@@ -37,7 +37,7 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
             let clock = Clock::start(saved.now, anchor, now).clock;
             let mut restored = planner(2 * DAY, 0);
             restored.restore(saved.now, RED, all_samples(saved));
-            restored.resume(&clock, saved.now, saved.held_since);
+            restored.resume(&clock, saved.now);
             (restored, clock)
         };
         let mut peer = planner(2 * DAY, 0);
@@ -51,6 +51,8 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
         own.advance(&mut clock, &after("b", 100));
         if let Some(boot) = second_boot {
             (own, clock) = start(&own, Some(clock.note(after("b", 100))), after(boot, 110));
+            let now = own.advance(&mut clock, &after(boot, 110));
+            assert!(own.observe(now, RED, n(2), 0), "the sample of the hold was not saved");
         }
         for secs in 110..800 {
             let now = own.advance(&mut clock, &after(second_boot.unwrap_or("b"), secs));
@@ -59,7 +61,7 @@ fn the_downtime_of_a_reboot_counts_once_and_only_for_earlier_records() {
         assert_eq!((own.now, own.held_since), (NOW + DAY + 799, None));
 
         own.adopt(own.now, RED, 0, &peer.ages(NOW + DAY + 799, RED));
-        let due = [2 * DAY - 3600, 2 * DAY - 3599, 3 * DAY, 3 * DAY + 20].map(|secs| own.due(NOW + secs, RED));
+        let due = [2 * DAY - 3600, 2 * DAY - 3599, 3 * DAY, 3 * DAY + 120].map(|secs| own.due(NOW + secs, RED));
         assert_eq!(due, [None, Some(n(1)), Some(n(1)), Some(n(2))], "{second_boot:?}");
     }
 }
