@@ -80,7 +80,8 @@ impl Journal {
     }
 }
 
-fn journal_file(path: &Path) -> PathBuf {
+/// The path of the journal that belongs to the retention file at `path`.
+pub(crate) fn journal_file(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
