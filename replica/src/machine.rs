@@ -224,7 +224,7 @@ self.io.persist(Persist::Checkpoint { upto: self.commit(), state });
     }
 
     fn reads(&mut self) -> ReadHandler<'_> {
-        ReadHandler { readers: &mut self.readers, state: &self.state, io: &mut self.io }
+        ReadHandler { is_led: self.is_led(), readers: &mut self.readers, state: &self.state, io: &mut self.io }
     }
 
     fn repair(&mut self) -> RepairHandler<'_> {

@@ -146,6 +146,8 @@ pub(crate) struct ReadHandler<'a> {
     pub(crate) readers: &'a mut Readers,
     pub(crate) state: &'a State,
     pub(crate) io: &'a mut Io,
+    /// See [`Replica::is_led`](crate::Replica::is_led).
+    pub(crate) is_led: bool,
 }
 
 impl ReadHandler<'_> {
@@ -248,6 +250,10 @@ impl ReadHandler<'_> {
     }
 
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {
+        // The disk may have lost the end of the log, with the trim that freed this record.
+        if !self.is_led {
+            return self.io.catching_up();
+        }
         Failure::Unreadable(format!(
             "replica {} does not find the record {color}/{number}, which is settled",
             self.io.id

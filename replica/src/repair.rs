@@ -527,7 +527,7 @@ impl RepairHandler<'_> {
     }
 
     fn reads(&mut self) -> ReadHandler<'_> {
-        ReadHandler { readers: self.readers, state: self.state, io: self.io }
+        ReadHandler { readers: self.readers, state: self.state, io: self.io, is_led: self.is_led }
     }
 
     fn deliver(&mut self, read: Read, records: Records) {

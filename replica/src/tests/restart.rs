@@ -82,6 +82,24 @@ fn a_read_of_a_record_trimmed_before_a_restart_waits_for_the_commit() {
 }
 
 #[test]
+fn a_missing_record_is_an_error_only_once_a_leader_has_confirmed_the_log() {
+    let (mut harness, session) = Harness::serving();
+    harness.settle(session, 1, "a", n(1, 0));
+    harness.step(Input::CheckpointWanted);
+    harness.sync();
+    harness.records.remove(&(COLOR, n(1, 0)));
+    let mut harness = harness.restart();
+    let failure = |harness: &mut Harness| match harness.read(n(1, 0)).pop() {
+        Some(Output::Answer { answer: Answer::Failed { why, .. }, .. }) => why,
+        other => panic!("{other:?}"),
+    };
+    harness.seal(2);
+    assert!(matches!(failure(&mut harness), Failure::NotReady(_)));
+    harness.commit(Body::NewView(view(2)));
+    assert!(matches!(failure(&mut harness), Failure::Unreadable(_)));
+}
+
+#[test]
 fn a_checkpoint_holds_nothing_above_commit() {
     let (mut harness, session) = Harness::serving();
     harness.append(session, 1, "a");
