@@ -122,7 +122,7 @@ pub struct Cursor {
     log: Log,
     name: String,
     kept: Tagged,
-    /// Distinguishes this consumer's saves from those of others.
+    /// Distinguishes this consumer's saves in doubt from those of others.
     owner: Uuid,
     position: Option<SeqNum>,
     /// The number of the last known save.
@@ -149,7 +149,7 @@ impl Log {
             log: self.clone(),
             name: name.to_owned(),
             kept,
-            owner: Uuid::new_v4(),
+            owner: Uuid::nil(),
             position: None,
             last: None,
             is_in_doubt: false,
@@ -201,6 +201,10 @@ impl Cursor {
     ///
     /// [`Event::Progress`]: crate::Event::Progress
     pub async fn save(&mut self, next: SeqNum) -> Result<(), SaveError> {
+        if !self.is_in_doubt {
+            // Clones of a memory snapshot would share an earlier id, and take each other's saves for their own.
+            self.owner = Uuid::new_v4();
+        }
         let mut payload = next.to_raw().to_le_bytes().to_vec();
         payload.extend(self.owner.as_bytes());
         let number = loop {

@@ -34,7 +34,10 @@ fn because(trouble: Option<&str>) -> String {
 }
 
 pub(crate) fn stopped(address: &str) -> String {
-    format!("the client for {address} has stopped, as it was closed or its tokio runtime has ended: connect again")
+    format!(
+        "the client for {address} has stopped, as it was closed, its tokio runtime has ended, or it was inherited \
+         through a fork: connect again"
+    )
 }
 
 fn not_appended(color: &str, address: &str, why: impl Display) -> String {

@@ -36,6 +36,9 @@ mod delete;
 mod deprecated;
 mod error;
 mod feed;
+// Public for the C library.
+#[doc(hidden)]
+pub mod fork;
 mod labels;
 mod log;
 mod payload;

@@ -344,6 +344,7 @@ impl Pending {
                     Some(ticket) => Progress::Requested(self.log.handle().want_durable(ticket)),
                     None => Progress::NotReported,
                 },
+                Progress::Requested(_) if self.log.handle().is_inherited() => Progress::NotReported,
                 Progress::Requested(report) => report.await.map_or(Progress::NotReported, |()| Progress::Durable),
                 Progress::NotReported => return (&mut *self).await.map(drop),
                 Progress::Durable | Progress::Finished(Ok(_)) => return Ok(()),
@@ -359,6 +360,9 @@ impl Future for Pending {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         if let Progress::Finished(outcome) = &self.progress {
             return Poll::Ready(outcome.clone().map_err(|error| *error));
+        }
+        if self.log.handle().is_inherited() {
+            return Poll::Ready(Err(AppendError::Stopped { address: self.log.handle().address() }));
         }
         let outcome = match ready!(Pin::new(&mut self.submitted.outcome).poll(context)) {
             Ok(Ok(number)) => Ok(number),

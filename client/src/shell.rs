@@ -1,5 +1,6 @@
 //! The client's connection tasks, and the handle that everything else goes through.
 
+mod attachment;
 mod builder;
 mod client;
 mod failed;

@@ -7,7 +7,6 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::SystemTime;
 
 use futures_core::Stream;
-use parking_lot::Mutex;
 
 use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
 use flexlog_protocol::internal::{Answer, Request};
@@ -15,6 +14,7 @@ use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::core::{Delivery, MIN_PART_WINDOW, To, Wanted};
 use crate::error::{CallError, ReadError, SubscribeError};
+use crate::fork::Mutex;
 use crate::log::Log;
 use crate::position::Start;
 use crate::shell::Answered;
@@ -267,6 +267,10 @@ impl Subscription {
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, SubscribeError>>> {
         if self.over {
             return Poll::Ready(None);
+        }
+        if self.log.handle().is_inherited() {
+            self.over = true;
+            return Poll::Ready(Some(Err(SubscribeError::Stopped { address: self.log.handle().address() })));
         }
         if let Some(why) = self.poll_start(context) {
             self.over = true;

@@ -12,6 +12,8 @@ const UNSAFE_CODE: &[&str] = &[
     "client/c/src/exports.rs",
     "client/c/src/pointers.rs",
     "client/c/src/process.rs",
+    "client/src/fork.rs",
+    "client/tests/quick/lifetime.rs",
     "edge/fn/src/host.rs",
     "edge/node/src/wasm/compiler.rs",
     "protocol/src/checksum.rs",

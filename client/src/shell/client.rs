@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flexlog_protocol::api::{ColorInfo, Failure, Placement, RequestId, RetentionChange, Status};
 use flexlog_protocol::internal::{Answer, Request};
@@ -15,6 +16,9 @@ use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
 
 /// A client of a FlexLog cluster. It connects to each node that it needs, and reconnects automatically.
+///
+/// In a child of `fork`, the parent's clients fail with `Stopped`. The child connects on a tokio runtime of its own,
+/// and must neither run nor drop the parent's.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -127,6 +131,13 @@ impl Client {
     /// closed occupies a slot at its shard until it expires.
     pub async fn close(self) {
         self.handle.close().await;
+    }
+
+    /// Like [`Client::close`], but waits for at most `timeout`, and then drops the connections.
+    ///
+    /// Returns `false` if appends were still in flight then. They fail with `Stopped`, and may be in the log.
+    pub async fn close_within(self, timeout: Duration) -> bool {
+        self.handle.close_within(timeout).await
     }
 
     /// The cluster that the client is connected to.

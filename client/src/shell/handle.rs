@@ -1,10 +1,11 @@
 //! [`Handle`] connects the public API to the core.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Failure, RequestId, ShardInfo};
@@ -14,6 +15,7 @@ use flexlog_protocol::record::EXTENDED_WIRE_VERSION;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
+use super::attachment::Attachment;
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
 use crate::core::moves::is_pinned;
 use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, open_cost};
@@ -45,7 +47,11 @@ pub(crate) struct Submitted {
 
 /// A handle to a running client. Dropping the user-facing handle starts an asynchronous shutdown.
 pub(crate) struct Handle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Attachment,
+    /// Aborts the manager, and with it the connection tasks.
+    manager: AbortHandle,
+    /// Whether a close has given up on appends or background tasks.
+    has_abandoned: AtomicBool,
     /// Whether a background task owns this handle. Such a handle works while the client is closing, and delays shutdown
     /// until it is dropped.
     is_background: bool,
@@ -67,8 +73,17 @@ impl Handle {
     /// Starts a client on the current runtime. `first` is a connection to a seed node, if there is one already.
     pub(super) fn start(config: Config, first: Option<(NodeId, ClientConnection)>) -> Arc<Self> {
         let shared = Arc::new(Shared::new(config, first.as_ref().map_or(NodeId::HOME, |(node, _)| *node)));
-        tokio::spawn(super::task::manage(Arc::clone(&shared), first));
-        Arc::new(Self { shared, is_background: false })
+        let manager = tokio::spawn(super::task::manage(Arc::clone(&shared), first)).abort_handle();
+        Arc::new(Self::new(shared, manager, false))
+    }
+
+    fn new(shared: Arc<Shared>, manager: AbortHandle, is_background: bool) -> Self {
+        Self { shared: Attachment::new(shared), manager, has_abandoned: false.into(), is_background }
+    }
+
+    /// Whether the client belongs to a process from which this one was forked.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.shared.is_inherited()
     }
 
     /// Another client of the same cluster, with connections and sessions of its own.
@@ -78,6 +93,9 @@ impl Handle {
 
     /// Stops this handle from keeping the client open.
     fn release(&self) {
+        if self.is_inherited() {
+            return;
+        }
         let mut state = self.shared.state.lock();
         if self.is_background {
             state.background_tasks -= 1;
@@ -93,6 +111,21 @@ impl Handle {
     pub(crate) async fn close(&self) {
         self.release();
         self.wait_for(None, |state| state.stopped.then_some(())).await;
+    }
+
+    /// Like [`Handle::close`], but stops the client after `timeout`. Returns whether all its work had ended by then.
+    pub(crate) async fn close_within(&self, timeout: Duration) -> bool {
+        self.release();
+        let deadline = self.shared.after(timeout);
+        if self.wait_for(Some(deadline), |state| state.stopped.then_some(())).await.is_none() {
+            let state = self.shared.state.lock();
+            let has_work = state.background_tasks > 0 || state.core.open_appends() > 0;
+            self.has_abandoned.fetch_or(has_work, Ordering::Relaxed);
+            drop(state);
+            self.manager.abort();
+            self.shared.stop();
+        }
+        !self.has_abandoned.load(Ordering::Relaxed)
     }
 
     /// Whether a rate limit has delayed one of this client's appends since `since`.
@@ -111,7 +144,7 @@ impl Handle {
         deadline: Option<Time>,
         mut ready: impl FnMut(&mut State) -> Option<T>,
     ) -> Option<T> {
-        let shared = &*self.shared;
+        let shared = &**self.shared;
         if let Some(value) = ready(&mut shared.state.lock()) {
             return Some(value);
         }
@@ -143,7 +176,7 @@ impl Handle {
             has_room.then_some(true)
         });
         if is_admitted.await == Some(true) {
-            self.shared.runtime.spawn(task(Self { shared: Arc::clone(&self.shared), is_background: true }));
+            self.shared.runtime.spawn(task(Self::new(Arc::clone(&self.shared), self.manager.clone(), true)));
         }
     }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -21,6 +20,7 @@ use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
 use crate::access::{Notices, Secret};
 use crate::core::{AppendOutcomes, CallFailure, Completed, Core, NEVER, NodeId, SILENCE_MICROS, SessionKey};
+use crate::fork::Mutex;
 use crate::subscription::Inbox;
 
 pub(super) type AppendResult = Result<SeqNum, Failed>;

@@ -8,6 +8,7 @@ mod error_codes;
 mod fake;
 mod interface;
 mod layers;
+mod lifetime;
 mod merging;
 mod moves;
 
